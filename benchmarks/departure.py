@@ -20,10 +20,10 @@ from unittest.mock import patch
 import msgspec
 
 from benchmarks.micro_sessions import Sink
-from riverbus.core.edge.session import EdgeSession
-from riverbus.core.edge.signatures import sign
-from riverbus.edge_messages import App, Join
+from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.signatures import sign
 from riverbus.limits import DEPARTED_S
+from riverbus.messages.pusher import App, Join
 from riverbus.sim import cluster as clusters
 from riverbus.sim import node as nodes
 from riverbus.sim.clock import Clock

@@ -15,7 +15,7 @@ from riverbus.commands import Command, Publish
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.sessions.session import Session
 from riverbus.messages import Kind
 from riverbus.runtime.embedded.node import ForgottenSnapshots, NoLinks

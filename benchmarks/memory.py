@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from riverbus.commands import Publish
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
 

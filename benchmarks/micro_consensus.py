@@ -18,9 +18,9 @@ from riverbus.commands import Publish
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import Kind
-from riverbus.peer_messages import PeerMessage
+from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.embedded.node import ForgottenSnapshots
 from riverbus.sim.open_access import OpenAccess
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from benchmarks.memory import resident_bytes
 from riverbus.commands import Publish, SetString, Trim, XAck, XAdd, XDel, XGroupCreate, XReadGroup
 from riverbus.commands.fields import encode_fields
-from riverbus.core.rules import UNLIMITED, Rules
+from riverbus.core.model.rules import UNLIMITED, Rules
 from riverbus.core.state.entries import encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand

@@ -15,14 +15,14 @@ from riverbus.commands import Publish, Subscribe
 from riverbus.core.access.users import Access
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.local.state import LocalState
-from riverbus.core.ports import Cancellable, Done, NodeAddress, Topology
-from riverbus.core.rules import Rules
+from riverbus.core.loop.timers import Timer
+from riverbus.core.model.rules import Rules
+from riverbus.core.model.status import Status
+from riverbus.core.ports.interfaces import Cancellable, Done, NodeAddress, Topology
+from riverbus.core.ports.writes import Write, hand_out
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.status import Status
-from riverbus.core.timers import Timer
-from riverbus.core.writes import Write, hand_out
 from riverbus.messages import Kind, MessageId, Repeated
 from riverbus.sim.open_access import OpenAccess
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder

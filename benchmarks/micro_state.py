@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from riverbus.commands import Publish
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.entries import decode_entry, encode_batch, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import Kind

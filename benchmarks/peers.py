@@ -33,7 +33,7 @@ from benchmarks.harness import (
     wait_until,
 )
 from riverbus.core.consensus.members import Members
-from riverbus.core.slots import ShardMap
+from riverbus.core.model.slots import ShardMap
 
 TREE = Path(__file__).resolve().parent.parent
 CHANNEL = "bench"

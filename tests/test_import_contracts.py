@@ -68,7 +68,7 @@ def test_forbidden_imports_are_found(lint, form):
         "core.consensus.a": "riverbus.core.engine",
         "core.edge.a": "riverbus.core.handlers",
         "core.state.keys.a": "riverbus.core.state.machine",
-        "core.state.keys.b": "riverbus.core.ports",
+        "core.state.keys.b": "riverbus.core.ports.interfaces",
         "core.sessions.b": "time",
         "wire.b": "random",
     }

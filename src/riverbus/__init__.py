@@ -20,7 +20,9 @@ if TYPE_CHECKING:
     from riverbus.client.embedded import embedded
     from riverbus.client.group import Group
     from riverbus.client.hub import Hub, Reader
-    from riverbus.client.nouns import (
+    from riverbus.client.observer import Failover, Observer
+    from riverbus.client.subscription import Subscription
+    from riverbus.client.values import (
         Gap,
         HistoryLost,
         Message,
@@ -30,8 +32,6 @@ if TYPE_CHECKING:
         Undecodable,
         Unreachable,
     )
-    from riverbus.client.observer import Failover, Observer
-    from riverbus.client.subscription import Subscription
     from riverbus.messages import (
         BusError,
         DiskFull,
@@ -80,7 +80,7 @@ _HOMES = {
     "riverbus.client.embedded": ("embedded",),
     "riverbus.client.group": ("Group",),
     "riverbus.client.hub": ("Hub", "Reader"),
-    "riverbus.client.nouns": (
+    "riverbus.client.values": (
         *("Gap", "HistoryLost", "Message", "PartlyPublished", "Refused", "TooLarge", "Undecodable", "Unreachable"),
     ),
     "riverbus.client.observer": ("Failover", "Observer"),

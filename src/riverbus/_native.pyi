@@ -10,7 +10,7 @@ from riverbus._native_history import *  # noqa: F403
 from riverbus.commands import Command, Publish, Trim, XAdd
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Message, MessageId, Reply
-from riverbus.peer_messages import PeerMessage, RaftMessage
+from riverbus.messages.peer import PeerMessage, RaftMessage
 
 class RaftError(Exception): ...
 

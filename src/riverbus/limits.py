@@ -9,7 +9,9 @@ GIB = 1024 * MIB
 # --- what a client may send -------------------------------------------------------------------------------------------
 MESSAGE_BYTES_MAX = 8 * MIB  # one payload, or one XADD's fields; an entry must hold it, and a peer's link carry it
 CHANNEL_BYTES_MAX = 16 * KIB  # a channel's or key's name may hold a GraphQL query; each entry of the log repeats it
-SHORT_NAME_BYTES_MAX = 1024  # the limit below level 8; tables count a longer name several times (core/long_names.py)
+SHORT_NAME_BYTES_MAX = (
+    1024  # the limit below level 8; tables count a longer name several times (core/model/long_names.py)
+)
 MASTER_NAMES_MAX = 64  # master names that clients of Sentinel have asked a node for; a change is told for each
 DATABASES = 16  # SELECT knows so many, like Redis by default
 STORED_PREFIX_BYTES = 18  # the prefix of keys in databases other than 0 (commands/databases.py)
@@ -351,7 +353,7 @@ SHARDS_DEFAULT = 1  # one order for everything: docs/decisions/0023
 SHARDS_MAX = 64
 SLOTS = 16_384  # as in Redis Cluster
 
-# Pages (core/edge/): browsers, and other clients of the Pusher protocol.
+# Pages (core/pusher/): browsers, and other clients of the Pusher protocol.
 PAGE_MESSAGE_BYTES_MAX = 64 * KIB  # a page's message without the data that its app allows; more disconnects it
 PAGE_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own
 PAGE_EVENT_LENGTH_MAX = 200

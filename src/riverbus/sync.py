@@ -28,9 +28,9 @@ from riverbus.client.channel import Channel
 from riverbus.client.group import Group as AsyncGroup
 from riverbus.client.history import Position
 from riverbus.client.items import GapChoice, Item
-from riverbus.client.nouns import Body, Gap, Message, Name, OnGap, log_gap
 from riverbus.client.observer import Observer
 from riverbus.client.subscription import Subscription as AsyncSubscription
+from riverbus.client.values import Body, Gap, Message, Name, OnGap, log_gap
 from riverbus.messages import MessageId
 
 T = TypeVar("T")

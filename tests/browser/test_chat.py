@@ -16,7 +16,7 @@ import pytest
 import riverbus
 from tests.browser.chromium import CHROMIUM, Tab, chromium
 from tests.kit.processes import dev
-from tests.runtime.edge.edges import serving
+from tests.runtime.pusher.edges import serving
 
 PUSHER_JS = Path(__file__).parents[2] / ".venv-clients/node/node_modules/pusher-js/dist/web/pusher.js"
 PICTURE = os.environ.get("RIVERBUS_PICTURE")

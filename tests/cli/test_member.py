@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from riverbus.cli.admin_client import ask
 from riverbus.cli.main import app
-from riverbus.core.roster import peer_of
+from riverbus.core.model.membership import peer_of
 from tests.kit.processes import DEADLINE_S, node
 
 MEMBER = {"node": 3, "name": "3", "wants": "voter", "votes_in": 1, "learns_in": 0, "leads": [], "is_to_lead": []}

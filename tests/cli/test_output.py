@@ -13,7 +13,7 @@ from rich.panel import Panel
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.client.nouns import logger
+from riverbus.client.values import logger
 from riverbus.quoting import redis_word, shell_word
 
 NAME = "[/x]\x1b[2J\x9b\u202e"

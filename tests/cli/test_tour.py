@@ -9,10 +9,10 @@ import pytest
 
 from riverbus.cli.member import Change
 from riverbus.cli.upgrade import Step
-from riverbus.core.delivery.topics import text_of
-from riverbus.core.status import Status
+from riverbus.core.delivery.reports import text_of
+from riverbus.core.model.status import Status
 from riverbus.runtime.admin.answers import ByNode
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 from riverbus.runtime.admin.server import application
 from tests.cli.stocked import CHANNELS, ODD, STREAMS, TOKEN, stocked
 from tests.cli.test_options import COMMANDS

@@ -18,11 +18,11 @@ import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosedError
 
-from riverbus.edge_messages import Failure
+from riverbus.messages.pusher import Failure
 from tests.clients.test_applications import client_urls
 from tests.kit.cluster import Cluster, running
 from tests.kit.plugin import variation
-from tests.runtime.edge.edges import serving
+from tests.runtime.pusher.edges import serving
 
 HERE = Path(__file__).parent
 INSTALLED = HERE.parents[1] / ".venv-clients/node"

@@ -19,11 +19,11 @@ import pytest
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosedError
 
-from riverbus.core.edge.signatures import sign
-from riverbus.edge_messages import App, Webhook
+from riverbus.core.pusher.signatures import sign
+from riverbus.messages.pusher import App, Webhook
 from tests.clients.test_applications import Application, copy_scripts, go, node, php, python, ruby
 from tests.kit.cluster import Cluster, until
-from tests.runtime.edge.edges import serving
+from tests.runtime.pusher.edges import serving
 
 TIMEOUT_S = 60
 GO = go("pusher")  # cannot end connections

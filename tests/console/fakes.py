@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.console.topics import add_topics
+from riverbus.console.reports import add_topics
 from tests.core.fakes import FakeNode
 
 

@@ -10,9 +10,9 @@ from riverbus.cli.doctor import exit_code
 from riverbus.console.doctor import TROUBLES, examine
 from riverbus.console.facts import Facts, Held
 from riverbus.console.signs import APP_RULE, CHANGE, REPLICAS, UPGRADE
-from riverbus.core.rules import ChannelRule
+from riverbus.core.model.rules import ChannelRule
+from riverbus.core.model.status import GatewayStatus, LostEdge, Usage
 from riverbus.core.sessions.clients import GapTold, Lateness
-from riverbus.core.status import GatewayStatus, LostEdge, Usage
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
 
 

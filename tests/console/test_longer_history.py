@@ -12,9 +12,9 @@ import pytest
 from riverbus.commands import Tear
 from riverbus.console.doctor import examine
 from riverbus.console.facts import Facts
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.ports.writes import submit_one
 from riverbus.core.sessions.clients import GapTold
-from riverbus.core.writes import submit_one
 from riverbus.runtime.config.channel_rules import rules_of
 from riverbus.runtime.config.config import Config
 from tests.core.gateway.one_server import Server

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from riverbus.console import pages
-from riverbus.core.counters import REASONS
+from riverbus.core.model.counters import REASONS
 
 STATIC = Path(pages.__file__).with_name("static")
 

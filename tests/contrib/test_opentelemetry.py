@@ -13,7 +13,7 @@ from opentelemetry import metrics, trace
 import riverbus
 from riverbus import Message, NotAccepted
 from riverbus.contrib.opentelemetry import TRACEPARENT, Telemetry, origin_of, traceparent
-from riverbus.edge_messages import Event
+from riverbus.messages.pusher import Event
 from tests.client.contract import take
 from tests.client.fake_server import fake_cluster, url_of
 

@@ -9,8 +9,8 @@ import pytest
 
 import riverbus
 from riverbus.contrib.pusher import App
-from riverbus.core.edge.signatures import is_authorized
-from riverbus.edge_messages import App as Configured
+from riverbus.core.pusher.signatures import is_authorized
+from riverbus.messages.pusher import App as Configured
 from riverbus.wire.pusher.encoder import read_event, text_of
 
 ENCRYPTION_KEY = bytes([7] * 32)

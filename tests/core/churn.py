@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable
 
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.sessions.session import Session
 from riverbus.limits import MIB, TICK_S
 from riverbus.sim.open_access import OpenAccess

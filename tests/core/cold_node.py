@@ -6,10 +6,10 @@ import msgspec
 
 from riverbus._native import SimTrees
 from riverbus.commands import StoredShare
-from riverbus.console.topics import add_topics
-from riverbus.core.rules import ChannelRule, Rules
-from riverbus.core.storage import Storage
-from riverbus.core.writes import Write
+from riverbus.console.reports import add_topics
+from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.ports.writes import Write
 from tests.core.fakes import FakeNode
 from tests.core.state.test_on_disk import PLENTY, make_cold
 

@@ -18,14 +18,14 @@ from msgspec.structs import replace
 from riverbus.commands import Command, Hello, LevelSet, Publish, plain_name
 from riverbus.commands.fields import encode_fields
 from riverbus.core.access.rules import User, hashed, read_user
+from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.route import Route
 from riverbus.core.engine import Engine
-from riverbus.core.levels import LEVEL
-from riverbus.core.ports import Done, NodeAddress, Topology
-from riverbus.core.relay import Relayer
-from riverbus.core.rules import Rules
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.rules import Rules
+from riverbus.core.ports.interfaces import Done, NodeAddress, Topology
+from riverbus.core.ports.writes import Write, split
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.writes import Write, split
 from riverbus.messages import BusError, Kind
 from riverbus.runtime.embedded.node import NoLinks
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder

@@ -46,7 +46,7 @@ from riverbus.commands import (
     stored_name,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.levels import LEVEL
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.execute import execute
 from riverbus.core.state.keys.expiries import Expiries

@@ -9,9 +9,9 @@ from riverbus._native import Log
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
-from riverbus.core.levels import LEVEL
-from riverbus.core.ports import SnapshotFile
-from riverbus.core.roster import founded
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.membership import founded
+from riverbus.core.ports.interfaces import SnapshotFile
 from riverbus.runtime.embedded.node import NoLinks
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from riverbus.core.levels import LEVEL, LEVEL_MIN
+from riverbus.core.model.levels import LEVEL, LEVEL_MIN
 
 SHAPES = SHIPPED, SHARDED_OLD, SHARDED, OLD = (1, LEVEL), (2, LEVEL_MIN), (2, LEVEL), (1, LEVEL_MIN)
 

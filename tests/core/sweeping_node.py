@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from riverbus.core.levels import LEVEL
-from riverbus.core.storage import Storage
+from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.model.levels import LEVEL
 from riverbus.limits import TICK_S
 from tests.core.fakes import FakeNode, ask
 from tests.core.state.test_on_disk import PLENTY, make_cold

@@ -8,7 +8,7 @@ from collections import Counter
 
 import pytest
 
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.channels import store
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.keyspace import Keyspace

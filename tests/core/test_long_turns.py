@@ -23,7 +23,7 @@ from riverbus.commands import (
     XRange,
     XRead,
 )
-from riverbus.core.levels import LEVEL, LEVEL_MIN
+from riverbus.core.model.levels import LEVEL, LEVEL_MIN
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import words_of

@@ -9,7 +9,7 @@ import pytest
 
 from riverbus._native import RespEncoder
 from riverbus.commands.fields import decode_fields, encode_fields, field_count
-from riverbus.core.run_queue import RunQueue
+from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.sessions.long_replies import StreamingEncoder
 from riverbus.limits import COPIED_FIELDS_MAX, MIB
 from riverbus.messages import XADD, Entries, EntryRun, MessageId, Reply

@@ -10,23 +10,23 @@ import pytest
 
 from riverbus._native import NotYet, Volume
 from riverbus.commands import Attend, Publish
-from riverbus.core.cold_reads import ColdReads
 from riverbus.core.handlers.table import HANDLERS
-from riverbus.core.history import ReadResult
-from riverbus.core.levels import LEVEL
-from riverbus.core.ports import NodeAddress, Topology
-from riverbus.core.presence import Present
-from riverbus.core.queries import IsPresenceFull, LongRead, PresenceMembers
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.loop.cold_reads import ColdReads
+from riverbus.core.loop.timers import Timer
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.presence import Present
+from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.interfaces import NodeAddress, Topology
+from riverbus.core.ports.queries import IsPresenceFull, LongRead, PresenceMembers
+from riverbus.core.ports.view import ClusterView
+from riverbus.core.ports.writes import hand_out
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.timers import Timer
-from riverbus.core.view import ClusterView
-from riverbus.core.writes import hand_out
-from riverbus.edge_messages import Quit
 from riverbus.messages import PUBLISH, Message, MessageId
-from tests.core.edge.attending import LISTED, Page
-from tests.core.edge.browser import Browser, edge_of, say
+from riverbus.messages.pusher import Quit
 from tests.core.fakes import FakeAccess, FakeClient, ask, error_text
+from tests.core.pusher.attending import LISTED, Page
+from tests.core.pusher.browser import Browser, edge_of, say
 
 
 class ListHistory:
@@ -135,7 +135,7 @@ def worker():
 
 
 def test_the_clients_side_loads_no_state_machine():
-    code = "import sys, riverbus.core.sessions.registry, riverbus.core.edge.edge; print(*sys.modules)"
+    code = "import sys, riverbus.core.sessions.registry, riverbus.core.pusher.service; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True)
     assert "riverbus.core.delivery.fanout" in loaded
     assert "riverbus.core.state" not in loaded

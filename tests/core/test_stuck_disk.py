@@ -3,12 +3,12 @@
 import pytest
 
 from riverbus import limits
-from riverbus.core.cold_reads import STUCK_REPLY
 from riverbus.core.local.warming import Warmer
+from riverbus.core.loop.cold_reads import STUCK_REPLY
 from tests.core.delivery.durable.test_connection import messages
-from tests.core.edge.browser import Browser, edge_of, say
 from tests.core.fakes import ask, error_text
-from tests.core.test_cold_reads import BODIES, MANY, commands, filled
+from tests.core.loop.test_cold_reads import BODIES, MANY, commands, filled
+from tests.core.pusher.browser import Browser, edge_of, say
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from pydantic import BaseModel
 from typer.main import get_command
 
 from riverbus.cli.main import app
-from riverbus.core.counters import REASONS
-from riverbus.core.levels import RELEASES
+from riverbus.core.model.counters import REASONS
+from riverbus.core.model.levels import RELEASES
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.config.config import Config
 from riverbus.wire.redis.table import ROWS

@@ -16,11 +16,11 @@ from pathlib import Path
 import httpx
 import pytest
 
-from riverbus.edge_messages import App
 from riverbus.limits import EDGE_REQUESTS_MAX, MIB
+from riverbus.messages.pusher import App
 from riverbus.runtime.config.apps import BUILT_IN
 from tests.kit.cluster import Node, running, until
-from tests.runtime.edge.serving import Backend
+from tests.runtime.pusher.serving import Backend
 
 pytestmark = pytest.mark.full
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from websockets.asyncio.client import ClientConnection, connect
 
-from riverbus.core.edge.signatures import sign
+from riverbus.core.pusher.signatures import sign
 from tests.kit.cluster import READY_S, Node, running, until
 from tests.kit.plugin import variation
 

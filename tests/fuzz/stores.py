@@ -11,7 +11,7 @@ from typing import Annotated, NamedTuple, Protocol
 from annotated_types import Interval
 from hypothesis import strategies as st
 
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.fuzz import earlier, hint

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from riverbus._native import Volume
 from riverbus.commands import Tear
-from riverbus.core.rules import Rules, rules_to_bytes
+from riverbus.core.model.rules import Rules, rules_to_bytes
 from riverbus.core.state.backup import BackupWriter, Header, Section
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine

@@ -107,11 +107,11 @@ from riverbus.commands import (
     stored_name,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.levels import Levels
-from riverbus.core.roster import NodeFacts, founded, to_bytes
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.levels import Levels
+from riverbus.core.model.membership import NodeFacts, founded, to_bytes
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import Kind, MessageId
-from riverbus.peer_messages import (
+from riverbus.messages.peer import (
     Answer,
     Ask,
     CheckedForward,
@@ -131,7 +131,7 @@ from riverbus.peer_messages import (
     SubscriberCounts,
     WatchCounts,
 )
-from riverbus.wire.peers.frame_nouns import (
+from riverbus.wire.peers.frame_types import (
     Accepted,
     BulkChunk,
     BulkMissing,

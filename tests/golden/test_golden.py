@@ -17,8 +17,8 @@ import riverbus
 from riverbus._native import Run, Volume
 from riverbus.commands import HGetAll, LRange, SMembers, Transaction, Ttl, XLen, XPending, ZMScore, ZRange
 from riverbus.commands.sorted_sets import RangeEnd
-from riverbus.core.levels import KNOWN_GUARDS
-from riverbus.core.rules import Rules
+from riverbus.core.model.levels import KNOWN_GUARDS
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.core.state.entries import decode_entry
 from riverbus.core.state.machine import StateMachine
@@ -28,7 +28,7 @@ from riverbus.core.state.restore import Restore
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, Totals
 from riverbus.core.state.snapshot.writer import FRAME, RECORD, RECORD_END
 from riverbus.messages import ID_MAX, ID_MIN
-from riverbus.wire.peers.frame_nouns import Frame, OtherVersion
+from riverbus.wire.peers.frame_types import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain

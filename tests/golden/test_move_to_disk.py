@@ -8,7 +8,7 @@ import pytest
 
 import riverbus
 from riverbus.commands import Keys, Ttl, XInfoStream
-from riverbus.core.levels import ON_DISK
+from riverbus.core.model.levels import ON_DISK
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.disk.restore import restore

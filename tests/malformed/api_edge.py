@@ -10,7 +10,7 @@ from collections.abc import Callable
 from hashlib import md5
 from random import Random
 
-from riverbus.core.edge.signatures import sign
+from riverbus.core.pusher.signatures import sign
 from tests.core.fakes import START_MS
 from tests.malformed.edge_world import APP, World
 from tests.malformed.http_edge import HEADERS, MUTATIONS, statuses

@@ -17,8 +17,8 @@ MODULES = (
     "wire/redis/inline.py", "wire/redis/protocol.py", "wire/redis/table.py", "wire/redis/pubsub.py",
     "wire/redis/connection.py", "wire/redis/parsing.py", "wire/peers/frames.py", "runtime/peers/handshake.py",
     "runtime/peers/connection.py", "runtime/admin/server.py", "core/state/entries.py", "core/state/restore.py",
-    "core/sessions/session.py", "core/sessions/pipeline.py", "runtime/edge/api.py", "runtime/edge/server.py",
-    "core/edge/publishing.py", "core/edge/subscribing.py", "core/edge/client_events.py", "wire/pusher/reading.py",
+    "core/sessions/session.py", "core/sessions/pipeline.py", "runtime/pusher/api.py", "runtime/pusher/server.py",
+    "core/pusher/publishing.py", "core/pusher/subscribing.py", "core/pusher/client_events.py", "wire/pusher/reading.py",
 )  # fmt: skip
 
 

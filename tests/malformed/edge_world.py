@@ -12,9 +12,9 @@ from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
-from riverbus.core.rules import ChannelRule, Rules
-from riverbus.edge_messages import App
-from riverbus.runtime.edge.server import EdgeServer
+from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.messages.pusher import App
+from riverbus.runtime.pusher.server import EdgeServer
 from riverbus.runtime.turn import Turn
 from tests.core.fakes import FakeNode
 from tests.core.shapes import SHAPES

@@ -17,7 +17,7 @@ from random import Random
 from xxhash import xxh3_64_intdigest
 
 from riverbus.commands.fields import encode_fields
-from riverbus.core.rules import ChannelRule, Rules, rules_to_bytes
+from riverbus.core.model.rules import ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_batch, decode_entry, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore

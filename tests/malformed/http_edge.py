@@ -15,10 +15,10 @@ from collections.abc import AsyncGenerator, Callable, Mapping
 from random import Random
 from typing import Any
 
-from riverbus.core.changes import Edit
-from riverbus.core.roster import NodeFacts, Refusal
+from riverbus.core.cluster.changes import Edit
+from riverbus.core.model.membership import NodeFacts, Refusal
 from riverbus.messages import MessageId, NotAccepted
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 from riverbus.runtime.admin.server import AdminServer
 from riverbus.runtime.reload import Reloaded
 from tests.malformed.mutations import BYTES, Mutation, mutate, pick, splice

@@ -14,8 +14,8 @@ from random import Random
 from websockets.frames import Frame, Opcode
 
 from riverbus.commands import Publish
-from riverbus.core.edge.signatures import sign
-from riverbus.core.writes import submit_one
+from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher.signatures import sign
 from riverbus.messages import Kind
 from tests.malformed.driver import kind_of
 from tests.malformed.edge_world import APP, World

@@ -17,8 +17,8 @@ from pathlib import Path
 from random import Random
 from typing import Any, cast
 
-from riverbus.core.roster import Roster, founded, to_bytes
-from riverbus.peer_messages import (
+from riverbus.core.model.membership import Roster, founded, to_bytes
+from riverbus.messages.peer import (
     Answer,
     Ask,
     CheckedForward,
@@ -42,7 +42,7 @@ from riverbus.runtime.peers import link
 from riverbus.runtime.peers import links as peers
 from riverbus.runtime.peers.connection import PeerConnection
 from riverbus.runtime.peers.handshake import Handshake, State, hello_of, judge
-from riverbus.wire.peers.frame_nouns import (
+from riverbus.wire.peers.frame_types import (
     Accepted,
     BulkChunk,
     BulkMissing,

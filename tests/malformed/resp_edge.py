@@ -15,7 +15,7 @@ import hiredis
 
 from riverbus.client.connection import encode_command
 from riverbus.commands import Command, Malformed
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.limits import COMMAND_BYTES_MAX
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.protocol import RedisProtocol

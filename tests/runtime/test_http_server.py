@@ -26,9 +26,9 @@ from riverbus.runtime.security.tls import Certificates, Gate
 from tests.kit.cluster import until
 from tests.kit.half_close import half_closed
 from tests.runtime.certificates import Authority
-from tests.runtime.edge.edges import serving
-from tests.runtime.edge.serving import Backend
-from tests.runtime.edge.test_pace import UPGRADE
+from tests.runtime.pusher.edges import serving
+from tests.runtime.pusher.serving import Backend
+from tests.runtime.pusher.test_pace import UPGRADE
 
 pytestmark = pytest.mark.usefixtures("no_loop_errors")
 

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus.core.consensus import clocks
-from riverbus.core.history import ReadResult
-from riverbus.core.state.channels.tears import Tears
+from riverbus.core.ports.history import ReadResult
+from riverbus.core.state.channels.restore_gaps import Tears
 from riverbus.messages import MessageId
 from riverbus.sim.swarm import BACKUP, Window
 from tests.sim.mutants import Mutant

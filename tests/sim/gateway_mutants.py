@@ -13,14 +13,14 @@ from riverbus import limits
 from riverbus.core.consensus.intake import Intake
 from riverbus.core.feeds.cursor import FeedCursor
 from riverbus.core.feeds.feed import Feed
-from riverbus.core.feeds.lives import Lives
+from riverbus.core.feeds.liveness import Lives
 from riverbus.core.feeds.watches import Watches
 from riverbus.core.gateway import history
 from riverbus.core.gateway.follower import Follower
 from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.gateway.route import GatewayRoute
-from riverbus.feed_messages import Sync
+from riverbus.messages.feed import Sync
 from riverbus.sim.swarm import Weather, Window
 from tests.sim.mutants import Mutant
 

@@ -4,12 +4,12 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus._native import Archive
-from riverbus.core.consensus.history.erasure import Erasure
 from riverbus.core.consensus.prefetch import Prefetcher
 from riverbus.core.consensus.snapshot_keeper import SnapshotKeeper
-from riverbus.core.rules import DISK
+from riverbus.core.model.rules import DISK
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.keys.disk_keys import DiskKeys
+from riverbus.core.storage.history.erasure import Erasure
 from riverbus.limits import GIB
 from riverbus.sim.swarm import Window
 from tests.sim.mutants import Mutant

@@ -9,15 +9,15 @@ from unittest.mock import patch
 
 from riverbus._native import ENTRY_CONF_CHANGE, Log, Raft
 from riverbus.commands import RosterSet
-from riverbus.core import regrouping
+from riverbus.core.cluster import regrouping
+from riverbus.core.cluster.drain import Leaving
+from riverbus.core.consensus.conf_change import ConfChange, RaftGroup, Ripeness, Transfer, Want, next_step
 from riverbus.core.consensus.members import Electorate
-from riverbus.core.consensus.membership import ConfChange, RaftGroup, Ripeness, Transfer, Want, next_step
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
-from riverbus.core.leaving import Leaving
-from riverbus.core.roster import Roster, from_bytes
+from riverbus.core.model.membership import Roster, from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.peer_messages import PeerMessage, RaftMessage
+from riverbus.messages.peer import PeerMessage, RaftMessage
 from riverbus.sim.disk import Disk
 from riverbus.sim.network import SimLinks
 from riverbus.sim.swarm import LEAVING_KINDS, Weather, Window

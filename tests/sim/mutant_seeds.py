@@ -18,13 +18,13 @@ from riverbus.sim.world import Options
 from tests.sim.backup_mutants import BACKUP_MUTANTS
 from tests.sim.collection_mutants import COLLECTION_MUTANTS
 from tests.sim.durable_mutants import DURABLE_MUTANTS
-from tests.sim.edge_mutants import EDGE_MUTANTS
 from tests.sim.gateway_mutants import GATEWAY_MUTANTS
 from tests.sim.group_mutants import GROUP_MUTANTS
 from tests.sim.history_mutants import HISTORY_MUTANTS
 from tests.sim.member_mutants import MEMBER_MUTANTS
 from tests.sim.memory_mutants import MEMORY_MUTANTS
 from tests.sim.mutants import MUTANTS, NO_DISK
+from tests.sim.pusher_mutants import EDGE_MUTANTS
 from tests.sim.transaction_mutants import TRANSACTION_MUTANTS
 from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
 

@@ -24,16 +24,16 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.route import Route, Target
 from riverbus.core.consensus.tickets import SEQ_MASK
 from riverbus.core.engine import Engine
-from riverbus.core.history import ReadResult
-from riverbus.core.results import BatchResult
+from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.results import BatchResult
+from riverbus.core.ports.writes import Write
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
-from riverbus.core.writes import Write
 from riverbus.limits import LINGER_S
 from riverbus.messages import Message, MessageId, NotAccepted, Repeated
-from riverbus.peer_messages import CheckedForward, PeerMessage, RaftMessage
+from riverbus.messages.peer import CheckedForward, PeerMessage, RaftMessage
 from riverbus.sim.disk import Disk
 from riverbus.sim.identity import SimIdentity
 from riverbus.sim.network import SimLinks

@@ -7,8 +7,8 @@ from collections import defaultdict
 import pytest
 
 from riverbus.core.consensus.agreement import Agreement
-from riverbus.core.consensus.budget import Capacity, fitted_budget
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.budget import Capacity, fitted_budget
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.sim.scenario import Story
 from tests.sim.test_retention import engines, length, publish
 
@@ -24,7 +24,7 @@ def capacities(monkeypatch):
         made._state(settings)
         return made
 
-    monkeypatch.setattr("riverbus.core.upkeep.Agreement", agreement)
+    monkeypatch.setattr("riverbus.core.cluster.maintenance.Agreement", agreement)
     return found
 
 

@@ -1,7 +1,7 @@
 """R1 accepts a cluster that loses frames of subscriber counts, and finds one that does not send them."""
 
-from riverbus.core.interest import CountSender
-from riverbus.peer_messages import SubscriberCounts
+from riverbus.core.cluster.interest import CountSender
+from riverbus.messages.peer import SubscriberCounts
 from riverbus.sim.world import Options, World
 
 OPTIONS = Options(7, nodes=3, chaos_s=2.0, has_faults=False, changes={"has_upgrade": False, "heals_all_at_once": True})

@@ -16,11 +16,11 @@ from typing import Any
 import pytest
 
 from riverbus.commands import Subscribe
-from riverbus.core.delivery.topics import Told, joined
-from riverbus.core.explain import answers
-from riverbus.core.explain.explain import id_of
-from riverbus.core.explain.following import Answers, counts_of
-from riverbus.core.explain.life import Life, life_of
+from riverbus.core.delivery.reports import Told, joined
+from riverbus.core.observe.explain import answers
+from riverbus.core.observe.explain.explain import id_of
+from riverbus.core.observe.explain.following import Answers, counts_of
+from riverbus.core.observe.explain.timeline import Life, life_of
 from riverbus.messages import ErrorReply, MessageId
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.node import SimNode

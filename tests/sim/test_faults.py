@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from riverbus._native import LogDamaged, Raft
-from riverbus.peer_messages import Ask, Health, PeerMessage
+from riverbus.messages.peer import Ask, Health, PeerMessage
 from riverbus.sim.clients import SimConnection
 from riverbus.sim.disk import Disk
 from riverbus.sim.faults import Faults

@@ -9,8 +9,8 @@ from riverbus import limits
 from riverbus._native import HistoryDamaged, SimTrees
 from riverbus.commands import StoredShare, XAdd
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.levels import LEVEL
-from riverbus.core.rules import MEMORY, Rules
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.rules import MEMORY, Rules
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.sim.history_checker import inspected

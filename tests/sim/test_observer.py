@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from riverbus._native import FOLLOWER, LEADER
-from riverbus.core.results import AppliedEntry
+from riverbus.core.ports.results import AppliedEntry
 from riverbus.sim.observer import LogState, Observer
 
 NOTHING = AppliedEntry(0, [])

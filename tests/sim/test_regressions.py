@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from riverbus.core.consensus.snapshot_keeper import SnapshotKeeper
-from riverbus.peer_messages import Health, PeerMessage, RaftMessage
+from riverbus.messages.peer import Health, PeerMessage, RaftMessage
 from riverbus.sim.campaign import run_seed
 from riverbus.sim.scenario import Story
 from riverbus.sim.world import Options

@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from riverbus import limits
-from riverbus.core.consensus.history.repair import Repair
+from riverbus.core.storage.history.repair import Repair
 from riverbus.messages import ID_MAX, ID_MIN
 from tests.sim.test_budget import after
 from tests.sim.test_history import leaders, three_nodes

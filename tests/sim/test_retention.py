@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.consensus.shares import fair_level
 from riverbus.core.engine import Engine
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.storage.shares import fair_level
 from riverbus.sim.scenario import Story
 
 SHARDS = 4

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.levels import LEVEL
+from riverbus.core.model.levels import LEVEL
 from riverbus.sim.world import Options, World
 
 

@@ -6,22 +6,22 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from riverbus.core import changes, leaving, upkeep
-from riverbus.core.roster import Roster
+from riverbus.core.cluster import changes, drain, maintenance
+from riverbus.core.model.membership import Roster
 from tests.sim.mutants import Mutant
 
 
 @contextmanager
 def roster_before_its_level() -> Iterator[None]:
     """A node that stops, or an operator, changes the roster whatever the level."""
-    with patch.object(changes, "ROSTER", 0), patch.object(leaving, "ROSTER", 0):
+    with patch.object(changes, "ROSTER", 0), patch.object(drain, "ROSTER", 0):
         yield
 
 
 @contextmanager
 def stage_before_its_level() -> Iterator[None]:
     """A node tells nodes of the old release in which stage of its life it is."""
-    with patch.object(upkeep, "ROSTER", 0):
+    with patch.object(maintenance, "ROSTER", 0):
         yield
 
 

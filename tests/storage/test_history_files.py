@@ -10,7 +10,7 @@ import pytest
 from riverbus import system
 from riverbus._native import HistoryDamaged, Volume
 from riverbus.commands import StoredShare
-from riverbus.core.levels import LEVEL
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import restore_all
 from riverbus.limits import KIB, MIB

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from importlib import metadata
 
-from riverbus.core import levels
+from riverbus.core.model import levels
 
 RELEASE = "0.99.0"
 

@@ -20,7 +20,7 @@ import pytest
 
 import riverbus
 from benchmarks.harness import processor_time, steal_since
-from riverbus.core.levels import LEVEL
+from riverbus.core.model.levels import LEVEL
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX
 from tests.faults.workload import History, assert_nothing_lost, publishing
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, supervised

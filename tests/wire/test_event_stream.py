@@ -9,8 +9,8 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus.edge_messages import Failure, Told
 from riverbus.messages import ID_MIN, MessageId
+from riverbus.messages.pusher import Failure, Told
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.pusher.encoder import read_event, text_of
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from riverbus.core.counters import Counters
-from riverbus.core.status import SessionsStatus, ShardStatus, Status
+from riverbus.core.model.counters import Counters
+from riverbus.core.model.status import SessionsStatus, ShardStatus, Status
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.turn import Histogram
 from tools.reference.markdown import code, table

@@ -32,7 +32,7 @@ pub const RECORD: u8 = b'r';
 pub const SUMMARY: u8 = b's';
 pub const PRESENT: &[u8] = &[1];
 
-/// As in commands/databases.py and core/slots.py.
+/// As in commands/databases.py and core/model/slots.py.
 const APART_PREFIX: &[u8] = b"__riverbus__:db00:";
 const PARTITIONS: u32 = 1024;
 /// Only a single message makes a row much larger.

@@ -42,7 +42,7 @@ pub struct Groups {
 
 fn message_class(py: Python<'_>) -> PyResult<&Bound<'_, PyType>> {
     static CLASS: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-    CLASS.import(py, "riverbus.peer_messages", "RaftMessage")
+    CLASS.import(py, "riverbus.messages.peer", "RaftMessage")
 }
 
 /// A snapshot has to be fetched first, and a node that recovers takes no part in elections.

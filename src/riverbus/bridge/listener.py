@@ -15,7 +15,7 @@ from typing import Any
 from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command
 from riverbus.client.dialer import Dialer
-from riverbus.client.nouns import ConnectionLost, Refused, Unreachable
+from riverbus.client.values import ConnectionLost, Refused, Unreachable
 from riverbus.messages import BusError
 
 HEARTBEAT_S = 0.2  # a lost connection is known to have worked so long ago

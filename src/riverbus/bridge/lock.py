@@ -19,7 +19,7 @@ import msgspec
 
 from riverbus.client.connection import Connection, encode_command
 from riverbus.client.dialer import Dialer
-from riverbus.client.nouns import ConnectionLost
+from riverbus.client.values import ConnectionLost
 from riverbus.messages import BusError
 
 RENEW_S = 1.0

@@ -26,7 +26,7 @@ from riverbus.client.bus import Bus
 from riverbus.client.commander import ONCE_S_MAX, Backoff
 from riverbus.client.connection import Connection, encode_command
 from riverbus.client.dialer import AnyNodeDialer, SocketDialer
-from riverbus.client.nouns import ConnectionLost, Refused
+from riverbus.client.values import ConnectionLost, Refused
 from riverbus.limits import BRIDGE_HELD_BYTES_MAX, BRIDGE_HELD_HIGH_BYTES, BRIDGE_HELD_LOW_BYTES
 from riverbus.messages import BusError
 

@@ -14,7 +14,7 @@ from riverbus.bridge.lock import Lock
 from riverbus.client.address import Address
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import AnyNodeDialer
-from riverbus.client.nouns import Unreachable
+from riverbus.client.values import Unreachable
 
 
 class Place(NamedTuple):

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from riverbus.bridge.collections import CollectionUse
 from riverbus.bridge.redis_servers import BRIDGES, NotKnown, Survey, client_list, is_of_servers
 from riverbus.client.connection import Connection, encode_command
-from riverbus.client.nouns import ConnectionLost
+from riverbus.client.values import ConnectionLost
 from riverbus.messages import BusError
 
 PUBLISHING = frozenset({"publish", "spublish", "xadd"})

@@ -14,7 +14,7 @@ from time import monotonic
 from riverbus.client.address import Address
 from riverbus.client.connection import Connection, encode_command
 from riverbus.client.dialer import SocketDialer
-from riverbus.client.nouns import ConnectionLost, Refused
+from riverbus.client.values import ConnectionLost, Refused
 from riverbus.messages import BusError
 
 ASKED_AT_ONCE = 16

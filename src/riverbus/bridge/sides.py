@@ -21,7 +21,7 @@ from riverbus.client.bus import Bus
 from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command
 from riverbus.client.dialer import Dialer
-from riverbus.client.nouns import ConnectionLost, PartlyPublished, Refused
+from riverbus.client.values import ConnectionLost, PartlyPublished, Refused
 from riverbus.limits import PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import BusError, OutcomeUnknown
 

@@ -22,7 +22,7 @@ from riverbus.bridge.verdict import name_as_text
 from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command, reply_error
 from riverbus.client.dialer import Dialer
-from riverbus.client.nouns import ConnectionLost, Refused, id_from_bytes
+from riverbus.client.values import ConnectionLost, Refused, id_from_bytes
 from riverbus.messages import BusError
 
 REDIS, RIVERBUS = SIDES = (0, 1)

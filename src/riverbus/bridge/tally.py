@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from riverbus.client.nouns import id_from_bytes
+from riverbus.client.values import id_from_bytes
 from riverbus.messages import ID_MIN, MessageId
 
 

@@ -188,7 +188,7 @@ class Cluster:
         return lonely, () if lonely else list(dict.fromkeys(problems))
 
     async def about(self, topic: str, given: Mapping[str, str]) -> Mapping[str, Any]:
-        """What the nodes tell about a topic (core/delivery/topics.py). Raises NoAnswer.
+        """What the nodes tell about a topic (core/delivery/reports.py). Raises NoAnswer.
 
         A node that is cut off from others does not know whether they live. So if one is missing in the first answer,
         all places are asked, and what they tell is joined.

@@ -276,7 +276,7 @@ def salvage(
 
 
 def _tell_missing(salvaged: Salvage) -> None:
-    from riverbus.core.roster import name_of
+    from riverbus.core.model.membership import name_of
 
     missing = ", ".join(map(name_of, salvaged.missing)) or "none"
     output.errors.print(f"missing voters: {missing} ({len(salvaged.missing)} of {len(salvaged.voters)})")

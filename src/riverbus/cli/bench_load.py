@@ -17,7 +17,7 @@ from typing import cast
 
 from riverbus.client.address import Address
 from riverbus.client.connection import Connection, encode_command
-from riverbus.client.nouns import ConnectionLost
+from riverbus.client.values import ConnectionLost
 from riverbus.messages import BusError
 
 STALL_S = 10.0

@@ -29,7 +29,7 @@ from riverbus.cli.client_options import (
 )
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey, source_of
 from riverbus.client.address import Address, parse_url
-from riverbus.client.nouns import Unreachable
+from riverbus.client.values import Unreachable
 from riverbus.runtime.config.units import format_duration, parse_duration
 
 if TYPE_CHECKING:

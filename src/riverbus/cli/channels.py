@@ -14,7 +14,7 @@ from riverbus.cli import output
 from riverbus.cli.admin_client import patience_of
 from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Login, Password, PasswordFile, Url, User, run
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
-from riverbus.client.nouns import id_from
+from riverbus.client.values import id_from
 from riverbus.quoting import shell_word
 from riverbus.runtime.config.units import format_bytes
 

@@ -13,7 +13,7 @@ import uvloop
 
 from riverbus.cli import output
 from riverbus.cli.options import TlsFiles, secret_in, source_of
-from riverbus.client.nouns import Refused
+from riverbus.client.values import Refused
 from riverbus.messages import NotAccepted
 
 URL_VARIABLE = "RIVERBUS_URL"

@@ -38,7 +38,7 @@ async def _serve(cluster: Cluster, port: int) -> None:
     import httpx
 
     from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Place
-    from riverbus.runtime.admin.doors import Door
+    from riverbus.runtime.admin.guards import Door
     from riverbus.runtime.admin.local_socket import named_in
 
     if not cluster.token and isinstance(cluster.places[0], Address):

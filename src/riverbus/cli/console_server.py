@@ -15,7 +15,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from riverbus.console import pages
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 from riverbus.runtime.admin.operating import BODY_BYTES_MAX
 from riverbus.runtime.asgi import asgi_server
 from riverbus.runtime.config.units import Address

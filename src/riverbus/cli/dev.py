@@ -209,7 +209,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
 
 def _console(members: list[Node], token: str) -> DevConsole:
     from riverbus.cli.dev_console import DevConsole  # a tenth of a second, in which the nodes start already
-    from riverbus.runtime.admin.doors import Door
+    from riverbus.runtime.admin.guards import Door
 
     return DevConsole(members, Door(members[0].token, token), members[0].tls)
 

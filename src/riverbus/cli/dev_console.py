@@ -16,7 +16,7 @@ from starlette.routing import Route
 from riverbus.cli import output
 from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Place, refused
 from riverbus.cli.dev_node import CHANGES, Node
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 
 
 class DevConsole(ConsoleServer):

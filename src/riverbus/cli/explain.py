@@ -12,8 +12,8 @@ import typer
 from riverbus.cli import output
 from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, Token, TokenFile
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
-from riverbus.core.delivery.topics import shown
-from riverbus.core.explain.answers import Brief, Following, Life, Newest, RefusedTo, described
+from riverbus.core.delivery.reports import shown
+from riverbus.core.observe.explain.answers import Brief, Following, Life, Newest, RefusedTo, described
 from riverbus.runtime.admin.answers import ByNode
 
 T = TypeVar("T")

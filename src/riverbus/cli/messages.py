@@ -7,7 +7,7 @@ from typing import Any
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.client.nouns import Gap, Message
+from riverbus.client.values import Gap, Message
 
 
 def print_message(message: Message, json: bool) -> None:

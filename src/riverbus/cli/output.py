@@ -130,7 +130,7 @@ def payload_fields(payload: bytes) -> dict[str, str]:
 
 
 def named(field: str, name: str | None) -> dict[str, str | None]:
-    """A channel's name for JSON. A name that is not UTF-8 has surrogates (client/nouns.py `name_from_bytes`)."""
+    """A channel's name for JSON. A name that is not UTF-8 has surrogates (client/values.py `name_from_bytes`)."""
     return {field: None} if name is None else {**_text_or_base64(field, name.encode("utf-8", "surrogateescape"))}
 
 

@@ -126,7 +126,7 @@ def run(config: Config, reread: Callable[[], Config]) -> None:
     from riverbus.runtime.disk.identity import IdentityError
     from riverbus.runtime.node import NodeFailure
     from riverbus.runtime.node import serve as serve_node
-    from riverbus.runtime.peers.knocking import Removed
+    from riverbus.runtime.peers.joining import Removed
 
     log = logs.get("process")
     os.umask(0o077)  # a library creates the log's files, with the mode that the process allows

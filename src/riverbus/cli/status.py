@@ -15,8 +15,8 @@ from rich.text import Text
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, Credentials, Place, Token, TokenFile, ask, shaped
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
-from riverbus.core.roster import name_of
-from riverbus.core.status import GatewayStatus, ShardStatus, Status
+from riverbus.core.model.membership import name_of
+from riverbus.core.model.status import GatewayStatus, ShardStatus, Status
 from riverbus.runtime.config.units import format_bytes
 
 ADMIN_DEFAULT = "127.0.0.1:9601"

@@ -12,8 +12,8 @@ from riverbus.cli import output
 from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Login, Password, PasswordFile, Url, User, run
 from riverbus.cli.messages import print_gap, print_message
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
-from riverbus.client.nouns import Gap, Message
 from riverbus.client.subscription import Subscription
+from riverbus.client.values import Gap, Message
 
 LOSS_S = 1.0  # a change to another node takes less
 

@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from riverbus.cli.trace_records import Applied, NodeTrace, enclosing, next_after, rounds, trips
-from riverbus.core.roster import name_of
+from riverbus.core.model.membership import name_of
 from riverbus.runtime.tracing.records import FIELDS, Queue, Reason, Record, Step
 
 Event: TypeAlias = dict[str, Any]

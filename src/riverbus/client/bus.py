@@ -24,7 +24,10 @@ from riverbus.client.history import Position, read_channel, read_history
 from riverbus.client.hub import Hub
 from riverbus.client.items import GapChoice
 from riverbus.client.lifetime import until_loop_ends
-from riverbus.client.nouns import (
+from riverbus.client.observer import Observer, tell
+from riverbus.client.publisher import Publisher
+from riverbus.client.subscription import Subscription
+from riverbus.client.values import (
     Body,
     Gap,
     Message,
@@ -38,9 +41,6 @@ from riverbus.client.nouns import (
     name_to_bytes,
     pattern_to_bytes,
 )
-from riverbus.client.observer import Observer, tell
-from riverbus.client.publisher import Publisher
-from riverbus.client.subscription import Subscription
 from riverbus.messages import MessageId
 
 T = TypeVar("T")

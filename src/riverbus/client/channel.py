@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar, cast, overload
 
-from riverbus.client.nouns import Body, Message, Name, Undecodable, channel_to_bytes, payload_to_bytes
+from riverbus.client.values import Body, Message, Name, Undecodable, channel_to_bytes, payload_to_bytes
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm

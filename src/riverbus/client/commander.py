@@ -19,8 +19,8 @@ from typing import Any, cast
 
 from riverbus.client.connection import STOPPING, Connection
 from riverbus.client.dialer import Dialer
-from riverbus.client.nouns import ConnectionLost, Ended, Unreachable, reason_of
 from riverbus.client.observer import Failover, Observer, tell_failover
+from riverbus.client.values import ConnectionLost, Ended, Unreachable, reason_of
 from riverbus.limits import CLIENT_BACKOFF_MAX_S, CLIENT_BACKOFF_MIN_S, CLIENT_INFLIGHT_BYTES_MAX, PUBLISH_KEYS_MS
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, OutOfMemory, Overloaded
 

@@ -18,7 +18,7 @@ from typing import Any, cast
 
 import hiredis
 
-from riverbus.client.nouns import ConnectionLost, error_from_reply
+from riverbus.client.values import ConnectionLost, error_from_reply
 
 STOPPING = "the node is about to stop"  # why a connection ended, if the node had said so
 CONFIRMATIONS = frozenset({b"bus.subscribe", b"bus.unsubscribe", b"subscribe", b"psubscribe", b"punsubscribe"})

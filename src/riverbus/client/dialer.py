@@ -24,7 +24,7 @@ from typing import Protocol
 
 from riverbus.client.address import Address
 from riverbus.client.connection import Connection, PushHandler, handshake
-from riverbus.client.nouns import ConnectionLost, Ended
+from riverbus.client.values import ConnectionLost, Ended
 
 CONNECT_TIMEOUT_S = 2.0  # for one node: a machine that is switched off never answers
 TLS_TIMEOUT_S = 1.5  # for the TLS handshake: a port without TLS may wait for more input

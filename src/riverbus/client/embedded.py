@@ -16,7 +16,7 @@ from riverbus.client.bus import Bus
 from riverbus.client.connection import Connection, PushHandler, handshake
 from riverbus.client.installation import remedy
 from riverbus.client.lifetime import Home, until_loop_ends
-from riverbus.client.nouns import ConnectionLost, Ended
+from riverbus.client.values import ConnectionLost, Ended
 
 try:
     from riverbus.runtime.config.config import Config, load

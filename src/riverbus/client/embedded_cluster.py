@@ -19,7 +19,7 @@ from riverbus.client.bus import Bus
 from riverbus.client.connection import Connection, PushHandler
 from riverbus.client.embedded import configuration, dial_node
 from riverbus.client.lifetime import until_loop_ends
-from riverbus.client.nouns import name_to_bytes
+from riverbus.client.values import name_to_bytes
 from riverbus.runtime.embedded import cluster as embedded_cluster
 
 NODES_DEFAULT = 3

@@ -25,7 +25,7 @@ from riverbus.client.dialer import program_name
 from riverbus.client.history import Position, message_of
 from riverbus.client.items import Item, Items
 from riverbus.client.lifetime import Home
-from riverbus.client.nouns import Message, Name, Refused, Unreachable, id_from, log_gap, logger, name_from_bytes
+from riverbus.client.values import Message, Name, Refused, Unreachable, id_from, log_gap, logger, name_from_bytes
 from riverbus.messages import BusError, MessageId, OutcomeUnknown, Unavailable
 
 if TYPE_CHECKING:

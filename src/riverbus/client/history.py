@@ -6,7 +6,7 @@ from typing import Any, TypeAlias, cast
 
 from riverbus.client.commander import Commander
 from riverbus.client.connection import encode_command
-from riverbus.client.nouns import Message, Refused, id_from, id_from_bytes, name_from_bytes
+from riverbus.client.values import Message, Refused, id_from, id_from_bytes, name_from_bytes
 from riverbus.limits import CLIENT_PAGE_BYTES_TARGET
 from riverbus.messages import MessageId
 

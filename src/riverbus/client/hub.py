@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
 from riverbus.client.channel import Channel, Decode, name_of
 from riverbus.client.items import GapChoice, Item, Items
-from riverbus.client.nouns import Gap, Message, Name, OnGap, Unreachable, id_from, log_gap, name_from_bytes
 from riverbus.client.observer import Observer
 from riverbus.client.subscription import Subscription
+from riverbus.client.values import Gap, Message, Name, OnGap, Unreachable, id_from, log_gap, name_from_bytes
 from riverbus.limits import HUB_READS_MAX, HUB_WINDOW_BYTES_MAX, HUB_WINDOW_COUNT_MAX
 from riverbus.messages import ID_MIN, BusError, MessageId
 

@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Mapping
 from typing import Any, Generic, Literal, Self, TypeAlias, TypeVar, cast
 
 from riverbus.client.channel import Decode, decoded
-from riverbus.client.nouns import Gap, HistoryLost, Message, OnGap, log_gap
 from riverbus.client.observer import Observer, tell
+from riverbus.client.values import Gap, HistoryLost, Message, OnGap, log_gap
 
 Item = TypeVar("Item", bound="Message[Any] | Gap", covariant=True)
 GapChoice: TypeAlias = OnGap | Literal["raise", "yield"]

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, ParamSpec
 
-from riverbus.client.nouns import Gap, Message, logger
+from riverbus.client.values import Gap, Message, logger
 from riverbus.messages import MessageId
 
 P = ParamSpec("P")

@@ -19,7 +19,7 @@ from typing import Any, cast
 
 from riverbus.client.commander import Commander, Retry, Sent
 from riverbus.client.connection import Connection, encode_command, reply_error
-from riverbus.client.nouns import PartlyPublished, Refused, id_from_bytes
+from riverbus.client.values import PartlyPublished, Refused, id_from_bytes
 from riverbus.limits import CLIENT_PLAIN_CHANNELS_MAX, PUBLISH_RUN_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import ID_MIN, BusError, MessageId, OutcomeUnknown
 

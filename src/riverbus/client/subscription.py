@@ -21,7 +21,8 @@ from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command, push_text
 from riverbus.client.dialer import Dialer
 from riverbus.client.items import GapChoice, Item, Items
-from riverbus.client.nouns import (
+from riverbus.client.observer import Failover, Observer, tell_failover
+from riverbus.client.values import (
     ConnectionLost,
     Ended,
     Gap,
@@ -35,7 +36,6 @@ from riverbus.client.nouns import (
     name_from_bytes,
     reason_of,
 )
-from riverbus.client.observer import Failover, Observer, tell_failover
 from riverbus.limits import CLIENT_BUFFER_HIGH_BYTES, CLIENT_BUFFER_LOW_BYTES
 from riverbus.messages import ID_MIN, MessageId, Unavailable
 

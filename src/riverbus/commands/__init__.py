@@ -12,7 +12,6 @@ from riverbus.commands.cluster import *
 from riverbus.commands.connection import *
 from riverbus.commands.databases import *
 from riverbus.commands.durable import *
-from riverbus.commands.edge import *
 from riverbus.commands.facts import *
 from riverbus.commands.groups import *
 from riverbus.commands.hashes import *
@@ -20,6 +19,7 @@ from riverbus.commands.keys import *
 from riverbus.commands.lists import *
 from riverbus.commands.pops import *
 from riverbus.commands.pubsub import *
+from riverbus.commands.pusher import *
 from riverbus.commands.rules import *
 from riverbus.commands.scripts import *
 from riverbus.commands.server import *

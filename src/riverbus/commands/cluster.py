@@ -11,7 +11,7 @@ from typing import NamedTuple
 from riverbus.commands.bounds import Count
 from riverbus.commands.facts import command
 
-REPAIRS = 10  # as in core/levels.py
+REPAIRS = 10  # as in core/model/levels.py
 
 
 @command("", log=94)
@@ -23,7 +23,7 @@ class RosterSet(NamedTuple):
 
 @command("", log=95)
 class LevelSet(NamedTuple):
-    """What this shard's log may hold from now on (core/levels.py). A level never falls. Reply: the level."""
+    """What this shard's log may hold from now on (core/model/levels.py). A level never falls. Reply: the level."""
 
     level: Count
 
@@ -32,7 +32,7 @@ class LevelSet(NamedTuple):
 class Tear(NamedTuple):
     """The shard was restored from a backup. What came after the backup is lost, and its ids must not come again.
 
-    This entry's time is above them all (core/state/channels/tears.py). Reply: 1, or 0 if no tear is due.
+    This entry's time is above them all (core/state/channels/restore_gaps.py). Reply: 1, or 0 if no tear is due.
     """
 
 

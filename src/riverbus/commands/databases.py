@@ -3,7 +3,7 @@
 A key of database 0 stands there under its own name. A key of another one has a prefix in front of its name, which no
 client can send (wire/redis/parsing.py). The session puts it on, as the last thing before a command is carried out, so
 an ACL, MONITOR and a transaction that is being queued see plain names. What shows a key to a client takes it off
-(`plain_name`). Channels are shared by all databases. A key belongs to the same shard in each (core/slots.py).
+(`plain_name`). Channels are shared by all databases. A key belongs to the same shard in each (core/model/slots.py).
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ CommandType = TypeVar("CommandType", bound=type)
 ShardOf: TypeAlias = Callable[[bytes], int]
 
 EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specifications; EXISTS: any grant of the key will do
-AT_HOME, COLLECTIONS, STREAMS_APART, ON_DISK = 3, 8, 8, 9  # the levels that have added commands (core/levels.py)
+AT_HOME, COLLECTIONS, STREAMS_APART, ON_DISK = 3, 8, 8, 9  # the levels that have added commands (core/model/levels.py)
 
 
 class Order(IntEnum):
@@ -58,7 +58,7 @@ class Facts:
     is_for_subscribers: bool  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool  # is not queued by MULTI
     is_followed: bool  # every node acts on it once it is applied (core/sessions/applied.py)
-    cost_us: int  # what it is charged to the turn's budget (core/run_queue.py)
+    cost_us: int  # what it is charged to the turn's budget (core/loop/run_queue.py)
     work: Callable[[Any], int] | None  # to apply it, in small writes (core/state/keys/estimate.py). None: one
 
 

@@ -86,7 +86,7 @@ class RulesCopy(NamedTuple):
 
 @command("", log=93)
 class MemoryShare(NamedTuple):
-    """How much of the node's memory a shard may take from now on (core/consensus/retention.py), in bytes."""
+    """How much of the node's memory a shard may take from now on (core/storage/retention.py), in bytes."""
 
     size: Count
 

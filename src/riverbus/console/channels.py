@@ -1,6 +1,6 @@
 """What the nodes tell of channels: the topics `channels` (a search), `channel` (one of them) and `history`.
 
-Names are text as in core/delivery/topics.py. What clients said is only data here: whoever shows it has to take care.
+Names are text as in core/delivery/reports.py. What clients said is only data here: whoever shows it has to take care.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from riverbus.commands import APART_PREFIX, OTHERS, XInfoGroups
-from riverbus.core.cold_reads import fetching
-from riverbus.core.delivery.topics import Given, name_of_text, text_of
-from riverbus.core.glob import Glob
+from riverbus.core.delivery.reports import Given, name_of_text, text_of
 from riverbus.core.local.state import keyspace_of, machine_of, machines_of
-from riverbus.core.rules import SHARED
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task, slices
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.rules import SHARED
 from riverbus.core.sessions.clients import listeners_of
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.scanning import Scanner
-from riverbus.core.steps import Task, slices
 from riverbus.limits import CHANNELS_FOUND_MAX
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """What whoever looks after a cluster is told of it: the facts that `riverbus doctor` judges and `riverbus top` shows.
 
-Each node tells its own part, by topics (core/delivery/topics.py). Topics that are not here stand beside what they tell:
+Each node tells its own part, by topics (core/delivery/reports.py). Topics that are not here stand beside what they tell:
 `clients`, `busiest` and `gaps` in core/sessions/clients.py, `groups` in core/local/groups.py.
 """
 
@@ -9,8 +9,8 @@ from __future__ import annotations
 import msgspec
 
 from riverbus.core.local.groups import GroupTold
+from riverbus.core.model.status import GatewayStatus, LostEdge
 from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
-from riverbus.core.status import GatewayStatus, LostEdge
 
 
 class Pace(msgspec.Struct, frozen=True, kw_only=True):

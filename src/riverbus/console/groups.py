@@ -8,10 +8,10 @@ from riverbus.commands import XClaim, XInfoConsumers, XPending
 from riverbus.commands.databases import stored_name
 from riverbus.console.channels import number_of, worded
 from riverbus.console.history import id_of
-from riverbus.core.cold_reads import fetching
-from riverbus.core.delivery.topics import Given, name_of_text
+from riverbus.core.delivery.reports import Given, name_of_text
 from riverbus.core.local.state import machine_of
-from riverbus.core.steps import Task
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
 from riverbus.limits import DATABASES, PENDING_SHOWN_MAX
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply
 

@@ -15,11 +15,11 @@ import msgspec
 
 from riverbus.commands.fields import decode_fields
 from riverbus.console.channels import number_of
-from riverbus.core.cold_reads import fetching
-from riverbus.core.delivery.topics import Given, name_of_text, text_of
+from riverbus.core.delivery.reports import Given, name_of_text, text_of
 from riverbus.core.local.state import machine_of
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
 from riverbus.core.state.channels.history import View
-from riverbus.core.steps import Task
 from riverbus.limits import (
     HISTORY_LOOKED_MAX,
     HISTORY_SHOWN_MAX,

@@ -10,9 +10,9 @@ from math import ceil
 
 from msgspec.structs import replace
 
-from riverbus.core.delivery.topics import name_of_text
-from riverbus.core.glob import literal
-from riverbus.core.rules import COMMANDED, CONFIGURED, UNLIMITED, ChannelRule
+from riverbus.core.delivery.reports import name_of_text
+from riverbus.core.model.glob import literal
+from riverbus.core.model.rules import COMMANDED, CONFIGURED, UNLIMITED, ChannelRule
 from riverbus.core.sessions.clients import GapTold
 from riverbus.quoting import redis_word
 from riverbus.units import format_bytes, format_duration

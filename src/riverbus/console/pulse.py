@@ -7,8 +7,8 @@ from collections import deque
 import msgspec
 
 from riverbus.console.channels import number_of
-from riverbus.core.delivery.topics import Given
-from riverbus.core.status import Status
+from riverbus.core.delivery.reports import Given
+from riverbus.core.model.status import Status
 from riverbus.limits import PULSE_SECONDS
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from riverbus.console.facts import Facts, Machine
 from riverbus.console.longer_history import cure_of
-from riverbus.core.delivery.topics import name_of_text
+from riverbus.core.delivery.reports import name_of_text
 from riverbus.core.local.groups import GroupTold
 from riverbus.core.state.streams.apart import MIXED
 from riverbus.quoting import redis_word

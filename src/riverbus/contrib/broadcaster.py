@@ -24,8 +24,8 @@ from broadcaster import BroadcastBackend
 import riverbus
 from riverbus import Gap, MessageId
 from riverbus.client.hub import place_of
-from riverbus.client.nouns import id_from, log_gap
 from riverbus.client.subscription import Subscription
+from riverbus.client.values import id_from, log_gap
 
 __all__ = ["Broadcast", "Event", "RiverbusBackend", "Subscriber", "log_gap"]
 

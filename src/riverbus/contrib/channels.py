@@ -22,8 +22,8 @@ from django.utils.module_loading import import_string
 
 import riverbus
 from riverbus.contrib.buses import Buses
-from riverbus.contrib.channels_nouns import LayerGap, OnGap, Settings, log_gap
 from riverbus.contrib.channels_process import Process
+from riverbus.contrib.channels_settings import LayerGap, OnGap, Settings, log_gap
 
 __all__ = ["ChannelLayer", "LayerGap"]
 

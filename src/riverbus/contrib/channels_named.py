@@ -15,7 +15,7 @@ from channels.exceptions import ChannelFull
 from riverbus import Bus, Gap, Message, MessageId, OutcomeUnknown
 from riverbus.client.group import create_group
 from riverbus.client.subscription import Subscription
-from riverbus.contrib.channels_nouns import Loss, Settings
+from riverbus.contrib.channels_settings import Loss, Settings
 from riverbus.messages import ID_MIN
 
 CLAIM_PAGE = 16  # how many of the oldest messages a receiver reads and tries to claim

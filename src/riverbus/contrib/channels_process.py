@@ -23,8 +23,8 @@ from channels.exceptions import ChannelFull
 from riverbus import Bus, Gap, Message, MessageId, Unreachable
 from riverbus.client.subscription import Subscription
 from riverbus.contrib.channels_named import NamedChannels
-from riverbus.contrib.channels_nouns import LayerGap, Loss, Settings, now_ms
 from riverbus.contrib.channels_queue import ConsumerQueue
+from riverbus.contrib.channels_settings import LayerGap, Loss, Settings, now_ms
 from riverbus.messages import ID_MIN
 
 MESSAGE, GROUP_ADD, GROUP_DISCARD = range(3)  # kinds of messages between processes

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, cast
 
 from riverbus import Bus, MessageId
-from riverbus.contrib.channels_nouns import Loss
+from riverbus.contrib.channels_settings import Loss
 from riverbus.messages import ID_MIN
 
 

@@ -18,7 +18,7 @@ from opentelemetry.context import Context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from riverbus import Failover, Gap, Message, MessageId, Observer
-from riverbus.edge_messages import Event
+from riverbus.messages.pusher import Event
 
 SYSTEM = {"messaging.system": "riverbus"}
 TRACEPARENT = "traceparent"

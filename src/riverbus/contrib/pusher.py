@@ -19,9 +19,9 @@ from typing import Any
 import msgspec
 
 import riverbus
-from riverbus.edge_messages import RESERVED_EVENTS, SOCKET_ID, Event, is_target
 from riverbus.limits import PAGE_EVENT_LENGTH_MAX
 from riverbus.messages import MessageId
+from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, Event, is_target
 
 ENCRYPTED = "private-encrypted-"
 

@@ -18,7 +18,7 @@ from socketio.async_pubsub_manager import AsyncPubSubManager
 
 import riverbus
 from riverbus.client.items import gap_choice
-from riverbus.client.nouns import OnGap, logger
+from riverbus.client.values import OnGap, logger
 from riverbus.contrib.buses import Buses
 
 TRY_AGAIN_S = 1.0

@@ -17,9 +17,15 @@ from riverbus import limits
 from riverbus._native import BadMessage, Log
 from riverbus.commands import RosterSet, Transaction
 from riverbus.core.access.users import USERS_SHARD, Access
-from riverbus.core.changes import ROSTER_SHARD, Change, Changed, Edit
+from riverbus.core.cluster.addresses import Places
+from riverbus.core.cluster.changes import ROSTER_SHARD, Change, Changed, Edit
+from riverbus.core.cluster.drain import Leaving
+from riverbus.core.cluster.interest import CountSender, CountWatcher
+from riverbus.core.cluster.maintenance import Upkeep
+from riverbus.core.cluster.member_facts import Rows
+from riverbus.core.cluster.regrouping import Regrouping
+from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.barriers import last_of
-from riverbus.core.consensus.budget import Capacity
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
@@ -32,34 +38,28 @@ from riverbus.core.consensus.shard import Settings, Shard, bootstrap, open_shard
 from riverbus.core.consensus.tickets import feed_of
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
-from riverbus.core.edge.edge import Edge
-from riverbus.core.explain.explain import Explain
 from riverbus.core.feeds.feeds import Feeds
 from riverbus.core.handlers.table import HANDLERS
-from riverbus.core.health import node_status, snapshot_warnings, unready_reasons
-from riverbus.core.interest import CountSender, CountWatcher
-from riverbus.core.leaving import Leaving
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
 from riverbus.core.local.warming import Warmer
-from riverbus.core.places import Places
-from riverbus.core.ports import Done, Links, Snapshots, Topology
-from riverbus.core.regrouping import Regrouping
-from riverbus.core.relay import Relayer
-from riverbus.core.results import AppliedEntry
-from riverbus.core.roster import Roster, name_of
-from riverbus.core.rows import Rows
-from riverbus.core.rules import NONE, Rules
+from riverbus.core.loop.timers import Timer, Timers
+from riverbus.core.model.budget import Capacity
+from riverbus.core.model.membership import Roster, name_of
+from riverbus.core.model.rules import NONE, Rules
+from riverbus.core.model.slots import ShardMap
+from riverbus.core.model.status import Status
+from riverbus.core.observe.explain.explain import Explain
+from riverbus.core.observe.health import node_status, snapshot_warnings, unready_reasons
+from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
+from riverbus.core.ports.results import AppliedEntry
+from riverbus.core.ports.writes import Write, split_by_shard
+from riverbus.core.pusher.service import Edge
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.slots import ShardMap
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.streams.apart import mixed_warnings
-from riverbus.core.status import Status
-from riverbus.core.timers import Timer, Timers
-from riverbus.core.upkeep import Upkeep
-from riverbus.core.writes import Write, split_by_shard
-from riverbus.peer_messages import (
+from riverbus.messages.peer import (
     Answer,
     Ask,
     CheckedForward,

@@ -21,11 +21,11 @@ from riverbus._native import Log, LogError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
-from riverbus.core.levels import LEVEL
-from riverbus.core.ports import Links, Snapshots
-from riverbus.core.roster import NodeFacts
-from riverbus.core.storage import Storage
-from riverbus.peer_messages import PeerMessage
+from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.membership import NodeFacts
+from riverbus.core.ports.interfaces import Links, Snapshots
+from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.channel_rules import rules_of, stated_of

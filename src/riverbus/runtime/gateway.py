@@ -15,15 +15,15 @@ import structlog
 
 from riverbus.core.gateway.gateway import Gateway
 from riverbus.runtime.admin.usage import usage
-from riverbus.runtime.clients.farewell import send_away
+from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import client_memory_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import descriptor_budget
-from riverbus.runtime.edge.server import EdgeServer
 from riverbus.runtime.feeds.link import Link
+from riverbus.runtime.pusher.server import EdgeServer
 from riverbus.runtime.security.tls import NodeCertificates
 from riverbus.runtime.turning import Turning
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder

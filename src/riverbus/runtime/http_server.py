@@ -1,6 +1,6 @@
 """What all HTTP ports share: the listener, request parsing, and the limits on slow or hostile clients.
 
-A subclass of `HttpConnection` answers the requests: edge/dispatch.py on the edge port, and asgi.py elsewhere.
+A subclass of `HttpConnection` answers the requests: runtime/pusher/dispatch.py on the edge port, and asgi.py elsewhere.
 """
 
 from __future__ import annotations

@@ -26,22 +26,22 @@ import riverbus
 from riverbus import limits
 from riverbus.console.groups import claim_of
 from riverbus.console.pulse import Pulse
+from riverbus.console.reports import add_topics
 from riverbus.console.signs import REPLICAS
-from riverbus.console.topics import add_topics
-from riverbus.core.changes import Edit
+from riverbus.core.cluster.changes import Edit
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import BOOTSTRAP_TERM
-from riverbus.core.delivery.topics import Told, joined
-from riverbus.core.edge import publishing
+from riverbus.core.delivery.reports import Told, joined
 from riverbus.core.engine import Engine
-from riverbus.core.levels import KNOWN_GUARDS
-from riverbus.core.roster import NodeFacts, Roster
-from riverbus.core.status import BasicStatus, Status
-from riverbus.core.writes import submit_one
+from riverbus.core.model.levels import KNOWN_GUARDS
+from riverbus.core.model.membership import NodeFacts, Roster
+from riverbus.core.model.status import BasicStatus, Status
+from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher import publishing
 from riverbus.messages import ErrorReply, MessageId, NotAccepted
 from riverbus.runtime.admin import logs
 from riverbus.runtime.admin.answers import Membership, Upgrade
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 from riverbus.runtime.admin.logs import WarningLog
 from riverbus.runtime.admin.machine import MachineWatch
 from riverbus.runtime.admin.members import Seen, members_of
@@ -51,7 +51,7 @@ from riverbus.runtime.admin.rule_watch import RuleWatch
 from riverbus.runtime.admin.server import AdminServer
 from riverbus.runtime.admin.upgrade import upgrade_of
 from riverbus.runtime.admin.watch import Watch
-from riverbus.runtime.clients.farewell import send_away
+from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.sentinel import SentinelPort
 from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.apps import apps_of
@@ -66,13 +66,13 @@ from riverbus.runtime.disk.online_backup import OnlineBackup
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import fitting_bytes
 from riverbus.runtime.driver import Driver
-from riverbus.runtime.edge.server import EdgeServer
 from riverbus.runtime.feeds.port import FeedPort
+from riverbus.runtime.membership import Place
 from riverbus.runtime.notify import ServiceManager
 from riverbus.runtime.peers.connection import report_failure
-from riverbus.runtime.peers.knocking import Removed
+from riverbus.runtime.peers.joining import Removed
 from riverbus.runtime.peers.links import PeerLinks
-from riverbus.runtime.place import Place
+from riverbus.runtime.pusher.server import EdgeServer
 from riverbus.runtime.reload import Reloaded, changed, merged
 from riverbus.runtime.security.accounts import read_secret
 from riverbus.runtime.security.tls import NodeCertificates
@@ -80,7 +80,7 @@ from riverbus.runtime.stalls import StallWatch
 from riverbus.runtime.tracing.recorder import Recorder
 from riverbus.runtime.tracing.tracing import Tracing
 from riverbus.runtime.workers.workers import Workers
-from riverbus.wire.peers.frame_nouns import Hello, Knock, Known, Refusal, Waits
+from riverbus.wire.peers.frame_types import Hello, Knock, Known, Refusal, Waits
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.protocol import parse_forwarded
 

@@ -13,11 +13,11 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus import limits
-from riverbus.core.ports import Backend
+from riverbus.core.ports.interfaces import Backend
 from riverbus.runtime.turn import Turn
 
 if TYPE_CHECKING:
-    from riverbus.core.edge.edge import Edge
+    from riverbus.core.pusher.service import Edge
     from riverbus.core.sessions.registry import Registry
 
 

@@ -2,7 +2,7 @@
 
 A page comes back at once after the codes 4200 to 4299, and otherwise after a second; after 4000 to 4099 never. Then it
 forgets the channel's members, asks its backend to sign, and subscribes again. It asks a node that is silent for 30 s
-whether it lives, and gives it up after 30 s more. edge_checkers.py judges what the pages see. listeners.py has others.
+whether it lives, and gives it up after 30 s more. presence_checkers.py judges what the pages see. listeners.py has others.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from riverbus.core.edge.session import EdgeSession
-from riverbus.core.edge.signatures import sign
-from riverbus.edge_messages import App, Webhook
+from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.signatures import sign
 from riverbus.limits import HOOK_ANSWER_S, PAGE_ACTIVITY_S
+from riverbus.messages.pusher import App, Webhook
 from riverbus.sim.clients import SimSocket
-from riverbus.sim.edge_checkers import Attendee, PresenceChecker
+from riverbus.sim.presence_checkers import Attendee, PresenceChecker
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read
 from riverbus.wire.pusher.websocket import WebSocket
@@ -83,7 +83,9 @@ class PageSocket(SimSocket):
         self._frames = b""
         self.sent_code = 0  # with which the session has closed it; that may not arrive
         edge = node.input().edge
-        self.session = edge.open(self, _ENCODERS[app.id], app, "page", page=name)  # as runtime/edge/connection.py does
+        self.session = edge.open(
+            self, _ENCODERS[app.id], app, "page", page=name
+        )  # as runtime/pusher/connection.py does
         self.session.greet({})
 
     def say(self, event: str, data: object, channel: str | None = None) -> None:
@@ -112,7 +114,7 @@ class PageSocket(SimSocket):
 
 
 class Backend:
-    """Takes webhooks of the app (`Poster` of core/edge/ports.py), but not always, and not always in time."""
+    """Takes webhooks of the app (`Poster` of core/pusher/ports.py), but not always, and not always in time."""
 
     def __init__(self, pages: Pages, node: SimProcess, random: Random) -> None:
         self._pages = pages

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from itertools import combinations
 
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.levels import RESENDS
+from riverbus.core.model.levels import RESENDS
 from riverbus.sim.clock import Clock
 from riverbus.sim.disk import FAST_S
 from riverbus.sim.gateway import SimGateway

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
 
-from riverbus.core.rules import MEMORY, QUORUM
-from riverbus.core.slots import ShardMap
+from riverbus.core.model.rules import MEMORY, QUORUM
+from riverbus.core.model.slots import ShardMap
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
 from riverbus.sim.calm import Calm
 from riverbus.sim.checkers import Event, Violation

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from riverbus.core.levels import CLUSTER_COUNTS
+from riverbus.core.model.levels import CLUSTER_COUNTS
 from riverbus.sim.node import SimNode
 
 

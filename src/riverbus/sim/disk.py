@@ -11,7 +11,7 @@ from __future__ import annotations
 from random import Random
 
 from riverbus._native import Log, SimTrees
-from riverbus.core.roster import Roster
+from riverbus.core.model.membership import Roster
 from riverbus.sim.identity import SimIdentity
 
 SECTOR_BYTES = 512

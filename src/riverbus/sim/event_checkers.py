@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from riverbus.edge_messages import Event
 from riverbus.limits import PAGE_AWAY_MS
 from riverbus.messages import MessageId
+from riverbus.messages.pusher import Event
 from riverbus.sim.browsers import PusherJs
 from riverbus.sim.checkers import Violation
 

@@ -1,4 +1,4 @@
-"""The connection between a simulated gateway and its home (`FeedLink` of core/ports.py, once for each end).
+"""The connection between a simulated gateway and its home (`FeedLink` of core/ports/interfaces.py, once for each end).
 
 Frames arrive in order, after a delay that grows with their size if the route is slow. They wait while the route is cut
 or the receiver is paused. What waits beyond the kernels' buffers is the sender's backlog, and the sender gets a turn

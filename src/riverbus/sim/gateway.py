@@ -16,7 +16,7 @@ from typing import Protocol
 from riverbus import limits
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.levels import OURS
+from riverbus.core.model.levels import OURS
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import MessageId
 from riverbus.sim.clock import EPOCH_MS, Clock

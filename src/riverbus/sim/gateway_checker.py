@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from riverbus import limits
-from riverbus.feed_messages import Fed, Replies, ToGateway
+from riverbus.messages.feed import Fed, Replies, ToGateway
 from riverbus.sim.calm import Calm
 from riverbus.sim.checkers import Violation
 from riverbus.sim.clock import Clock

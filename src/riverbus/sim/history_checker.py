@@ -17,12 +17,12 @@ from typing import Protocol
 from riverbus import limits
 from riverbus._native import Channel, Run, catalog_partition
 from riverbus.commands import Publish, PublishOnce, PublishRun, XAdd, XReadGroup
-from riverbus.core.consensus.history.compactor import trees_of
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
-from riverbus.core.results import AppliedEntry
+from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.snapshot.trees import manifest_of
+from riverbus.core.storage.history.compactor import trees_of
 from riverbus.sim.checkers import Violation
 from riverbus.sim.clock import Clock
 from riverbus.sim.disk import Disk

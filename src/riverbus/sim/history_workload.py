@@ -12,8 +12,8 @@ from typing import Any
 
 import hiredis
 
-from riverbus.core.rules import UNLIMITED
-from riverbus.core.slots import ShardMap
+from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.model.slots import ShardMap
 from riverbus.sim.checkers import Violation
 from riverbus.sim.clients import RESP2, command
 from riverbus.sim.cluster import SimCluster

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from random import Random
 
-from riverbus.core.levels import LEVEL
-from riverbus.core.roster import Roster, founded
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.membership import Roster, founded
 
 
 class SimIdentity:

@@ -10,11 +10,11 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from riverbus.core.edge.publishing import NewEvent, publish
-from riverbus.core.edge.signatures import sign
-from riverbus.core.levels import AT_HOME
-from riverbus.edge_messages import USER_CHANNEL
+from riverbus.core.model.levels import AT_HOME
+from riverbus.core.pusher.publishing import NewEvent, publish
+from riverbus.core.pusher.signatures import sign
 from riverbus.messages import MessageId
+from riverbus.messages.pusher import USER_CHANNEL
 from riverbus.sim.browsers import APP, OTHER_APP, Pages, PageSocket, PusherJs
 from riverbus.sim.event_checkers import EventChecker, Heard, Receiver
 

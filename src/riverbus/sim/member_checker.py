@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from riverbus.core.engine import Engine
     from riverbus.messages import BusError
 
-_BEHIND_MAX = 101  # entries, when a vote is proposed: core/consensus/membership.py, and the proposal itself
+_BEHIND_MAX = 101  # entries, when a vote is proposed: core/consensus/conf_change.py, and the proposal itself
 
 
 class MemberChecker:

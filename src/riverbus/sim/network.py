@@ -18,7 +18,7 @@ from itertools import pairwise
 from random import Random
 from typing import TYPE_CHECKING, cast
 
-from riverbus.peer_messages import PeerMessage, RaftMessage
+from riverbus.messages.peer import PeerMessage, RaftMessage
 from riverbus.sim.clock import Clock
 from riverbus.sim.identity import are_members, may_link
 from riverbus.sim.swarm import Weather
@@ -307,7 +307,7 @@ class Network:
 
 
 class SimLinks:
-    """`Links` of core/ports.py for one node. It collects what a turn sends."""
+    """`Links` of core/ports/interfaces.py for one node. It collects what a turn sends."""
 
     def __init__(self, network: Network, node: int) -> None:
         self._network = network

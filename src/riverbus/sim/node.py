@@ -16,11 +16,11 @@ from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.levels import CLUSTER_COUNTS, OURS, ROSTER
-from riverbus.core.roster import NodeFacts
-from riverbus.core.rules import Rules
+from riverbus.core.model.levels import CLUSTER_COUNTS, OURS, ROSTER
+from riverbus.core.model.membership import NodeFacts
+from riverbus.core.model.rules import Rules
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
-from riverbus.peer_messages import Health, PeerMessage, SubscriberCounts, WatchCounts
+from riverbus.messages.peer import Health, PeerMessage, SubscriberCounts, WatchCounts
 from riverbus.sim.clients import RESP2, RESP3
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.disk import Disk

@@ -25,9 +25,9 @@ from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
-from riverbus.core.levels import ROSTER
-from riverbus.core.ports import Links, Snapshots
-from riverbus.core.results import AppliedEntry
+from riverbus.core.model.levels import ROSTER
+from riverbus.core.ports.interfaces import Links, Snapshots
+from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
@@ -39,7 +39,7 @@ from riverbus.sim.reference import Reference
 from riverbus.sim.time_checker import TimeChecker
 
 if TYPE_CHECKING:
-    from riverbus.core.presence import MemberChange
+    from riverbus.core.model.presence import MemberChange
 
 Runs = Sequence[tuple[bytes, int, MessageId, list[bytes]]]  # channel, kind, first id, payloads
 

@@ -1,4 +1,4 @@
-"""`Access` of core/ports.py for the simulator: no user is configured, and no password is right."""
+"""`Access` of core/ports/interfaces.py for the simulator: no user is configured, and no password is right."""
 
 from __future__ import annotations
 

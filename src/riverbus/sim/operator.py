@@ -1,6 +1,6 @@
 """An operator of the simulated cluster, who changes its members while everything else goes on.
 
-New nodes come with empty disks and knock, as runtime/place.py and peers/knocking.py do it. A node whose directory was
+New nodes come with empty disks and knock, as runtime/membership.py and runtime/peers/joining.py do it. A node whose directory was
 wiped is replaced by its next life. One that was removed ends when no shard's group has it any more. All changes go
 through the production code: the roster, its log entry, and the steps of the shards' leaders.
 """
@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Set
 from random import Random
 
-from riverbus.core.changes import Changed, Edit
+from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.consensus.members import Electorate
-from riverbus.core.roster import NodeFacts, Refusal, Roster, Wish, node_of
+from riverbus.core.model.membership import NodeFacts, Refusal, Roster, Wish, node_of
 from riverbus.limits import CHANGE_DEADLINE_S
 from riverbus.messages import BusError
 from riverbus.sim.clock import Clock

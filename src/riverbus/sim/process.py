@@ -19,9 +19,9 @@ from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.edge.edge import Edge
+    from riverbus.core.loop.timers import Timers
+    from riverbus.core.pusher.service import Edge
     from riverbus.core.sessions.registry import Registry
-    from riverbus.core.timers import Timers
 
 TURNS_PER_CHECK = 32  # invariants are checked so seldom: each turn would be a tenth of all work
 _UP_S = (0.0, 7.0)  # powers of ten: a machine was started seconds to months before its process

@@ -12,8 +12,8 @@ from xxhash import xxh3_64_intdigest
 from riverbus._native import ENTRY_NORMAL, Excerpt, Log
 from riverbus.commands import Sweep
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
-from riverbus.core.rules import UNLIMITED, Rules
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.rules import UNLIMITED, Rules
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MIN, EntryRun
 

@@ -21,7 +21,7 @@ from msgspec import UNSET
 
 from riverbus import limits
 from riverbus._native import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Raft
-from riverbus.peer_messages import PeerMessage, RaftMessage
+from riverbus.messages.peer import PeerMessage, RaftMessage
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.disk import Disk

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus._native import Export, HistoryDamaged, Import, Job, Tree
+from riverbus.core.loop.disk_jobs import Lane, Storage
 from riverbus.core.state.snapshot.trees import archive_of, trees_in
-from riverbus.core.storage import Lane, Storage
 from riverbus.sim.clock import Clock
 from riverbus.sim.disk import Disk
 
@@ -86,7 +86,7 @@ class SimStorage(Storage):
 
 
 class SimSnapshotFile:
-    """`SnapshotFile` of core/ports.py."""
+    """`SnapshotFile` of core/ports/interfaces.py."""
 
     def __init__(self, disk: Disk, clock: Clock, key: tuple[int, int], is_current: Callable[[], bool]) -> None:
         self._disk = disk
@@ -116,7 +116,7 @@ class SimSnapshotFile:
 
 
 class SimSnapshots:
-    """`Snapshots` of core/ports.py over the simulated disk, for one life of a node."""
+    """`Snapshots` of core/ports/interfaces.py over the simulated disk, for one life of a node."""
 
     def __init__(self, node: SimNode) -> None:
         self._node = node

@@ -13,7 +13,7 @@ from random import Random
 from msgspec import UNSET, UnsetType
 
 from riverbus import limits
-from riverbus.core.rules import APART, DISK, MEMORY, QUORUM, UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import APART, DISK, MEMORY, QUORUM, UNLIMITED, ChannelRule, Rules
 
 FAULT_KINDS = (
     "crash",

@@ -14,7 +14,7 @@ from math import inf
 
 import hiredis
 
-from riverbus.core.levels import ALL_OR_NOTHING
+from riverbus.core.model.levels import ALL_OR_NOTHING
 from riverbus.sim.checkers import Result
 from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from riverbus.core.levels import LEVEL, OURS, Levels
-from riverbus.core.roster import node_of
+from riverbus.core.model.levels import LEVEL, OURS, Levels
+from riverbus.core.model.membership import node_of
 from riverbus.sim.clock import Clock
 from riverbus.sim.node import SimNode
 

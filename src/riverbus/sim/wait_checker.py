@@ -14,7 +14,7 @@ from types import SimpleNamespace
 
 from riverbus import limits
 from riverbus.core.consensus.reach import missing_majority
-from riverbus.core.levels import UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY
 from riverbus.sim.calm import Calm
 from riverbus.sim.checkers import Violation
 from riverbus.sim.clock import Clock

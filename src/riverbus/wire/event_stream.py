@@ -1,4 +1,4 @@
-"""What a browser's `EventSource` gets: server-sent events (`EdgeEncoder` in core/edge/ports.py).
+"""What a browser's `EventSource` gets: server-sent events (`EdgeEncoder` in core/pusher/ports.py).
 
 https://html.spec.whatwg.org/multipage/server-sent-events.html
 
@@ -12,8 +12,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from riverbus.edge_messages import Failure, Told
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
+from riverbus.messages.pusher import Failure, Told
 from riverbus.wire.pusher.encoder import read_event, text_of
 
 _COMMENT = b":\n\n"

@@ -11,7 +11,7 @@ from riverbus.commands import AclDelUser, AclSetUser
 from riverbus.core.access import replicated as acl_state
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.rules import default_user
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore

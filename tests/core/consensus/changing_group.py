@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 
 from riverbus._native import LEADER, NotLeader, ProposalDropped
-from riverbus.core.consensus.membership import ConfChange, RaftGroup, Ripeness, Want, next_step, read_group
+from riverbus.core.consensus.conf_change import ConfChange, RaftGroup, Ripeness, Want, next_step, read_group
 from tests.native.raft.cluster import BOOTSTRAP_INDEX, GROUP, Node
 
 PLACES = range(1, 8)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.levels import Levels
-from riverbus.core.roster import OLDER, NodeFacts
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.levels import Levels
+from riverbus.core.model.membership import OLDER, NodeFacts
+from riverbus.core.model.rules import ChannelRule, Rules
 
 OTHER = NodeFacts("there:7100", release="0.9", levels=Levels(2, 3))
 

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.members import Members
-from riverbus.core.timers import Timers
+from riverbus.core.loop.timers import Timers
 
 NOW_MS = 1_700_000_000_000
 

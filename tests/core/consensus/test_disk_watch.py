@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from riverbus.core.consensus.disk_watch import DiskRoom, DiskWatch, HistoryRoom
 from riverbus.limits import DISK_HANGS_S, MIB
-from riverbus.peer_messages import RaftMessage
+from riverbus.messages.peer import RaftMessage
 
 
 def test_a_log_that_waits_for_room_means_a_full_disk_and_not_one_that_hangs() -> None:

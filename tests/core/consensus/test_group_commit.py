@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from benchmarks.micro_consensus import FOLLOWERS, LEADER, Trio
 from riverbus.core.consensus.group_commit import GroupCommit
-from riverbus.core.timers import Timers
+from riverbus.core.loop.timers import Timers
 from riverbus.limits import (
     COMMIT_BYTES,
     COMMIT_WAIT_S,
@@ -20,7 +20,7 @@ from riverbus.limits import (
     LONG_LINGER_WRITES_MIN,
 )
 from riverbus.messages import PUBLISH
-from riverbus.peer_messages import Forward
+from riverbus.messages.peer import Forward
 from tests.core.state.batches import BatchBuilder
 
 STEP_S = 0.0001

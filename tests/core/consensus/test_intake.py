@@ -5,7 +5,7 @@ import pytest
 from riverbus.commands import Publish
 from riverbus.core.consensus.tickets import ticket_of
 from riverbus.core.state.entries import OF_GATEWAY, encode_batch
-from riverbus.peer_messages import Forward
+from riverbus.messages.peer import Forward
 from tests.core.gateway.rig import Home
 
 

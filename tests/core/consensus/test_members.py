@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from riverbus.core.consensus.members import Members
-from riverbus.core.roster import Roster
+from riverbus.core.model.membership import Roster
 
 PINNED = Members.founding(1, (1, 2, 3)).roster.pin(0, 3)
 

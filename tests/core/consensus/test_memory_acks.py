@@ -10,7 +10,7 @@ import pytest
 from riverbus._native import BadMessage
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.memory_acks import MARK_KEY, MemoryAcks
-from riverbus.peer_messages import Held, PeerMessage, Received
+from riverbus.messages.peer import Held, PeerMessage, Received
 
 
 class Log:

@@ -9,8 +9,8 @@ from riverbus import commands as c
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, Volume
 from riverbus.core.consensus.prefetch import Prefetcher
-from riverbus.core.levels import LEVEL
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MAX, ID_MIN, PUBLISH, XADD, MessageId
 from tests.core.state.shard import body, machine_at

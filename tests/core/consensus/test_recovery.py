@@ -8,7 +8,7 @@ from typing import Any, cast
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.recovery import Recovery
 from riverbus.limits import COMEBACK_TICKS
-from riverbus.peer_messages import PeerMessage, Recall, Recalled
+from riverbus.messages.peer import PeerMessage, Recall, Recalled
 
 VOTING = (5, 14, 17)
 OTHERS = (3, 4, 6, 8, 9, 15, 16, 18)  # appends, heartbeats, answers to votes, reads

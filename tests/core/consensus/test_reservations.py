@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 from riverbus.commands import SetString, Transaction
 from riverbus.core.consensus.reservations import Reservations
-from riverbus.core.timers import Timers
-from riverbus.core.writes import Write
+from riverbus.core.loop.timers import Timers
+from riverbus.core.ports.writes import Write
 from riverbus.limits import SCRIPT_RESERVATION_S
 from riverbus.messages import NULL_ARRAY
 

@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 from riverbus.commands import Append, Command, Del, Publish, SetString, Transaction, XReadGroup
 from riverbus.core.consensus.rights_check import RightsCheck
 from riverbus.core.consensus.route import Route, writes_in
-from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import Journal
-from riverbus.core.levels import RESENDS
-from riverbus.core.rules import MEMORY, QUORUM, Rules
+from riverbus.core.model.counters import Counters
+from riverbus.core.model.levels import RESENDS
+from riverbus.core.model.rules import MEMORY, QUORUM, Rules
+from riverbus.core.ports.writes import Write
 from riverbus.core.state.entries import DamagedEntry, encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.writes import Write
 from riverbus.limits import KIB, MESSAGE_BYTES_MAX, MIB
 from riverbus.messages import (
     ID_MIN,

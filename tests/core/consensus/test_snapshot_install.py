@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 from riverbus._native import Volume
 from riverbus.core.consensus import snapshot_install
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import Kind
-from riverbus.peer_messages import PeerMessage, SnapshotStatus
+from riverbus.messages.peer import PeerMessage, SnapshotStatus
 from tests.golden.record import entry_of, slices_of
 from tests.golden.story import Messages
 

@@ -8,12 +8,12 @@ import pytest
 
 from riverbus._native import Log
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.restore import Restore
 from riverbus.limits import GIB, KIB, MIB
-from riverbus.peer_messages import PeerMessage, RaftMessage
+from riverbus.messages.peer import PeerMessage, RaftMessage
 from tests.core.churn import Client, Node
-from tests.core.consensus.history.disk_node import DiskNode
+from tests.core.storage.history.disk_node import DiskNode
 from tests.faults.churn import request
 from tests.native.raft.cluster import make_raft
 

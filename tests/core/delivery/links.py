@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.peer_messages import PeerMessage
+from riverbus.messages.peer import PeerMessage
 
 
 class FakeLinks:

@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from riverbus import limits
 from riverbus.commands import BusSubscribe, Command, Hello, Subscribe, Unsubscribe
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.channels import store
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.restore import Restore

@@ -12,13 +12,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus._native import Run, Runs
-from riverbus.core.counters import Counters
 from riverbus.core.delivery import fanout as fanout_module
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.outbox import Outbox
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.delivery.waiting import BlockedReads
-from riverbus.core.run_queue import RunQueue
+from riverbus.core.loop.run_queue import RunQueue
+from riverbus.core.model.counters import Counters
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.entries import decode_batch
 from riverbus.messages import Kind, MessageId, Reply

@@ -6,7 +6,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import Subscribe
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from tests.core.fakes import publish
 
 

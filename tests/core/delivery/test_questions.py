@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from riverbus.core.delivery.questions import Questions
-from riverbus.core.timers import Timers
+from riverbus.core.loop.timers import Timers
 from riverbus.limits import PEER_OUTBOX_BYTES_MAX
-from riverbus.peer_messages import Answer, Ask
+from riverbus.messages.peer import Answer, Ask
 from tests.core.delivery.links import FakeLinks
 
 

@@ -5,10 +5,10 @@ import random
 import msgspec
 import pytest
 
-from riverbus import feed_messages as feed
 from riverbus import limits
 from riverbus.commands import Publish
 from riverbus.core.state.entries import OF_GATEWAY, encode_batch
+from riverbus.messages import feed
 from tests.core.gateway.rig import Home, Pipe
 
 ATTACH = feed.Attach(feed.VERSION, 77)

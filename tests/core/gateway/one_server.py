@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from riverbus import limits
-from riverbus.core.delivery.topics import joined
+from riverbus.core.delivery.reports import joined
 from tests.core.gateway.rig import Client, Home, Linked
 
 

@@ -9,11 +9,11 @@ import hiredis
 
 from riverbus import limits
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol, parse_forwarded
-from tests.core.edge.browser import APP, Browser
 from tests.core.fakes import CATEGORIES, RESP2, RESP3, FakeAccess, FakeOutput
 from tests.core.lone_node import LoneNode
+from tests.core.pusher.browser import APP, Browser
 
 _origins = count(1000)
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from riverbus.core.edge.publishing import NewEvent, publish, publish_one
-from riverbus.edge_messages import ClientEvent
+from riverbus.core.pusher.publishing import NewEvent, publish, publish_one
+from riverbus.messages.pusher import ClientEvent
 from riverbus.sim.interpreter import SimInterpreter
-from tests.core.edge.browser import APP, Browser
 from tests.core.gateway.one_server import Server
+from tests.core.pusher.browser import APP, Browser
 
 
 def by_commands(*commands):

@@ -3,7 +3,7 @@
 import pytest
 
 from riverbus import limits
-from riverbus.core.rules import NONE, ChannelRule, Rules
+from riverbus.core.model.rules import NONE, ChannelRule, Rules
 from tests.core.gateway.rig import Home, Pipe
 
 VALUE = bytes(70_000)
@@ -17,7 +17,7 @@ SCALED = (
 def small_links(monkeypatch):
     for name in SCALED:
         monkeypatch.setattr(limits, name, getattr(limits, name) // 105)
-    monkeypatch.setattr("riverbus.core.steps.QUANTUM_US", 10)  # names in one record
+    monkeypatch.setattr("riverbus.core.loop.steps.QUANTUM_US", 10)  # names in one record
     send = Pipe.send
 
     def checked(pipe, frame):

@@ -4,8 +4,8 @@ import gc
 from collections import Counter
 
 from riverbus import limits
-from tests.core.edge.browser import say
 from tests.core.gateway.test_pages import enter, sign_in
+from tests.core.pusher.browser import say
 
 
 def _visit(home, linked):

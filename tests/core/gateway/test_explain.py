@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from riverbus import limits
-from riverbus.core.explain.following import Answers, counts_of
-from riverbus.core.explain.life import Life, life_of
 from riverbus.core.journal import journal
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.observe.explain.following import Answers, counts_of
+from riverbus.core.observe.explain.timeline import Life, life_of
 from tests.core.gateway.one_server import Server, named
 from tests.core.gateway.rig import Client
 

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from riverbus import limits
-from riverbus.core.rules import NONE, ChannelRule, Rules
+from riverbus.core.model.rules import NONE, ChannelRule, Rules
 from tests.core.gateway.rig import Home
 
 

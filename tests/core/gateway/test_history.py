@@ -3,10 +3,10 @@
 import pytest
 
 from riverbus import limits
-from riverbus.core.rules import ChannelRule, Rules
-from riverbus.feed_messages import ReadHistory
-from tests.core.edge.browser import say
+from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.messages.feed import ReadHistory
 from tests.core.gateway.rig import Home
+from tests.core.pusher.browser import say
 
 
 def read_since(where, id_):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.delivery import census
-from riverbus.core.levels import LOST_EDGES
+from riverbus.core.delivery import cluster_query
+from riverbus.core.model.levels import LOST_EDGES
 from riverbus.core.sessions.lost_edges import KEPT_S, MOVE_S
 from tests.core.gateway.one_server import Server
 from tests.core.gateway.rig import Home
@@ -50,7 +50,7 @@ def test_an_edge_that_is_stopped_is_not_lost():
 def test_an_edge_at_another_home_has_moved_or_was_started_again(is_new, lost):
     server = Server()
     server.edge.cut()
-    list(census.answer_bytes(server.registry, what_a_home_tells(server.edge.gateway.origin + is_new)))
+    list(cluster_query.answer_bytes(server.registry, what_a_home_tells(server.edge.gateway.origin + is_new)))
     assert lost_after(server) == lost
 
 

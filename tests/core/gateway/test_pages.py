@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from riverbus import limits
-from riverbus.core.edge import users
-from riverbus.core.edge.signatures import sign
-from riverbus.edge_messages import ClientEvent, Join, SignIn
-from tests.core.edge.browser import APP, SUCCEEDED, Browser, say
+from riverbus.core.pusher import users
+from riverbus.core.pusher.signatures import sign
+from riverbus.messages.pusher import ClientEvent, Join, SignIn
+from tests.core.pusher.browser import APP, SUCCEEDED, Browser, say
 
 ROOM = "presence-room"
 

@@ -7,11 +7,11 @@ from functools import partial
 import pytest
 
 from riverbus import limits
-from riverbus.console.topics import add_topics
-from riverbus.core.counters import PAGE_SILENT, LostHistory
-from riverbus.core.health import tell_apps
-from riverbus.core.status import Usage
-from riverbus.feed_messages import Reported
+from riverbus.console.reports import add_topics
+from riverbus.core.model.counters import PAGE_SILENT, LostHistory
+from riverbus.core.model.status import Usage
+from riverbus.core.observe.health import tell_apps
+from riverbus.messages.feed import Reported
 from riverbus.runtime.admin.metrics import Metrics
 from tests.core.gateway.one_server import Server, info, named
 

@@ -5,8 +5,8 @@ import pytest
 
 from riverbus import limits
 from riverbus.core.gateway import home as home_link
-from riverbus.core.levels import ORDERED_FEED
-from riverbus.feed_messages import UsersChanged, View
+from riverbus.core.model.levels import ORDERED_FEED
+from riverbus.messages.feed import UsersChanged, View
 from tests.core.gateway.rig import Home
 
 BOB = "ACL SETUSER bob on >old ~* &* +@all"

@@ -4,7 +4,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import Eval
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import DiskFull
 from riverbus.sim.interpreter import SimInterpreter
 from riverbus.wire.redis.table import command_of

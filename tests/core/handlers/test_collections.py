@@ -6,8 +6,8 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import HSet, SAdd
-from riverbus.core.levels import COLLECTIONS, UPGRADE_IS_UNDER_WAY
-from riverbus.core.refusals import TRANSACTION_TOO_LONG
+from riverbus.core.model.levels import COLLECTIONS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.refusals import TRANSACTION_TOO_LONG
 from riverbus.core.state.restore import Restore
 from riverbus.sim.interpreter import SimInterpreter
 from tests.core.fakes import FakeNode, ask, error_text

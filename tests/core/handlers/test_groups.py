@@ -23,7 +23,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import encode_fields
 from riverbus.core.handlers.parts import bounded
-from riverbus.core.writes import hand_out
+from riverbus.core.ports.writes import hand_out
 from riverbus.limits import READ_GROUP_NEW_MAX
 from riverbus.messages import ID_MIN, NULL_ARRAY, Kind, NotAccepted, OutcomeUnknown
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, xadd

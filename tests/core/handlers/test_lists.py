@@ -4,7 +4,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import ListPush
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_blocking import send
 

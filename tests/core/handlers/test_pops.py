@@ -4,7 +4,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import ListPush
-from riverbus.core.counters import POP_UNDELIVERED
+from riverbus.core.model.counters import POP_UNDELIVERED
 from riverbus.messages import NotAccepted, OutcomeUnknown
 from riverbus.sim.interpreter import SimInterpreter
 from tests.core.fakes import FakeNode, ask, error_text

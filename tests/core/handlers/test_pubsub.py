@@ -15,7 +15,7 @@ from riverbus.commands import (
     Subscribe,
     Unsubscribe,
 )
-from riverbus.core.delivery import census
+from riverbus.core.delivery import cluster_query
 from riverbus.messages import ID_MIN, Kind, MessageId, NotAccepted
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish
 from tests.core.shapes import several_shards
@@ -136,18 +136,18 @@ def test_pubsub_counts_the_whole_cluster(make_node, node: FakeNode, client: Fake
 
 def test_questions_and_answers_that_make_no_sense_are_left_out(node: FakeNode) -> None:
     given: list[bytes] = []
-    for question in (b"", b"\x81\xa4type\xa3Odd", census.encode(census.Numsub([b"c"], False))):
+    for question in (b"", b"\x81\xa4type\xa3Odd", cluster_query.encode(cluster_query.Numsub([b"c"], False))):
         node.registry.answer(question, given.append)
     node.end_turn()
     assert [bool(answer) for answer in given] == [False, False, True]
-    answers = [b"", b"\xc0", b"junk", census._encoder.encode(census.Counts([3]))]
-    assert census.decode_answers(answers, census.Counts) == [census.Counts([3])]
+    answers = [b"", b"\xc0", b"junk", cluster_query._encoder.encode(cluster_query.Counts([3]))]
+    assert cluster_query.decode_answers(answers, cluster_query.Counts) == [cluster_query.Counts([3])]
 
 
 def test_a_list_too_long_for_an_answer_is_an_error(
     node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(census, "ANSWER_BYTES_MAX", 20)
+    monkeypatch.setattr(cluster_query, "ANSWER_BYTES_MAX", 20)
     node.connect().do(Subscribe("channel", (b"a" * 10, b"b" * 10)))
     assert error_text(client.do(PubsubChannels(None, False))).startswith("ERR a node has too many names")
     assert client.do(PubsubChannels(b"a*", False)) == [b"a" * 10]

@@ -23,12 +23,12 @@ from riverbus.commands import (
     XRange,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.counters import EPHEMERAL_UNREAD
-from riverbus.core.refusals import NO_HISTORY
-from riverbus.core.rules import ChannelRule, Rules, commanded_to_bytes, rules_to_bytes
+from riverbus.core.model.counters import EPHEMERAL_UNREAD
+from riverbus.core.model.refusals import NO_HISTORY
+from riverbus.core.model.rules import ChannelRule, Rules, commanded_to_bytes, rules_to_bytes
+from riverbus.core.ports.writes import NO_KEYS
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.writes import NO_KEYS
 from riverbus.limits import RULES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from riverbus.wire.redis.table import command_of

@@ -35,7 +35,7 @@ from riverbus.commands import (
     XRange,
     XRead,
 )
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, Reply
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
 from tests.core.shapes import several_shards

@@ -26,7 +26,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import encode_fields
 from riverbus.core.handlers import streams
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, NotAccepted
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.ports import NodeAddress
-from riverbus.core.slots import slot_of
+from riverbus.core.model.slots import slot_of
+from riverbus.core.ports.interfaces import NodeAddress
 from riverbus.limits import SLOTS
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
 

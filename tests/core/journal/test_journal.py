@@ -14,8 +14,8 @@ from riverbus.commands.fields import encode_fields
 from riverbus.core.journal.journal import FOR_ROOM, Journal, ms_of
 from riverbus.core.journal.notes import Party, WasSubscribed
 from riverbus.core.journal.pages import RUN, SentBatch
-from riverbus.core.results import AppliedEntry, BatchResult
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
+from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.limits import JOURNAL_PAGE_BYTES, KIB

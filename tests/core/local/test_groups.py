@@ -6,7 +6,7 @@ import pytest
 
 from riverbus.commands import XGroupCreate, XReadGroup
 from riverbus.core.local.groups import Groups, GroupTold
-from riverbus.core.steps import whole
+from riverbus.core.loop.steps import whole
 from riverbus.messages import ID_MIN
 from tests.core.fakes import FakeNode, ask, xadd
 from tests.core.topics import told

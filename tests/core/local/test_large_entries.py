@@ -5,9 +5,9 @@ import pytest
 from riverbus import limits
 from riverbus._native import Volume
 from riverbus.commands import StoredShare
-from riverbus.core.levels import UNREAD_ATTEMPTS
+from riverbus.core.model.levels import UNREAD_ATTEMPTS
+from riverbus.core.ports.writes import Write
 from riverbus.core.state.channels import history
-from riverbus.core.writes import Write
 from tests.core.fakes import ask, xadd
 from tests.core.handlers.test_admission import multi
 from tests.core.local.test_warming import Node

@@ -8,9 +8,9 @@ from riverbus import limits
 from riverbus._native import Volume
 from riverbus.commands import StoredShare
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.levels import LEVEL
-from riverbus.core.storage import Storage
-from riverbus.core.writes import Write
+from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.ports.writes import Write
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import connect, eval_of, nouns
 from tests.core.state.test_on_disk import PLENTY, make_cold

@@ -6,7 +6,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import BusSubscribe, Subscribe
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
 from riverbus.messages import MessageId
 from tests.core.fakes import START_MS, FakeNode, publish

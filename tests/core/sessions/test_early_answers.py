@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from riverbus.commands import Exec, Multi, Publish, XLen
-from riverbus.core.counters import MEMORY_UNCONFIRMED
 from riverbus.core.engine import Engine
-from riverbus.core.rules import ChannelRule, Rules
-from riverbus.core.writes import Write, hand_out
+from riverbus.core.model.counters import MEMORY_UNCONFIRMED
+from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.ports.writes import Write, hand_out
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown, Repeated
 from tests.core.fakes import FakeClient, FakeNode, publish
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from riverbus.core.levels import USER_VERSIONS
-from riverbus.core.rules import Rules
+from riverbus.core.model.levels import USER_VERSIONS
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.restore import Restore
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeNode, ask, error_text, words_of

@@ -8,7 +8,7 @@ import hiredis
 import pytest
 
 from riverbus.core.access.rules import read_user
-from riverbus.core.counters import USER_REVOKED
+from riverbus.core.model.counters import USER_REVOKED
 from riverbus.messages import NotAccepted
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.table import command_of

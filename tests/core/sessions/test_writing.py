@@ -12,7 +12,7 @@ import pytest
 
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.engine import Engine
-from riverbus.core.results import AppliedEntry
+from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.sessions.transaction import QueuedTransaction
 from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, COMMANDS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.sim.clients import command

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.core.levels import LEVEL, LEVEL_MIN
+from riverbus.core.model.levels import LEVEL, LEVEL_MIN
 from tests.core.state.shard import Shard
 
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from hypothesis import strategies as st
 
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.messages import ID_MIN, Kind, Message, MessageId
 from tests.core.state.batches import BatchBuilder

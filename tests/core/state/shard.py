@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from riverbus.commands import Pairs, XAdd
 from riverbus.commands.fields import encode_fields
-from riverbus.core.levels import LEVEL
-from riverbus.core.results import AppliedEntry
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.entries import encode_entry, message_fields
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand

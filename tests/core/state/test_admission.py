@@ -5,7 +5,7 @@ import random
 import pytest
 
 from riverbus.commands import FlushAll, MemoryShare, Publish, PublishOnce, SetString, Transaction, touched_by
-from riverbus.core.levels import ALL_OR_NOTHING
+from riverbus.core.model.levels import ALL_OR_NOTHING
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
 from tests.core.seeds import seeds

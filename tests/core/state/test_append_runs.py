@@ -7,7 +7,7 @@ from random import Random
 from xxhash import xxh3_64
 
 from riverbus.commands import Del, RuleSet, XAdd
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import SEQ_MAX, MessageId

@@ -15,7 +15,7 @@ from riverbus.commands import (
     further,
     whole_ms,
 )
-from riverbus.core.levels import LEVEL
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.state import cursors
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.restore import Restore

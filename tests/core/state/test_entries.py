@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from riverbus._native import Run
 from riverbus.commands import Publish
 from riverbus.commands.fields import encode_fields
-from riverbus.core.rules import ChannelRule, Rules, rules_from_bytes, rules_to_bytes
+from riverbus.core.model.rules import ChannelRule, Rules, rules_from_bytes, rules_to_bytes
 from riverbus.core.state.entries import (
     ENTRY,
     DamagedEntry,

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from riverbus._native import Run
 from riverbus.commands import Append, Del, GetString, MemoryShare, RuleSet, SetString, StrLen, Transaction
-from riverbus.core.refusals import REPLY_TOO_LARGE
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
+from riverbus.core.model.refusals import REPLY_TOO_LARGE
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.channels import store
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, encode_entry
 from riverbus.core.state.machine import StateMachine

@@ -9,8 +9,8 @@ import pytest
 
 from riverbus._native import Volume
 from riverbus.commands import StoredShare, Sweep, XGroupCreate, XGroupDestroy
-from riverbus.core.levels import LEVEL
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.backup import BackupReader, slices_of, states
 from riverbus.core.state.mending import mended
 from riverbus.core.state.restore import fed_with

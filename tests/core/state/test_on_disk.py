@@ -27,8 +27,8 @@ from riverbus.commands import (
     XSetId,
     XTrim,
 )
-from riverbus.core.levels import LEVEL
-from riverbus.core.rules import ChannelRule, Rules, rules_to_bytes
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.rules import ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.backup import slices_of
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine

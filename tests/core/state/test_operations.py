@@ -27,7 +27,7 @@ from riverbus.commands import (
     XRange,
     XReadGroup,
 )
-from riverbus.core.levels import AT_HOME, PAGES
+from riverbus.core.model.levels import AT_HOME, PAGES
 from riverbus.core.state import execute
 from riverbus.core.state import operations as codes
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_batch, encode_entry

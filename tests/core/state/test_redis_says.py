@@ -37,7 +37,7 @@ from riverbus.commands import (
     XSetId,
     XTrim,
 )
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import OUT_OF_MEMORY, effect_of
 from riverbus.messages import ID_MAX, ID_MIN, MessageId

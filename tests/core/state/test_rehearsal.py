@@ -7,7 +7,7 @@ import random
 import pytest
 
 from riverbus.commands import Erase, FlushAll, FlushDatabase, PublishOnce, Transaction, XInfoStream, touched_by
-from riverbus.core.levels import LEVEL
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.execute import query
 from riverbus.core.state.keys import pending

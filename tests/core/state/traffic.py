@@ -38,7 +38,7 @@ from riverbus.commands import (
     XTrim,
     stored_name,
 )
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from riverbus._native import LEADER, BadMessage, Groups, Log, Raft, Ready
-from riverbus.peer_messages import Health, PeerMessage, RaftMessage
+from riverbus.messages.peer import Health, PeerMessage, RaftMessage
 from tests.native.raft.cluster import BOOTSTRAP_INDEX, make_raft
 
 NODES, GROUPS = [1, 2, 3], 5

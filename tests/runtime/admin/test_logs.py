@@ -14,7 +14,7 @@ import pytest
 import structlog
 
 import riverbus
-from riverbus.core.roster import peer_of
+from riverbus.core.model.membership import peer_of
 from riverbus.runtime.admin import logs
 from riverbus.runtime.admin.watch import GIVEN_UP
 

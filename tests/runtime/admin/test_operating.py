@@ -14,12 +14,12 @@ import pytest
 from structlog.testing import capture_logs
 
 from riverbus.cli.admin_client import ask
-from riverbus.core.changes import Edit
-from riverbus.core.levels import LEVEL
-from riverbus.core.roster import NodeFacts, founded, name_of, node_of
+from riverbus.core.cluster.changes import Edit
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.membership import NodeFacts, founded, name_of, node_of
 from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin import operating
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from riverbus.runtime.admin.operating import Given, Operated, Operation, Refusal
 from riverbus.runtime.admin.server import AdminServer

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
-from riverbus.core.delivery.topics import Told
-from riverbus.core.levels import LEVEL
-from riverbus.core.roster import OLDER, NodeFacts, founded, peer_of
+from riverbus.core.delivery.reports import Told
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.membership import OLDER, NodeFacts, founded, peer_of
 from riverbus.runtime.admin.patrol import Patrol, Replicas, differing
 
 DAY_S = 86_400

@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx
 from starlette.routing import Route
 
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 from riverbus.runtime.admin.operating import OPERATIONS
 from riverbus.runtime.admin.readers import for_reader
 from riverbus.runtime.admin.server import application

@@ -15,13 +15,13 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from riverbus import limits
 from riverbus._native import Log
-from riverbus.core.changes import Edit
-from riverbus.core.roster import NodeFacts, Refusal
-from riverbus.core.status import BasicStatus, Status
+from riverbus.core.cluster.changes import Edit
+from riverbus.core.model.membership import NodeFacts, Refusal
+from riverbus.core.model.status import BasicStatus, Status
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime import asgi, http_server
 from riverbus.runtime.admin import metrics
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import AdminServer
 from riverbus.runtime.config.units import Address

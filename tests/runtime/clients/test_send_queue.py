@@ -12,7 +12,7 @@ import pytest
 
 from riverbus.client.connection import encode_command
 from riverbus.commands import Publish
-from riverbus.core.ports import Output
+from riverbus.core.ports.interfaces import Output
 from riverbus.messages import Kind
 from riverbus.runtime.clients.send_queue import acknowledged_bytes
 from riverbus.runtime.config.users import ClientTls

@@ -15,7 +15,7 @@ import pytest
 from riverbus import limits
 from riverbus.client.connection import encode_command
 from riverbus.core.handlers.info import info_text
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.runtime.clients import server as front
 from riverbus.runtime.config.users import Tls
 from riverbus.runtime.security.tls import Certificates

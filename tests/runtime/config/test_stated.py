@@ -6,7 +6,7 @@ from typing import Any
 
 from structlog.testing import capture_logs
 
-from riverbus.core.rules import rules_to_bytes
+from riverbus.core.model.rules import rules_to_bytes
 from riverbus.runtime.admin.logs import WarningLog
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from riverbus.commands import AclSetUser, DurableOpen, DurableTarget, LevelSet, PublishRun
-from riverbus.core.levels import LEVEL
-from riverbus.core.rules import Rules
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.backup import BackupWriter, Header, Section, slices_of
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine

@@ -16,8 +16,8 @@ from threading import Event
 import pytest
 
 from riverbus import system
-from riverbus.core.levels import LEVEL, Levels
-from riverbus.core.roster import NodeFacts, Roster, founded
+from riverbus.core.model.levels import LEVEL, Levels
+from riverbus.core.model.membership import NodeFacts, Roster, founded
 from riverbus.runtime.disk import files
 from riverbus.runtime.disk import identity as identity_module
 from riverbus.runtime.disk.identity import FILE_NAME, Identity, IdentityError, cluster_id_of, open_identity

@@ -12,7 +12,7 @@ import pytest
 from xxhash import xxh3_64_intdigest
 
 from riverbus.core.consensus.snapshot_keeper import read_descriptor
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.backup import BackupReader, BadBackup, Section, read_shard, slices_of, states
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore

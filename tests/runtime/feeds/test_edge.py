@@ -19,7 +19,7 @@ from riverbus.conformance.pusher.promises import judged
 from riverbus.conformance.pusher.questions import answers
 from riverbus.conformance.pusher.site import site_of
 from riverbus.conformance.redis.suite import check_redis
-from riverbus.feed_messages import VERSION
+from riverbus.messages.feed import VERSION
 from riverbus.runtime.feeds.login import EdgeLogin, Hello, encode
 from tests.clients.conformance_page import RIVERBUS
 from tests.clients.test_conformance import everything, explained, wrong

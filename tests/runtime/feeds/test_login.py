@@ -2,7 +2,7 @@
 
 import pytest
 
-from riverbus.feed_messages import VERSION
+from riverbus.messages.feed import VERSION
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.feeds.login import (
     LINE_BYTES_MAX,

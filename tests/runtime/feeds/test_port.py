@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from riverbus.feed_messages import VERSION
+from riverbus.messages.feed import VERSION
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.feeds import port as ports
 from riverbus.runtime.feeds.login import EdgeLogin, Hello

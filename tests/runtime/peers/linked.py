@@ -14,15 +14,15 @@ from typing import Any
 
 import structlog
 
-from riverbus.core.roster import Roster
-from riverbus.peer_messages import PeerMessage
+from riverbus.core.model.membership import Roster
+from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.disk.identity import Identity, open_identity
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.peers.handshake import Handshake, hello_of
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.security.tls import Certificates
-from riverbus.wire.peers.frame_nouns import Frame, Hello, Knock, Known, Role, Waits
+from riverbus.wire.peers.frame_types import Frame, Hello, Knock, Known, Role, Waits
 from riverbus.wire.peers.frames import HANDSHAKE, LINK, FrameDecoder, encode
 
 SECRET = b"the secret of the test cluster"

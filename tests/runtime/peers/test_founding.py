@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from riverbus.core.levels import LEVEL
+from riverbus.core.model.levels import LEVEL
 from riverbus.runtime.disk.identity import FILE_NAME, Identity, open_identity
 from tests.runtime.peers.linked import Cluster, Node
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from riverbus.core.levels import Levels
-from riverbus.core.roster import NodeFacts, Roster, founded
+from riverbus.core.model.levels import Levels
+from riverbus.core.model.membership import NodeFacts, Roster, founded
 from riverbus.runtime.config.channel_rules import stated_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.disk.identity import Identity
 from riverbus.runtime.peers.handshake import Handshake, State, hello_of, judge
-from riverbus.wire.peers.frame_nouns import Accepted, Frame, Hello, OtherVersion, Ping, Proof, Refusal, Refused, Role
+from riverbus.wire.peers.frame_types import Accepted, Frame, Hello, OtherVersion, Ping, Proof, Refusal, Refused, Role
 from riverbus.wire.peers.frames import FrameError
 
 SECRET = b"s3cret"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from riverbus import limits
-from riverbus.peer_messages import Ask, Health, PeerMessage, RaftMessage
+from riverbus.messages.peer import Ask, Health, PeerMessage, RaftMessage
 from riverbus.runtime.peers.handshake import State
 from tests.runtime.peers.linked import Cluster, Stranger, hello_to
 

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from riverbus import limits
-from riverbus.core.roster import NodeFacts
+from riverbus.core.model.membership import NodeFacts
 from riverbus.runtime.disk import snapshots as snapshots_module
 from riverbus.runtime.peers import snapshot_transfer as bulk_module
 from riverbus.runtime.peers.connection import PeerConnection
-from riverbus.wire.peers.frame_nouns import BulkChunk, Frame, Role
+from riverbus.wire.peers.frame_types import BulkChunk, Frame, Role
 from tests.page_cache import cached_bytes, need_a_disk
 from tests.runtime.disk.snapshot_files import answer, names, put, slices
 from tests.runtime.peers.linked import NOWHERE, Cluster, Node

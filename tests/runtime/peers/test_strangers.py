@@ -9,7 +9,7 @@ import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from riverbus import limits
-from riverbus.peer_messages import Ask, RaftMessage
+from riverbus.messages.peer import Ask, RaftMessage
 from riverbus.runtime.config.users import Tls
 from riverbus.runtime.peers import connection as connection_module
 from riverbus.runtime.security.tls import WENT_AWAY, Certificates

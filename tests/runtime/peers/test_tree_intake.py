@@ -13,7 +13,7 @@ from riverbus.core.state.restore import restore_all
 from riverbus.messages import XADD
 from riverbus.runtime.peers import snapshot_transfer
 from riverbus.runtime.peers.connection import PeerConnection
-from riverbus.wire.peers.frame_nouns import BulkChunk
+from riverbus.wire.peers.frame_types import BulkChunk
 from tests.core.state.shard import body
 from tests.core.state.test_mending import filled, flip, messages_of
 from tests.core.state.test_on_disk import entry_of, finished

@@ -13,7 +13,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import Sweep
-from riverbus.core.writes import submit_one
+from riverbus.core.ports.writes import submit_one
 from riverbus.runtime.config.config import load
 from riverbus.runtime.node import Node
 from riverbus.runtime.tracing.recorder import Recorder

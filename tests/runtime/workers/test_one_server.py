@@ -13,7 +13,7 @@ import pytest_asyncio
 from riverbus.conformance.pusher.site import Page
 from tests.kit.cluster import Node, running, until
 from tests.kit.half_close import half_closed
-from tests.runtime.edge.serving import Backend
+from tests.runtime.pusher.serving import Backend
 from tests.runtime.workers.servers import Clients, app, clients_of, hear, join, reload, worker_of
 
 pytestmark = [pytest.mark.full, pytest.mark.asyncio(loop_scope="module")]

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus.limits import HANDSHAKE_FRAME_BYTES_MAX, NODES_MAX, PEER_FRAME_BYTES_MAX, SHARDS_MAX
-from riverbus.peer_messages import (
+from riverbus.messages.peer import (
     Answer,
     Ask,
     CheckedForward,
@@ -28,7 +28,7 @@ from riverbus.peer_messages import (
     SubscriberCounts,
     WatchCounts,
 )
-from riverbus.wire.peers.frame_nouns import (
+from riverbus.wire.peers.frame_types import (
     Accepted,
     BulkChunk,
     BulkMissing,

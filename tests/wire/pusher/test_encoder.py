@@ -15,8 +15,8 @@ from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
-from riverbus.edge_messages import RESERVED_EVENTS, Event, Failure, SparingFrames, Told
 from riverbus.messages import ID_MIN, MessageId
+from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, SparingFrames, Told
 from riverbus.wire.pusher.encoder import PusherEncoder
 
 FIRST = MessageId(1_700_000_000_000, 7)

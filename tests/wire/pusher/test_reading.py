@@ -9,8 +9,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from riverbus.edge_messages import ClientEvent, Event, Join, Malformed, Ping, Pong, Quit, Said, SignIn
 from riverbus.messages import MessageId
+from riverbus.messages.pusher import ClientEvent, Event, Join, Malformed, Ping, Pong, Quit, Said, SignIn
 from riverbus.wire.pusher.encoder import read_event, text_of
 from riverbus.wire.pusher.reading import read
 

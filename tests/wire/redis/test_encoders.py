@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from riverbus.commands import Pairs
 from riverbus.commands.databases import stored_name
 from riverbus.commands.fields import encode_fields
-from riverbus.core.ports import ReplyEncoder
+from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.messages import (
     NULL_ARRAY,
     Entries,

@@ -24,7 +24,7 @@ import msgspec
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 
-from riverbus.edge_messages import App
+from riverbus.messages.pusher import App
 
 QUIET_S = 1.0  # after so long nothing more is expected
 _KIND = re.compile(r"(?:#server-to-user-|private-|presence-|encrypted-|cache-)*")

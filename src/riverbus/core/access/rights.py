@@ -38,9 +38,9 @@ from riverbus.commands import (
 )
 from riverbus.commands.users import KEY_FIRST
 from riverbus.core.access.rules import Selector, User, bytes_of
-from riverbus.core.glob import Glob
-from riverbus.core.glob_index import GlobIndex
-from riverbus.core.long_names import weight_of
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.glob_index import GlobIndex
+from riverbus.core.model.long_names import weight_of
 from riverbus.limits import ACL_MEMO_MAX, DATABASES
 from riverbus.messages import ErrorReply
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from riverbus.core.ports import Done
+from riverbus.core.ports.interfaces import Done
 from riverbus.messages import BusError, NotAccepted
 
 _RETRY_S = 0.25

@@ -19,11 +19,11 @@ from math import inf
 import msgspec
 
 from riverbus.core.consensus.shard import Settings, Shard
-from riverbus.core.ports import Links
-from riverbus.core.roster import name_of
-from riverbus.core.timers import Timers
+from riverbus.core.loop.timers import Timers
+from riverbus.core.model.membership import name_of
+from riverbus.core.ports.interfaces import Links
 from riverbus.limits import CLOCK_APART_MS, CLOCK_LEADER_APART_MS_MAX, TEAR_AHEAD_MS
-from riverbus.peer_messages import Ask
+from riverbus.messages.peer import Ask
 
 CLOCK_ASK = 0  # the numbers of all other questions begin at 1
 DRAW = 0.1  # how much faster or slower a shard's time may pass, as a share; messages live shorter or longer by that

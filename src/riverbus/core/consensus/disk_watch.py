@@ -7,7 +7,7 @@ A leader whose disk is full accepts only writes that free space. There are two s
 room: quotas, for one, can't be seen in another way. Or the file system has no *spare* space: none beyond the reserve,
 or beyond what the next snapshots, flushes and compactions need. Without those no space could ever come back.
 
-While little is spare, a leader slows its writes down, so that reclaiming.py keeps up. A follower can't refuse writes.
+While little is spare, a leader slows its writes down, so that storage/reclaiming.py keeps up. A follower can't refuse writes.
 It drops entries that would take the snapshots' space while it makes room, and Raft sends them again.
 """
 
@@ -21,7 +21,7 @@ from riverbus._native import Raft
 from riverbus.core.consensus.freeing import batch_frees_space
 from riverbus.limits import DISK_HANGS_S, FLUSH_WAIT_S, GIB, KIB, MIB
 from riverbus.messages import BusError, DiskFull, Overloaded
-from riverbus.peer_messages import PeerMessage, RaftMessage
+from riverbus.messages.peer import PeerMessage, RaftMessage
 
 _TIGHT_BYTES = GIB  # less than this could be written within a second
 _MARGIN_BYTES_MAX = 32 * MIB

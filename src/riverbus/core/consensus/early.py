@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterable, Sequence
 
 from riverbus._native import ENTRY_NORMAL, Log
 from riverbus.core.consensus.replica import Replica
+from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.state.entries import is_in_memory
-from riverbus.core.timers import Timer, Timers
 from riverbus.limits import EARLY_COMMITS_MAX, MEMORY_FLUSH_S
 
 

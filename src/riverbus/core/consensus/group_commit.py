@@ -25,8 +25,8 @@ from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import for_level, ticket_of
 from riverbus.core.journal.journal import FOR_LEADER
-from riverbus.core.ports import Links
-from riverbus.core.timers import Timer, Timers
+from riverbus.core.loop.timers import Timer, Timers
+from riverbus.core.ports.interfaces import Links
 from riverbus.limits import (
     COMMIT_BYTES,
     COMMIT_WAIT_S,
@@ -37,7 +37,7 @@ from riverbus.limits import (
     LONG_LINGER_S,
     LONG_LINGER_WRITES_MIN,
 )
-from riverbus.peer_messages import CheckedForward
+from riverbus.messages.peer import CheckedForward
 
 _IDLE_TICKS = 10  # of them, a shard without work is looked at in one
 

@@ -18,7 +18,7 @@ from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.tickets import IS_FIRST, TICKET, feed_of
 from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry
 from riverbus.messages import BusError, NotAccepted
-from riverbus.peer_messages import CheckedForward, Forward
+from riverbus.messages.peer import CheckedForward, Forward
 
 if TYPE_CHECKING:
     from riverbus.core.consensus.disk_watch import DiskWatch

@@ -1,6 +1,6 @@
 """The present members of the cluster, as far as this node knows them, and the voters of a shard.
 
-The two differ while a shard's Raft group is on its way to what the roster says (core/roster.py). All parts of a
+The two differ while a shard's Raft group is on its way to what the roster says (core/model/membership.py). All parts of a
 node ask the one `Members`; none keeps a copy, which would grow old.
 """
 
@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from riverbus.core.levels import LEVEL
-from riverbus.core.roster import Roster, founded
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.membership import Roster, founded
 
 
 class Members:

@@ -17,8 +17,8 @@ from riverbus._native import BadMessage, Log
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.replica import Batches, Replica
 from riverbus.core.consensus.route import Route
-from riverbus.core.ports import Links
-from riverbus.peer_messages import Held, Received
+from riverbus.core.ports.interfaces import Links
+from riverbus.messages.peer import Held, Received
 
 MARK_KEY = b"memory"  # the key of the mark in the log's meta data of the shard
 _UNTOLD_MAX = 64  # entries without a `Held` for a follower that counts for itself: a snapshot may have voided the last

@@ -4,7 +4,7 @@ It looks ahead in the log, and fetches for many entries in one job, usually duri
 applied it probes again (state/probing.py). If something is missing then, the entry waits, and what it has is kept from
 eviction. One job runs at a time.
 
-An entry that needs a damaged file halts the replica until it has a peer's state (history/repair.py). A lone replica
+An entry that needs a damaged file halts the replica until it has a peer's state (storage/history/repair.py). A lone replica
 goes on without that part (state/quarantine.py).
 """
 
@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Job, Log
-from riverbus.core.results import AppliedEntry
+from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.entries import DamagedEntry, Entry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand

@@ -8,8 +8,8 @@ from typing import Protocol
 from riverbus import limits
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.ports import Links
-from riverbus.core.roster import name_of
+from riverbus.core.model.membership import name_of
+from riverbus.core.ports.interfaces import Links
 from riverbus.messages import BusError, NotAccepted
 
 _UNHEARD_TICKS = round(limits.PEER_UNHEARD_S / limits.TICK_S)

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from riverbus._native import Log
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.ports import Links
+from riverbus.core.ports.interfaces import Links
 from riverbus.limits import COMEBACK_TICKS
-from riverbus.peer_messages import Recall, Recalled
+from riverbus.messages.peer import Recall, Recalled
 
 _VOTING = (5, 14, 17)  # eraftpb.MessageType: MsgRequestVote, MsgTimeoutNow, MsgRequestPreVote
 _FRESH_TICKS = 3  # a recovering peer says so on every tick, and is counted for so long after the last time

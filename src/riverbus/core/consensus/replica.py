@@ -22,12 +22,12 @@ from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, NotLeader, Propo
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
 from riverbus.core.consensus.tickets import TICKET
-from riverbus.core.ports import Links
-from riverbus.core.results import AppliedEntry
+from riverbus.core.ports.interfaces import Links
+from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import NotAccepted, Overloaded
-from riverbus.peer_messages import Proposed, Rejected
+from riverbus.messages.peer import Proposed, Rejected
 
 _ENTRY_FRAMING_BYTES = 32  # what an entry costs in the log besides its data, about
 _new = tuple.__new__  # makes a named tuple in half the time

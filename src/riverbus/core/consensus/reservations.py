@@ -20,9 +20,9 @@ from typing import NamedTuple
 from riverbus import limits
 from riverbus._native import Run
 from riverbus.commands import Command, Transaction, touched_by
-from riverbus.core.results import BatchResult
-from riverbus.core.timers import Timers
-from riverbus.core.writes import Write
+from riverbus.core.loop.timers import Timers
+from riverbus.core.ports.results import BatchResult
+from riverbus.core.ports.writes import Write
 from riverbus.messages import NULL_ARRAY
 
 _ATTEMPTS = 4  # a reservation lasts for so many attempts like the one that has failed

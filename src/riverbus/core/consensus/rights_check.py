@@ -13,7 +13,7 @@ from functools import partial
 from math import inf
 
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.ports import Backend
+from riverbus.core.ports.interfaces import Backend
 from riverbus.messages import BusError, NotAccepted
 
 UNCHECKED = 0

@@ -26,17 +26,17 @@ from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.rights_check import UNCHECKED, RightsCheck, StaleRights
 from riverbus.core.consensus.tickets import SEQ_MASK
-from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
 from riverbus.core.journal.pages import SentBatch
-from riverbus.core.levels import LEVEL, RESENDS
-from riverbus.core.results import BatchResult
-from riverbus.core.rules import MEMORY
+from riverbus.core.model.counters import Counters
+from riverbus.core.model.levels import LEVEL, RESENDS
+from riverbus.core.model.rules import MEMORY
+from riverbus.core.ports.results import BatchResult
+from riverbus.core.ports.writes import Client, Write, hand_out, payloads_of, split
 from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_batch, encode_batch
 from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.replies import Deferred
-from riverbus.core.writes import Client, Write, hand_out, payloads_of, split
 from riverbus.messages import (
     BusError,
     DiskFull,

@@ -15,26 +15,26 @@ from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
 from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.early import EarlyApplier
-from riverbus.core.consensus.history.screen import Screen
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import MemoryAcks
 from riverbus.core.consensus.prefetch import Prefetcher
 from riverbus.core.consensus.recovery import Recovery
 from riverbus.core.consensus.replica import Host, Replica
 from riverbus.core.consensus.route import Audience, Route
+from riverbus.core.consensus.screen import Screen
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, read_descriptor, write_descriptor
-from riverbus.core.counters import Counters
 from riverbus.core.journal.journal import Journal
-from riverbus.core.ports import Links, Snapshots
-from riverbus.core.roster import NodeFacts
-from riverbus.core.rules import Rules
+from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.model.counters import Counters
+from riverbus.core.model.membership import NodeFacts
+from riverbus.core.model.rules import Rules
+from riverbus.core.ports.interfaces import Links, Snapshots
 from riverbus.core.state.backup import Section
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.quarantine import Failures, note_failure, replay
 from riverbus.core.state.restore import DamagedSnapshot, fed_with
-from riverbus.core.storage import Storage
 from riverbus.messages import BusError
 
 _MSG_SNAPSHOT = 7  # eraftpb.MessageType

@@ -7,7 +7,7 @@ the same batch of the log.
 
 The leader sends this replica nothing else until it hears the outcome, so each failure is reported to it.
 
-A damaged replica gets a *copy* in the same way, from any peer (history/repair.py). Raft takes no part in that. The new
+A damaged replica gets a *copy* in the same way, from any peer (storage/history/repair.py). Raft takes no part in that. The new
 state follows this node's own log until it has reached the old one, and then takes its place.
 """
 
@@ -20,11 +20,11 @@ from typing import cast
 from riverbus import limits
 from riverbus._native import ENTRY_CONF_CHANGE, ENTRY_NORMAL, BadMessage, Log, Raft, Volume
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.ports import Snapshots
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
+from riverbus.core.ports.interfaces import Snapshots
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore
-from riverbus.peer_messages import PeerMessage, SnapshotStatus
+from riverbus.messages.peer import PeerMessage, SnapshotStatus
 
 
 class SnapshotInstall:

@@ -6,8 +6,8 @@ or 0 for that node's own batch. Nodes of release 0.2 and before forward their ow
 
 from __future__ import annotations
 
-from riverbus.core.levels import CHECKED_WRITES
-from riverbus.peer_messages import CheckedForward, Forward
+from riverbus.core.model.levels import CHECKED_WRITES
+from riverbus.messages.peer import CheckedForward, Forward
 
 TICKET = 1 << 62
 IS_FIRST = 1 << 61  # the sender waits for no earlier batch

@@ -18,16 +18,16 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.core.cold_reads import fetching
-from riverbus.core.counters import RESTORE_GAP, UNSUBSCRIBED_BEHIND, WINDOW_PASSED, LostHistory
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Key
-from riverbus.core.long_names import weight_of
-from riverbus.core.steps import Task
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import RESTORE_GAP, UNSUBSCRIBED_BEHIND, WINDOW_PASSED, LostHistory
+from riverbus.core.model.long_names import weight_of
 from riverbus.messages import Kind, MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.history import ReadResult
+    from riverbus.core.ports.history import ReadResult
 
 KINDS = {
     "channel": 1 << Kind.PUBLISH,

@@ -1,7 +1,7 @@
 """Writes the checkpoints of clients that resume by name to the log, so that any node can resume them.
 
 There are two tables: the cursors of durable subscriptions (durable/names.py), and the positions of named WebSocket
-clients (core/edge/returns.py). A table knows what its clients have received, and how to encode that. This service
+clients (core/pusher/resuming.py). A table knows what its clients have received, and how to encode that. This service
 decides when it is written: it coalesces changes, bounds each flush, and retries.
 
 A checkpoint is encoded when it is written, so a retry carries its current state and never a stale one.
@@ -16,7 +16,7 @@ from math import inf
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from riverbus.commands import Command
-from riverbus.core.writes import Result, submit_one
+from riverbus.core.ports.writes import Result, submit_one
 from riverbus.messages import BusError
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from riverbus.commands import Command
-from riverbus.core.ports import Clock
+from riverbus.core.ports.interfaces import Clock
 from riverbus.limits import POP_PRECEDENCE_S
 
 

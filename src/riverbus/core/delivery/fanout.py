@@ -19,23 +19,23 @@ from functools import lru_cache
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Protocol
 
-from riverbus.core.counters import EPHEMERAL_UNREAD
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.patterns import PatternTable, specials_cost
 from riverbus.core.delivery.remote import RemoteCounts
 from riverbus.core.delivery.traffic import Traffic
-from riverbus.core.glob import Glob
 from riverbus.core.journal.notes import Key
+from riverbus.core.model.counters import EPHEMERAL_UNREAD
+from riverbus.core.model.glob import Glob
 from riverbus.limits import PATTERN_BYTES_PER_TURN, RECEIVERS_CACHE_CHANNELS_MAX
 from riverbus.messages import ID_MIN, PUBLISH, SPUBLISH, XADD, MessageId
 
 if TYPE_CHECKING:
     from riverbus._native import Runs
-    from riverbus.core.counters import Counters
     from riverbus.core.delivery.outbox import Outbox
     from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.delivery.waiting import BlockedReads
-    from riverbus.core.ports import ReplyEncoder
+    from riverbus.core.model.counters import Counters
+    from riverbus.core.ports.interfaces import ReplyEncoder
 
 DELIVERED = 1 << PUBLISH | 1 << SPUBLISH  # a mask of kinds
 SUBSCRIPTION_COST = 500  # the bytes that a name's only subscription takes, without the name

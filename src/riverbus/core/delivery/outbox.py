@@ -22,7 +22,7 @@ from riverbus.messages import BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.ports import ReplyEncoder
+    from riverbus.core.ports.interfaces import ReplyEncoder
 
 
 class _Nowhere(list[bytes]):

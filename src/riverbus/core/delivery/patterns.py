@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar
 
-from riverbus.core.glob import Glob
-from riverbus.core.glob_index import GlobIndex
-from riverbus.core.long_names import weight_of
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.glob_index import GlobIndex
+from riverbus.core.model.long_names import weight_of
 from riverbus.limits import PATTERN_CACHE_CHANNELS_MAX
 
 _SPECIAL_COSTS = {b"*": 128, b"[": 512, b"?": 16}

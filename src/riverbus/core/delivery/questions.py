@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from riverbus.core.ports import Links
-from riverbus.core.timers import Timer, Timers
+from riverbus.core.loop.timers import Timer, Timers
+from riverbus.core.ports.interfaces import Links
 from riverbus.limits import ASK_BACKLOG_BYTES_MAX
-from riverbus.peer_messages import Answer, Ask
+from riverbus.messages.peer import Answer, Ask
 
 
 class _Asked:

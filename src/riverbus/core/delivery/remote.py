@@ -1,4 +1,4 @@
-"""This node's copy of the subscriber counts of other nodes, for PUBLISH's reply. core/interest.py keeps it current.
+"""This node's copy of the subscriber counts of other nodes, for PUBLISH's reply. core/cluster/interest.py keeps it current.
 
 Each peer has its own tables, so that its counts go at once when it does. A pattern is compiled once for all peers.
 A name that does not fit the budget is left out, and its peer is marked as `partial`.
@@ -12,8 +12,8 @@ from typing import TypeAlias
 
 from riverbus import limits
 from riverbus.core.delivery.patterns import PatternTable, specials_cost
-from riverbus.core.glob import Glob
-from riverbus.core.steps import Task
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.glob import Glob
 
 NAME_COST = 128  # the bytes that a count takes, without its name
 PATTERN_COST = 1500  # the same for a pattern, with its place in the index

@@ -12,23 +12,23 @@ from math import inf
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus import limits
-from riverbus.core.cold_reads import ColdReads
-from riverbus.core.counters import HISTORY_UNREADABLE, REPLIES_UNREAD, TOO_MANY_CURSORS, Counters
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.outbox import Outbox
-from riverbus.core.delivery.topics import Topics
+from riverbus.core.delivery.reports import Topics
 from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.journal.journal import Journal
 from riverbus.core.journal.notes import Party, WasSubscribed
-from riverbus.core.known_scripts import KnownScripts
-from riverbus.core.run_queue import RunQueue
-from riverbus.core.steps import Task
+from riverbus.core.loop.cold_reads import ColdReads
+from riverbus.core.loop.run_queue import RunQueue
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import HISTORY_UNREADABLE, REPLIES_UNREAD, TOO_MANY_CURSORS, Counters
+from riverbus.core.model.known_scripts import KnownScripts
 from riverbus.messages import ErrorReply
 
 if TYPE_CHECKING:
     from riverbus.commands import Command
-    from riverbus.core.ports import Backend, Output, ReplyEncoder
+    from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder
 
 LAST_WORDS_S = 1.0  # a dropped client has so long to read its error; then its unread output is freed
 SUBSCRIPTION_US = {"channel": 10, "pattern": 30, "shard": 10, "bus": 10}  # the cost to begin or end one
@@ -133,7 +133,7 @@ class Subscriber:
         self.is_blocked = False  # its socket is full
         self.is_resumable = False  # something has happened that its work waited for
         self._has_task = False
-        self.is_held_back = False  # it holds much, and clients' memory is short (core/sessions/holdings.py)
+        self.is_held_back = False  # it holds much, and clients' memory is short (core/sessions/client_memory.py)
         self.wants_room = False  # something waits until what it was sent is written
         self.taken_bytes = 0  # the bytes of all output so far
         self.published = self.published_bytes = 0  # counts all messages that were accepted so far

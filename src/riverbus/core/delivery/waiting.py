@@ -13,9 +13,9 @@ from collections.abc import Callable, Hashable, Sequence
 from typing import Protocol
 
 from riverbus.core.delivery.claims import Claims
-from riverbus.core.results import CREATED, ERASED, Event
-from riverbus.core.run_queue import RunQueue
-from riverbus.core.steps import Task
+from riverbus.core.loop.run_queue import RunQueue
+from riverbus.core.loop.steps import Task
+from riverbus.core.ports.results import CREATED, ERASED, Event
 from riverbus.messages import Reply
 
 _EVERYONE = 2**62

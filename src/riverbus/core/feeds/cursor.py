@@ -16,14 +16,15 @@ from riverbus._native import Run
 from riverbus.commands import PageOpen, PublishOnce, PublishRun
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.cold_reads import fetching
-from riverbus.core.levels import ORDERED_FEED
-from riverbus.core.queries import ChangedChannels, PresenceMembers
-from riverbus.core.results import BatchResult
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task, slices
+from riverbus.core.model.levels import ORDERED_FEED
+from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.ports.queries import ChangedChannels, PresenceMembers
+from riverbus.core.ports.results import BatchResult
 from riverbus.core.state.replies import Deferred
-from riverbus.core.steps import Task, slices
-from riverbus.feed_messages import (
+from riverbus.messages import ID_MIN, ErrorReply, MessageId
+from riverbus.messages.feed import (
     Attended,
     Ephemeral,
     Fed,
@@ -37,14 +38,13 @@ from riverbus.feed_messages import (
     UsersChanged,
     Withheld,
 )
-from riverbus.messages import ID_MIN, ErrorReply, MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.feeds.frames import Frame
     from riverbus.core.feeds.ring import Item, Ring, RingEntry
     from riverbus.core.feeds.views import Views
     from riverbus.core.feeds.watches import Watches
-    from riverbus.core.ports import Backend
+    from riverbus.core.ports.interfaces import Backend
     from riverbus.core.sessions.registry import Registry
 
 

@@ -22,11 +22,12 @@ from riverbus.core.feeds.cursor import FeedCursor, room_of
 from riverbus.core.feeds.frames import Frame, answer_of
 from riverbus.core.feeds.probes import PROBE, Probes
 from riverbus.core.feeds.watches import Watches
-from riverbus.core.rules import NONE
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.rules import NONE
+from riverbus.core.ports.writes import Write
 from riverbus.core.state.entries import DamagedEntry
-from riverbus.core.steps import Task
-from riverbus.core.writes import Write
-from riverbus.feed_messages import (
+from riverbus.messages import BusError, ErrorReply, Status
+from riverbus.messages.feed import (
     VERSION,
     Answer,
     AskCluster,
@@ -52,13 +53,12 @@ from riverbus.feed_messages import (
     ToHome,
     View,
 )
-from riverbus.messages import BusError, ErrorReply, Status
 
 if TYPE_CHECKING:
     from riverbus.core.feeds.proxies import Proxies
     from riverbus.core.feeds.ring import Ring
     from riverbus.core.feeds.views import Views
-    from riverbus.core.ports import FeedLink
+    from riverbus.core.ports.interfaces import FeedLink
     from riverbus.core.sessions.registry import Registry
 
 _decode = msgspec.msgpack.Decoder(list[ToHome]).decode

@@ -20,15 +20,16 @@ from riverbus.core.consensus.intake import Intake, header_of
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, for_level, ticket_of
 from riverbus.core.feeds.feed import Feed
-from riverbus.core.feeds.lives import Lives
+from riverbus.core.feeds.liveness import Lives
 from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring
 from riverbus.core.feeds.views import Views, change_of
-from riverbus.core.results import ERASED
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
+from riverbus.core.ports.results import ERASED
 from riverbus.core.sessions.gateways import Answered
 from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
-from riverbus.feed_messages import (
+from riverbus.messages import BusError
+from riverbus.messages.feed import (
     Answer,
     Ask,
     Attended,
@@ -42,8 +43,7 @@ from riverbus.feed_messages import (
     View,
     Welcome,
 )
-from riverbus.messages import BusError
-from riverbus.peer_messages import CheckedForward
+from riverbus.messages.peer import CheckedForward
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
@@ -53,9 +53,9 @@ if TYPE_CHECKING:
     from riverbus.core.consensus.reservations import Reservations
     from riverbus.core.consensus.shard import Shard
     from riverbus.core.delivery.questions import Questions
-    from riverbus.core.edge.edge import Edge
-    from riverbus.core.ports import FeedLink, Links, ReplyEncoder
-    from riverbus.core.results import AppliedEntry
+    from riverbus.core.ports.interfaces import FeedLink, Links, ReplyEncoder
+    from riverbus.core.ports.results import AppliedEntry
+    from riverbus.core.pusher.service import Edge
     from riverbus.core.sessions.registry import Registry
 
 
@@ -207,7 +207,7 @@ class Feeds:
     # --- questions for gateways -------------------------------------------------------------------------------------
 
     def ask(self, question: bytes, origins: Collection[int], deadline: float, done: Answered) -> None:
-        """The answers of these gateways (census.py). One that is congested, or does not answer in time, is left out."""
+        """The answers of these gateways (delivery/cluster_query.py). One that is congested, or does not answer in time, is left out."""
         feeds = [self.linked[origin] for origin in origins]
         if not (feeds := [feed for feed in feeds if feed.view is not None and feed.room_bytes > 0]):
             done({})

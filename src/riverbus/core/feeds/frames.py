@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from riverbus.feed_messages import Answer, Record
+from riverbus.messages.feed import Answer, Record
 
 _encoder = msgspec.msgpack.Encoder()
 _ARRAY_32 = b"\xdd\0\0\0\0"  # msgpack's header, whose count is filled in last

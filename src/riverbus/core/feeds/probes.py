@@ -10,11 +10,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from riverbus.feed_messages import Ask
+from riverbus.messages.feed import Ask
 
 if TYPE_CHECKING:
     from riverbus.core.feeds.frames import Frame
-    from riverbus.core.ports import Clock
+    from riverbus.core.ports.interfaces import Clock
 
 PROBE = 0  # other questions are numbered from 1
 

@@ -13,16 +13,16 @@ from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.commands import Answered, Command
 from riverbus.core.access.rules import text_of
-from riverbus.core.counters import REPLIES_UNREAD
+from riverbus.core.model.counters import REPLIES_UNREAD
 from riverbus.core.sessions.client_state import adopt, state_of
 from riverbus.core.sessions.session import Session
-from riverbus.feed_messages import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, TakenOver, Unparsed
 from riverbus.messages import ErrorReply
+from riverbus.messages.feed import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, TakenOver, Unparsed
 
 if TYPE_CHECKING:
     from riverbus.core.feeds.frames import Frame
     from riverbus.core.feeds.probes import Probes
-    from riverbus.core.ports import ReplyEncoder
+    from riverbus.core.ports.interfaces import ReplyEncoder
     from riverbus.core.sessions.registry import Registry
 
 Parse: TypeAlias = Callable[[list[bytes], bool, bool], Command]  # arguments; is the client logged in; is it monitored

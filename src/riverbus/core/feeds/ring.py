@@ -17,8 +17,8 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import Runs
-from riverbus.core.results import BatchResult
-from riverbus.feed_messages import Attended, Ephemeral, PlacesLost, Position, UserDismissed, UsersChanged
+from riverbus.core.ports.results import BatchResult
+from riverbus.messages.feed import Attended, Ephemeral, PlacesLost, Position, UserDismissed, UsersChanged
 
 Item: TypeAlias = list[Runs] | Ephemeral | Attended | UserDismissed | PlacesLost | UsersChanged
 

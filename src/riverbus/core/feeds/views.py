@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from riverbus.core.access.replicated import encode_users
-from riverbus.core.levels import ORDERED_FEED
-from riverbus.core.rules import rules_to_bytes
-from riverbus.feed_messages import UsersChanged, View
+from riverbus.core.model.levels import ORDERED_FEED
+from riverbus.core.model.rules import rules_to_bytes
+from riverbus.messages.feed import UsersChanged, View
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
-    from riverbus.core.edge.edge import Edge
+    from riverbus.core.pusher.service import Edge
 
 
 class Views:

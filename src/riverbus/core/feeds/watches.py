@@ -10,12 +10,12 @@ from riverbus.core.delivery.fanout import DELIVERED
 from riverbus.core.delivery.patterns import PatternTable
 from riverbus.core.delivery.remote import cost_of
 from riverbus.core.delivery.subscriber import SPACES, SUBSCRIPTION_US
-from riverbus.core.glob import Glob
-from riverbus.core.steps import Task
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.glob import Glob
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.fanout import Fanout
-    from riverbus.feed_messages import FedRun
+    from riverbus.messages.feed import FedRun
 
 
 class Watches:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from riverbus._native import BadMessage
 from riverbus.core.access.replicated import DEFAULT, AclState
 from riverbus.core.access.rules import User
-from riverbus.feed_messages import UsersChanged, View
+from riverbus.messages.feed import UsersChanged, View
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry

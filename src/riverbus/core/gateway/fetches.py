@@ -1,4 +1,4 @@
-"""Reads that need the home. They use the mechanism of reads from disk (core/cold_reads.py): a miss raises `NotYet`.
+"""Reads that need the home. They use the mechanism of reads from disk (core/loop/cold_reads.py): a miss raises `NotYet`.
 
 What a read has fetched stays current only while the home feeds its channel. So each name has a lease, which keeps it
 watched for some seconds after its last use.
@@ -14,15 +14,15 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import NotYet, Volume
-from riverbus.core.cold_reads import ColdReads, DiskStuck
 from riverbus.core.gateway.home import NO_HOME
+from riverbus.core.loop.cold_reads import ColdReads, DiskStuck
 from riverbus.messages import ErrorReply, NotAccepted
 
 if TYPE_CHECKING:
     from riverbus.core.consensus.deadline import Deadline
     from riverbus.core.gateway.home import HomeLink
-    from riverbus.core.ports import Clock
-    from riverbus.feed_messages import Request
+    from riverbus.core.ports.interfaces import Clock
+    from riverbus.messages.feed import Request
 
 
 class Leases:

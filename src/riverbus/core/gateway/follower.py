@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.core.counters import EPHEMERAL_UNREAD, EVENTS_UNREAD
 from riverbus.core.feeds.cursor import before
-from riverbus.feed_messages import Ephemeral, Fed, FedRun, Passed, Position, Skipped, Withheld
+from riverbus.core.model.counters import EPHEMERAL_UNREAD, EVENTS_UNREAD
 from riverbus.messages import MessageId
+from riverbus.messages.feed import Ephemeral, Fed, FedRun, Passed, Position, Skipped, Withheld
 
 if TYPE_CHECKING:
     from riverbus.core.gateway.history import RemoteHistory

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 from riverbus import limits
 from riverbus.commands import PUBLISH_NAMES, Answered, Command, Order, Publish, Traced
 from riverbus.core.access.rules import bytes_of
-from riverbus.core.counters import HOME_LOST
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.gateway.placement import bare, is_repeatable, may_block
 from riverbus.core.gateway.window import SendWindow
+from riverbus.core.model.counters import HOME_LOST
 from riverbus.core.sessions.client_state import adopt, state_of
-from riverbus.feed_messages import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, Unparsed
 from riverbus.messages import ErrorReply
+from riverbus.messages.feed import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, Unparsed
 
 if TYPE_CHECKING:
     from riverbus.core.gateway.home import HomeLink

@@ -14,17 +14,13 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from riverbus import feed_messages as feed
 from riverbus import limits
 from riverbus._native import BadMessage
-from riverbus.core import queries
 from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.cluster.relay import ephemeral_replies
 from riverbus.core.consensus.deadline import Deadline
 from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.rights_check import RightsCheck
-from riverbus.core.counters import Counters
-from riverbus.core.edge.edge import Edge
-from riverbus.core.explain.at_gateway import add_explain
 from riverbus.core.feeds.frames import answer_of
 from riverbus.core.gateway.access import HomeAccess
 from riverbus.core.gateway.fetches import HomeReads
@@ -38,19 +34,22 @@ from riverbus.core.gateway.route import GatewayRoute
 from riverbus.core.gateway.stay import Stay
 from riverbus.core.gateway.streams import KnownStreams
 from riverbus.core.handlers import client_list
-from riverbus.core.health import gateway_status
-from riverbus.core.ports import Done, FeedLink, NodeAddress, Topology
-from riverbus.core.relay import ephemeral_replies
-from riverbus.core.rules import NONE, rules_from_bytes
-from riverbus.core.slots import ShardMap
-from riverbus.core.status import Status
-from riverbus.core.timers import Timer, Timers
-from riverbus.core.view import ClusterView
-from riverbus.core.writes import Write, hand_out, split_by_shard
-from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded
+from riverbus.core.loop.timers import Timer, Timers
+from riverbus.core.model.counters import Counters
+from riverbus.core.model.rules import NONE, rules_from_bytes
+from riverbus.core.model.slots import ShardMap
+from riverbus.core.model.status import Status
+from riverbus.core.observe.explain.at_gateway import add_explain
+from riverbus.core.observe.health import gateway_status
+from riverbus.core.ports import queries
+from riverbus.core.ports.interfaces import Done, FeedLink, NodeAddress, Topology
+from riverbus.core.ports.view import ClusterView
+from riverbus.core.ports.writes import Write, hand_out, split_by_shard
+from riverbus.core.pusher.service import Edge
+from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
 
 if TYPE_CHECKING:
-    from riverbus.edge_messages import App
+    from riverbus.messages.pusher import App
 
 _decode = msgspec.msgpack.Decoder(list[feed.ToGateway]).decode
 _NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False, is_cut_off=True)

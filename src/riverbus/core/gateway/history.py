@@ -17,14 +17,14 @@ import msgspec
 
 from riverbus import limits
 from riverbus.core.gateway.fetches import HomeReads, Leases, Remote
-from riverbus.core.history import ReadResult
-from riverbus.feed_messages import FedRun, ReadHistory
+from riverbus.core.ports.history import ReadResult
 from riverbus.messages import Message, MessageId
+from riverbus.messages.feed import FedRun, ReadHistory
 
 if TYPE_CHECKING:
     from riverbus.core.gateway.home import HomeLink
     from riverbus.core.gateway.streams import KnownStreams
-    from riverbus.core.ports import Backend
+    from riverbus.core.ports.interfaces import Backend
 
 _Answer = tuple[MessageId, MessageId, ReadResult | None, list[Message]]
 _Key = tuple[bytes, MessageId | None, int, int]  # the fields of `ReadHistory`

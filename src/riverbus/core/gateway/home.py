@@ -17,9 +17,9 @@ import msgspec
 
 from riverbus import limits
 from riverbus.core.feeds.frames import Frame
-from riverbus.core.levels import LEVEL
-from riverbus.core.steps import slices
-from riverbus.feed_messages import (
+from riverbus.core.loop.steps import slices
+from riverbus.core.model.levels import LEVEL
+from riverbus.messages.feed import (
     VERSION,
     Answer,
     Attach,
@@ -33,7 +33,7 @@ from riverbus.feed_messages import (
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.fanout import Fanout
-    from riverbus.core.ports import FeedLink
+    from riverbus.core.ports.interfaces import FeedLink
 
 Name = tuple[str, bytes]  # with its space
 NO_HOME = "this gateway has no home in reach"

@@ -15,13 +15,13 @@ from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.monitors import Monitors
 from riverbus.core.sessions.registry import Registry
-from riverbus.feed_messages import AskCluster, Monitored
 from riverbus.messages import ErrorReply, Reply, Status
+from riverbus.messages.feed import AskCluster, Monitored
 
 if TYPE_CHECKING:
-    from riverbus.core.cold_reads import ColdReads
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.ports import Backend, Output, ReplyEncoder
+    from riverbus.core.loop.cold_reads import ColdReads
+    from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder
     from riverbus.core.sessions.session import Session
 
 _CHANGED = ErrorReply("ERR the connection's user has changed while this command waited; retry is safe")

@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from riverbus.core.counters import Totals, growth
-from riverbus.core.delivery.topics import Given
-from riverbus.core.levels import LOST_EDGES
+from riverbus.core.delivery.reports import Given
+from riverbus.core.model.counters import Totals, growth
+from riverbus.core.model.levels import LOST_EDGES
+from riverbus.core.model.status import Usage
 from riverbus.core.sessions.gateways import REPORT_NOW, Gauges, Report
-from riverbus.core.status import Usage
-from riverbus.feed_messages import Reported
+from riverbus.messages.feed import Reported
 
 if TYPE_CHECKING:
-    from riverbus.core.edge.edge import Edge
     from riverbus.core.gateway.home import HomeLink
+    from riverbus.core.pusher.service import Edge
 
 _SLOW_MAX = 512  # entries for SLOWLOG in one report, of up to 5 kB each
 

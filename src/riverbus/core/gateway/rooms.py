@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING
 
 from riverbus.commands import Attend, Attendee
 from riverbus.core.gateway.fetches import HomeReads, Leases, Remote
-from riverbus.core.presence import MemberChange, Present
-from riverbus.core.state.attendance import Attendance, FrozenRoom
-from riverbus.feed_messages import Attended, ReadMembers, Room
+from riverbus.core.model.presence import MemberChange, Present
+from riverbus.core.state.presence import Attendance, FrozenRoom
+from riverbus.messages.feed import Attended, ReadMembers, Room
 
 if TYPE_CHECKING:
-    from riverbus.core.edge.edge import Edge
     from riverbus.core.gateway.home import HomeLink
+    from riverbus.core.pusher.service import Edge
 
 
 class Rooms:

@@ -16,11 +16,11 @@ from riverbus.commands import Command, PageOpen, Publish
 from riverbus.core.consensus.route import BaseRoute, refusal_of
 from riverbus.core.gateway.publishers import runs_of
 from riverbus.core.journal.pages import RUN
-from riverbus.core.presence import PagePlace
+from riverbus.core.model.presence import PagePlace
+from riverbus.core.ports.writes import Result, Write, payloads_of
 from riverbus.core.state.entries import OF_GATEWAY
-from riverbus.core.writes import Result, Write, payloads_of
-from riverbus.feed_messages import Outcome, Submit
 from riverbus.messages import ErrorReply, MessageId, Repeated, RunIds
+from riverbus.messages.feed import Outcome, Submit
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery

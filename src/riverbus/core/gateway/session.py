@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any
 from riverbus import limits
 from riverbus.commands import FACTS, Answered, BusSubscribe, Command, Hello, Malformed, Publish, Subscribe, name_of
 from riverbus.core.access.rules import bytes_of
-from riverbus.core.counters import CLIENTS_MEMORY
 from riverbus.core.gateway.home import NO_HOME, Name
 from riverbus.core.gateway.placement import (
     AFTER_MESSAGES,
@@ -26,10 +25,11 @@ from riverbus.core.gateway.placement import (
     next_batch,
     runs_at_gateway,
 )
+from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.session import Session, client_line
-from riverbus.feed_messages import Denied, Sync
 from riverbus.messages import ErrorReply, NotAccepted
+from riverbus.messages.feed import Denied, Sync
 
 if TYPE_CHECKING:
     from riverbus.core.gateway.forwarding import Forwarder, Forwarding

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
 from riverbus.commands import Command, Publish, PublishOnce, PublishRun
-from riverbus.core.steps import Task
-from riverbus.feed_messages import FindStreams
+from riverbus.core.loop.steps import Task
+from riverbus.messages.feed import FindStreams
 
 if TYPE_CHECKING:
     from riverbus.core.gateway.home import HomeLink

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 
 from riverbus.commands import FACTS, Answered, Command, Transaction, keys_of, needs_one_shard
 from riverbus.core.delivery.outbox import error_reply
-from riverbus.core.levels import ALL_OR_NOTHING, LEVEL, LONG_NAMES
 from riverbus.core.local.state import machines_of
-from riverbus.core.long_names import NO_LONG_NAMES_YET, has_long_name
-from riverbus.core.refusals import CROSS_SHARD
+from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL, LONG_NAMES
+from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
+from riverbus.core.model.refusals import CROSS_SHARD
+from riverbus.core.ports.writes import ack_of
 from riverbus.core.state.admission import refusal_of
 from riverbus.core.state.operations import refusal_at
-from riverbus.core.writes import ack_of
 from riverbus.messages import ErrorReply
 
 if TYPE_CHECKING:

@@ -21,15 +21,15 @@ from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import bounded, by_shard, new_estimate
 from riverbus.core.handlers.streams import starts_of
-from riverbus.core.levels import STREAMS_OF_8_8
 from riverbus.core.local.state import machine_of
-from riverbus.core.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
-from riverbus.core.rules import NONE
+from riverbus.core.model.levels import STREAMS_OF_8_8
+from riverbus.core.model.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
+from riverbus.core.model.rules import NONE
+from riverbus.core.ports.writes import ack_of
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import needs_node_size, with_node_size
 from riverbus.core.state.keys.estimate import BOUND
-from riverbus.core.writes import ack_of
 from riverbus.limits import TRANSACTION_BYTES_MAX, TRANSACTION_WORK_MAX
 from riverbus.messages import XADD, ErrorReply
 

@@ -16,7 +16,7 @@ from riverbus.limits import POP_PRECEDENCE_S
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
-    from riverbus.core.ports import Cancellable
+    from riverbus.core.ports.interfaces import Cancellable
     from riverbus.core.sessions.session import Session
 
 RETRY_S = 0.1  # after an error that is known to have changed nothing

@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, OTHERS, BusChannels, BusErased, Erase, Order, stored_name
-from riverbus.core.cold_reads import fetching
-from riverbus.core.delivery import census
+from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.outbox import PendingReply, error_reply
-from riverbus.core.glob import Glob
 from riverbus.core.local.state import keyspace_of, machine_of, machines_of
-from riverbus.core.queries import AppliedIndex
-from riverbus.core.refusals import ANSWER_TOO_LARGE
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import NOTHING, Steps, Task, slices
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.refusals import ANSWER_TOO_LARGE
+from riverbus.core.ports.queries import AppliedIndex
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.scanning import Page, Scanner
-from riverbus.core.steps import NOTHING, Steps, Task, slices
 from riverbus.limits import CHANNELS_LISTED_MAX, TURN_BUDGET_US
 from riverbus.messages import BusError, ErrorReply, Reply
 
@@ -63,15 +63,15 @@ def bus_channels(session: Session, command: BusChannels) -> Reply:
         if error is not None:
             pending.resolve(error_reply(error))
         else:
-            others = census.decode_answers(answers, census.NameCounts)
+            others = cluster_query.decode_answers(answers, cluster_query.NameCounts)
             session.pipeline.answer_with(pending, lambda: _listed(session, command, others))
 
-    backend.ask_peers(census.encode(census.Subscribed(command.pattern)), on_answers)
+    backend.ask_peers(cluster_query.encode(cluster_query.Subscribed(command.pattern)), on_answers)
     return NOTHING
 
 
-def _listed(session: Session, command: BusChannels, others: list[census.NameCounts]) -> Steps:
-    own = yield from census.subscribed(session.registry, command.pattern)
+def _listed(session: Session, command: BusChannels, others: list[cluster_query.NameCounts]) -> Steps:
+    own = yield from cluster_query.subscribed(session.registry, command.pattern)
     subscribers: Counter[bytes] = Counter()
     for each in (own, *others):
         if not each.is_complete:
@@ -166,11 +166,11 @@ def erased(session: Session, _: BusErased) -> Reply:
 
     def on_answers(answers: list[bytes]) -> None:
         if not session.is_closed:
-            clean = sum(each.counts == [1] for each in census.decode_answers(answers, census.Counts))
+            clean = sum(each.counts == [1] for each in cluster_query.decode_answers(answers, cluster_query.Counts))
             pending.resolve(not_known - clean)
 
     status = backend.status()
     not_known = status.nodes if status.erased_on_disk else status.nodes - 1
     applied = [backend.query(shard, AppliedIndex()) for shard in backend.view.shards]
-    backend.ask_peers(census.encode(census.Cleaned(applied)), on_answers)
+    backend.ask_peers(cluster_query.encode(cluster_query.Cleaned(applied)), on_answers)
     return NOTHING

@@ -14,10 +14,10 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import ClientKill, ClientList
 from riverbus.core.access.rules import bytes_of, text_of
-from riverbus.core.delivery.topics import Given, as_given, ask_gateways, from_given
-from riverbus.core.refusals import NO_SUCH_CLIENT
+from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_given
+from riverbus.core.loop.steps import Steps, Task
+from riverbus.core.model.refusals import NO_SUCH_CLIENT
 from riverbus.core.sessions.session import Session, client_line
-from riverbus.core.steps import Steps, Task
 from riverbus.messages import OK, Verbatim
 
 if TYPE_CHECKING:

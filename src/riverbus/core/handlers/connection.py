@@ -37,7 +37,8 @@ from riverbus.core.handlers.client_list import killed, listed
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.users import log_in
 from riverbus.core.handlers.with_gateways import after_reports, by_inquiring
-from riverbus.core.refusals import (
+from riverbus.core.loop.steps import NOTHING
+from riverbus.core.model.refusals import (
     AUTH_WITHOUT_USERS,
     HELLO_MANY_SUBSCRIPTIONS,
     HELLO_NO_AUTH,
@@ -48,7 +49,6 @@ from riverbus.core.refusals import (
     SYNTAX_ERROR,
 )
 from riverbus.core.sessions.session import Session, client_line
-from riverbus.core.steps import NOTHING
 from riverbus.limits import HELLO_SUBSCRIPTIONS_MAX
 from riverbus.messages import OK, ErrorReply, Reply, Status, Verbatim
 

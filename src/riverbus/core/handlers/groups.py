@@ -14,16 +14,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from riverbus.commands import ChannelGroupCreate, XGroupCreate, XInfoGroups, XReadGroup
-from riverbus.core.cold_reads import STUCK, STUCK_REPLY
 from riverbus.core.handlers.blocking import BlockingWrite
 from riverbus.core.handlers.parts import bounded, by_shard, put_together
 from riverbus.core.handlers.reads import query
 from riverbus.core.handlers.streams import expects_one_log
-from riverbus.core.levels import STREAMS_APART
-from riverbus.core.queries import StreamLastId
+from riverbus.core.loop.cold_reads import STUCK, STUCK_REPLY
+from riverbus.core.loop.steps import NOTHING
+from riverbus.core.model.levels import STREAMS_APART
+from riverbus.core.ports.queries import StreamLastId
+from riverbus.core.ports.writes import Write, first_error
 from riverbus.core.sessions.writing import write_to
-from riverbus.core.steps import NOTHING
-from riverbus.core.writes import Write, first_error
 from riverbus.limits import QUANTUM_US
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply
 

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from msgspec.structs import asdict
 
 from riverbus import limits
-from riverbus.core.counters import CLIENTS_MEMORY, Counters
-from riverbus.core.glob import Glob
-from riverbus.core.status import Status
+from riverbus.core.model.counters import CLIENTS_MEMORY, Counters
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.status import Status
 from riverbus.messages import Reply
 
 if TYPE_CHECKING:

@@ -42,16 +42,16 @@ from riverbus.core.handlers.parts import (
     together,
 )
 from riverbus.core.handlers.reads import read_keys, read_shards
-from riverbus.core.levels import AT_HOME, LAZY_FLUSHDB
 from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
-from riverbus.core.queries import KeyCount, LongRead
-from riverbus.core.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
+from riverbus.core.loop.steps import Steps
+from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
+from riverbus.core.model.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
+from riverbus.core.ports.queries import KeyCount, LongRead
+from riverbus.core.ports.writes import first_error
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
 from riverbus.core.state.keys.estimate import IDS_MAX
 from riverbus.core.state.scanning import all_keys, any_key, some_keys
 from riverbus.core.state.streams.deliveries import measure
-from riverbus.core.steps import Steps
-from riverbus.core.writes import first_error
 from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply
 

@@ -16,9 +16,9 @@ from xxhash import xxh3_64_intdigest
 
 from riverbus.commands import FACTS, Command, MGet, Pairs, keys_of
 from riverbus.core.local.state import machine_of
+from riverbus.core.ports.writes import first_error
 from riverbus.core.sessions.writing import Plan, with_node_size
 from riverbus.core.state.keys.estimate import BOUND, Estimate
-from riverbus.core.writes import first_error
 from riverbus.limits import WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
 

@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
 from riverbus.commands import ListMove, PopFirst, PutBack, keys_of, split_name, stored_name
-from riverbus.core.counters import POP_UNDELIVERED
 from riverbus.core.delivery.claims import Claim
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import RETRY_S, BlockingWrite
-from riverbus.core.queries import KeySummary, StoredKey
-from riverbus.core.refusals import CROSS_SHARD
+from riverbus.core.loop.steps import NOTHING
+from riverbus.core.model.counters import POP_UNDELIVERED
+from riverbus.core.model.refusals import CROSS_SHARD
+from riverbus.core.ports.queries import KeySummary, StoredKey
+from riverbus.core.ports.writes import Result, Write
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.operations import refusal_at
-from riverbus.core.steps import NOTHING
-from riverbus.core.writes import Result, Write
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, NotAccepted, Reply
 
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """PUBLISH, the SUBSCRIBE family, BUS.SUBSCRIBE and PUBSUB.
 
 PUBSUB counts the whole cluster: this node's part is taken when the command is carried out, the other nodes' parts are
-asked for (core/delivery/census.py). PUBSUB NUMPAT is the number of distinct patterns in the cluster.
+asked for (core/delivery/cluster_query.py). PUBSUB NUMPAT is the number of distinct patterns in the cluster.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from riverbus.commands import (
     Subscribe,
     Unsubscribe,
 )
-from riverbus.core.delivery import census
+from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
 from riverbus.core.handlers.reads import answer_after
-from riverbus.core.refusals import (
+from riverbus.core.loop.steps import NOTHING, Steps, Task
+from riverbus.core.model.refusals import (
     ANSWER_TOO_LARGE,
     NO_HISTORY,
     SSUBSCRIBE_IN_EXEC,
@@ -35,9 +36,8 @@ from riverbus.core.refusals import (
     TOO_MANY_SUBSCRIPTIONS,
     TOO_MANY_TARGETS,
 )
-from riverbus.core.rules import NONE
+from riverbus.core.model.rules import NONE
 from riverbus.core.sessions.writing import write_to
-from riverbus.core.steps import NOTHING, Steps, Task
 from riverbus.limits import (
     DURABLE_TARGETS_MAX,
     QUANTUM_US,
@@ -203,27 +203,27 @@ def bus_unsubscribe(session: Session, command: BusUnsubscribe) -> Reply:
 
 
 def pubsub_channels(session: Session, command: PubsubChannels) -> Reply:
-    question = census.Channels(command.pattern, command.shard)
+    question = cluster_query.Channels(command.pattern, command.shard)
 
-    def reply(answers: list[census.Names]) -> Steps:
-        names = yield from census.joined(answers)
+    def reply(answers: list[cluster_query.Names]) -> Steps:
+        names = yield from cluster_query.joined(answers)
         return ANSWER_TOO_LARGE if names is None else list(names)
 
-    return _ask(session, question, census.Names, reply)
+    return _ask(session, question, cluster_query.Names, reply)
 
 
 def pubsub_numpat(session: Session, _: PubsubNumpat) -> Reply:
-    def reply(answers: list[census.Names]) -> Steps:
-        names = yield from census.joined(answers)
+    def reply(answers: list[cluster_query.Names]) -> Steps:
+        names = yield from cluster_query.joined(answers)
         return ANSWER_TOO_LARGE if names is None else len(names)
 
-    return _ask(session, census.Patterns(), census.Names, reply)
+    return _ask(session, cluster_query.Patterns(), cluster_query.Names, reply)
 
 
 def pubsub_numsub(session: Session, command: PubsubNumsub) -> Reply:
     channels = command.channels
 
-    def reply(answers: list[census.Counts]) -> Steps:
+    def reply(answers: list[cluster_query.Counts]) -> Steps:
         fit = [answer.counts for answer in answers if len(answer.counts) == len(channels)]
         items: list[Reply] = []
         for channel, *counts in zip(channels, *fit, strict=True):
@@ -237,22 +237,22 @@ def pubsub_numsub(session: Session, command: PubsubNumsub) -> Reply:
         return [item for channel in channels for item in (channel, 0)]
     if not channels:
         return []
-    return _ask(session, census.Numsub(list(channels), command.shard), census.Counts, reply)
+    return _ask(session, cluster_query.Numsub(list(channels), command.shard), cluster_query.Counts, reply)
 
 
 def _ask(
     session: Session,
-    question: census.Question,
-    kind: type[census.AnswerT],
-    reply: Callable[[list[census.AnswerT]], Steps],
+    question: cluster_query.Question,
+    kind: type[cluster_query.AnswerT],
+    reply: Callable[[list[cluster_query.AnswerT]], Steps],
 ) -> Reply:
     """This node's part shows the moment when the command is carried out, unless it takes more than a quantum."""
     pending = PendingReply(session.pipeline.owner, Order.FREE)
     session.pipeline.expect(pending)
-    own: list[census.AnswerT] = []
+    own: list[cluster_query.AnswerT] = []
 
     def ask_own() -> Task[None]:
-        answer = yield from census.answer(session.registry, question)
+        answer = yield from cluster_query.answer(session.registry, question)
         assert isinstance(answer, kind)
         own.append(answer)
 
@@ -260,12 +260,12 @@ def _ask(
 
     def gathered(answers: list[bytes]) -> Steps:
         yield from asking
-        every: list[Any] = [*own, *census.decode_answers(answers, kind)]
+        every: list[Any] = [*own, *cluster_query.decode_answers(answers, kind)]
         return (yield from reply(every))
 
     def done(answers: list[bytes]) -> None:
         if not session.is_closed:
             session.pipeline.answer_with(pending, lambda: gathered(answers))
 
-    session.backend.ask_peers(census.encode(question), done)
+    session.backend.ask_peers(cluster_query.encode(question), done)
     return NOTHING

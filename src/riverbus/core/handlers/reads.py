@@ -1,7 +1,7 @@
 """How a command that reads is answered: behind a read barrier, from the local replica, when there is room for it.
 
-A `produce` returns the reply. If that may be long (XRANGE, XPENDING, KEYS), it returns a task (core/steps.py).
-It must be safe to repeat, because it begins again when it has missed the cache (core/cold_reads.py).
+A `produce` returns the reply. If that may be long (XRANGE, XPENDING, KEYS), it returns a task (core/loop/steps.py).
+It must be safe to repeat, because it begins again when it has missed the cache (core/loop/cold_reads.py).
 """
 
 from __future__ import annotations
@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING
 
 from riverbus._native import NotYet
 from riverbus.commands import Command, Order
-from riverbus.core.cold_reads import fetching, without_blocking
 from riverbus.core.delivery.outbox import PendingReply, error_reply
-from riverbus.core.queries import KeyVersion
+from riverbus.core.loop.cold_reads import fetching, without_blocking
+from riverbus.core.loop.steps import NOTHING, Made, Steps, Task
+from riverbus.core.ports.queries import KeyVersion
 from riverbus.core.sessions.long_replies import lookups
-from riverbus.core.steps import NOTHING, Made, Steps, Task
 from riverbus.messages import BusError, Reply, Several, Status
 
 if TYPE_CHECKING:
-    from riverbus.core.ports import Done
+    from riverbus.core.ports.interfaces import Done
     from riverbus.core.sessions.session import Session
 
 

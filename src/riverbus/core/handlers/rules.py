@@ -19,12 +19,12 @@ from riverbus.commands import (
     RuleSetStorage,
     RuleSetStreams,
 )
-from riverbus.core.glob import literal
 from riverbus.core.handlers.reads import read_shards
-from riverbus.core.queries import LatestRules
-from riverbus.core.rules import COMMANDED, CONFIGURED, DEFAULT, RULES_SHARD, ChannelRule, commanded_to_bytes
+from riverbus.core.model.glob import literal
+from riverbus.core.model.rules import COMMANDED, CONFIGURED, DEFAULT, RULES_SHARD, ChannelRule, commanded_to_bytes
+from riverbus.core.ports.queries import LatestRules
+from riverbus.core.ports.writes import first_error
 from riverbus.core.sessions.writing import Plan, write_by_plan
-from riverbus.core.writes import first_error
 from riverbus.limits import PATTERN_BYTES_MAX
 from riverbus.messages import ErrorReply, Reply
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from riverbus.commands import Eval, Order, ScriptExists, ScriptFlush, ScriptKill, ScriptLoad
-from riverbus.core.delivery import census
+from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers.scripting.batches import run_scripts
 from riverbus.core.handlers.scripting.sources import fetch
-from riverbus.core.refusals import NO_SCRIPT_RUNS
-from riverbus.core.steps import NOTHING
+from riverbus.core.loop.steps import NOTHING
+from riverbus.core.model.refusals import NO_SCRIPT_RUNS
 from riverbus.messages import OK, Reply
 
 if TYPE_CHECKING:
@@ -44,7 +44,8 @@ def flush(session: Session, _: ScriptFlush) -> Reply:
     pending = PendingReply(session.pipeline.owner, Order.FREE)
     session.pipeline.expect(pending)
     session.backend.ask_peers(
-        census.encode(census.ForgetScripts()), lambda _: None if session.is_closed else pending.resolve(OK)
+        cluster_query.encode(cluster_query.ForgetScripts()),
+        lambda _: None if session.is_closed else pending.resolve(OK),
     )
     return NOTHING
 

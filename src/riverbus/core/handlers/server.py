@@ -27,21 +27,21 @@ from riverbus.commands import (
     SlowlogReset,
     Wait,
 )
-from riverbus.core.delivery import census
+from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.reads import read_keys
 from riverbus.core.handlers.with_gateways import after_reports
-from riverbus.core.levels import AT_HOME
-from riverbus.core.queries import AppliedIndex, KeyBytes
-from riverbus.core.refusals import MONITOR_IN_EXEC, UNBLOCKED
+from riverbus.core.loop.steps import NOTHING
+from riverbus.core.model.levels import AT_HOME
+from riverbus.core.model.refusals import MONITOR_IN_EXEC, UNBLOCKED
+from riverbus.core.ports.queries import AppliedIndex, KeyBytes
 from riverbus.core.sessions.settings import ALIASES, SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
-from riverbus.core.steps import NOTHING
 from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, Reply
 
 if TYPE_CHECKING:
-    from riverbus.core.ports import Cancellable
+    from riverbus.core.ports.interfaces import Cancellable
     from riverbus.core.sessions.session import Session
 
 _ASK_AGAIN_S = 0.05
@@ -220,12 +220,12 @@ class Waiter:
 
     def _ask(self) -> None:
         if not self._is_over:
-            self._session.backend.ask_peers(census.encode(census.Holds(self._applied)), self._on_answers)
+            self._session.backend.ask_peers(cluster_query.encode(cluster_query.Holds(self._applied)), self._on_answers)
 
     def _on_answers(self, answers: list[bytes]) -> None:
         if self._is_over:
             return
-        self._count = sum(each.counts == [1] for each in census.decode_answers(answers, census.Counts))
+        self._count = sum(each.counts == [1] for each in cluster_query.decode_answers(answers, cluster_query.Counts))
         if self._count >= self._command.replicas or self._session.blocked_read is not self:
             self.unblock(None)
         else:

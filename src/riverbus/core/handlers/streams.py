@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING
 
 from riverbus._native import Channel, Excerpt, NotYet
 from riverbus.commands import NEWEST, BusLen, ChannelRange, Order, Pairs, Type, XLen, XRange, XRead
-from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_keys
 from riverbus.core.local.state import machine_of
-from riverbus.core.rules import APART
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import NOTHING, LazyArray, Steps, Task, streamed
+from riverbus.core.model.rules import APART
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, lookups
 from riverbus.core.state.channels.history import View, visible_length
 from riverbus.core.state.replies import WRONG_TYPE
-from riverbus.core.steps import NOTHING, LazyArray, Steps, Task, streamed
 from riverbus.limits import BYTES_PER_US, SHORT_REPLY_BYTES
 from riverbus.messages import (
     ID_MAX,

@@ -2,7 +2,7 @@
 
 Any node takes any command, so all of them are masters, and nobody is ever told MOVED. A client of Redis Cluster sends a
 command straight to the node that leads the key's shard. A node that leads nothing is shown as a replica, so that every
-client knows it. A client of Redis Sentinel uses the node that has been up for longest (core/places.py).
+client knows it. A client of Redis Sentinel uses the node that has been up for longest (core/cluster/addresses.py).
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, NamedTuple
 from riverbus.commands import Cluster, ClusterKeys, ClusterKeySlot, Role, Sentinel
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of, read_time_ms
-from riverbus.core.ports import NodeAddress, Topology
-from riverbus.core.slots import slot_of, slots_of
+from riverbus.core.loop.steps import Steps
+from riverbus.core.model.slots import slot_of, slots_of
+from riverbus.core.ports.interfaces import NodeAddress, Topology
 from riverbus.core.state.scanning import Page, Scanner, key_names
-from riverbus.core.steps import Steps
 from riverbus.limits import SLOTS
 from riverbus.messages import ErrorReply, Reply, Status, Verbatim
 

@@ -29,7 +29,8 @@ from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import put_together
 from riverbus.core.handlers.reads import answer_after, version_of
 from riverbus.core.handlers.scripting.batches import SCRIPTS, one_by_one, run_scripts
-from riverbus.core.refusals import (
+from riverbus.core.loop.steps import NOTHING
+from riverbus.core.model.refusals import (
     DISCARD_WITHOUT_MULTI,
     EXEC_ABORTED,
     EXEC_WITHOUT_MULTI,
@@ -39,6 +40,7 @@ from riverbus.core.refusals import (
     TRANSACTION_TOO_LARGE,
     WATCH_IN_MULTI,
 )
+from riverbus.core.ports.writes import Result, messages_in
 from riverbus.core.sessions.transaction import (
     Execution,
     QueuedTransaction,
@@ -47,8 +49,6 @@ from riverbus.core.sessions.transaction import (
     judged,
 )
 from riverbus.core.sessions.writing import Plan, follow
-from riverbus.core.steps import NOTHING
-from riverbus.core.writes import Result, messages_in
 from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, NotAccepted, Reply, Several, reply_bytes
 
 if TYPE_CHECKING:

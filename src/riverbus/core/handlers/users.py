@@ -37,9 +37,9 @@ from riverbus.core.access.rules import (
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.handlers.reads import read_shards
-from riverbus.core.refusals import LOGINS_BUSY, WRONG_PASS
+from riverbus.core.loop.steps import NOTHING
+from riverbus.core.model.refusals import LOGINS_BUSY, WRONG_PASS
 from riverbus.core.sessions.writing import write_to
-from riverbus.core.steps import NOTHING
 from riverbus.limits import ACL_NAME_BYTES_MAX, PASSWORD_BYTES_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from riverbus.commands import Order
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers.reads import answer_by_task
-from riverbus.core.steps import NOTHING, Steps, Task
+from riverbus.core.loop.steps import NOTHING, Steps, Task
 from riverbus.messages import Reply
 
 if TYPE_CHECKING:

@@ -20,10 +20,10 @@ import msgspec
 
 from riverbus.core.journal.notes import CaughtUp, GaveUp, Note, Party, WasRefused, WasSubscribed
 from riverbus.core.journal.pages import ENTRY, RUN, SENT, EntryOf, EntryPage, RunOf, SentBatch
-from riverbus.core.results import AppliedEntry
-from riverbus.core.writes import Write
-from riverbus.feed_messages import FedRun
+from riverbus.core.ports.results import AppliedEntry
+from riverbus.core.ports.writes import Write
 from riverbus.limits import JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
+from riverbus.messages.feed import FedRun
 
 _MS = 1 << 20  # moments in a millisecond
 _NOTE_BYTES = 250  # what a note takes, about

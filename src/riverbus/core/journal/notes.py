@@ -13,7 +13,7 @@ import msgspec
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
-    from riverbus.core.ports import ReplyEncoder
+    from riverbus.core.ports.interfaces import ReplyEncoder
 
 Key = tuple[str, bytes, bytes | None]  # of a subscription, as in core/delivery/catch_up.py: space, channel, pattern
 

@@ -1,4 +1,4 @@
-"""Answers the queries of core/queries.py from a state machine."""
+"""Answers the queries of core/ports/queries.py from a state machine."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from zlib import crc32
 
 from riverbus._native import node_entries
 from riverbus.commands import OTHERS
-from riverbus.core import queries
-from riverbus.core.glob import Glob
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.ports import queries
 from riverbus.core.state.channels.history import dropped_until, pieces_from
 from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey
 from riverbus.core.state.machine import StateMachine

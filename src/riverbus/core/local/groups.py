@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from riverbus.commands import XInfoGroups, split_name
-from riverbus.core.cold_reads import fetching
-from riverbus.core.delivery.topics import Given, limit_of, text_of
+from riverbus.core.delivery.reports import Given, limit_of, text_of
 from riverbus.core.local.state import LocalState
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.history import pieces_from
 from riverbus.core.state.keys.key import StreamKey
-from riverbus.core.steps import Task
 
 if TYPE_CHECKING:
-    from riverbus.core.ports import Backend
+    from riverbus.core.ports.interfaces import Backend
 
 LOOKED_AT_PER_S = 20_000
 

@@ -9,14 +9,14 @@ from typing import Any
 
 from riverbus.commands import OTHERS
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.history import ReadResult
 from riverbus.core.local.answers import ANSWERS
+from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.view import ClusterView
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.slots import PARTITIONS
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Page
-from riverbus.core.view import ClusterView
 from riverbus.limits import SCAN_NAMES_PER_STEP
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
 

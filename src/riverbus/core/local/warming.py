@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus import commands, limits
 from riverbus.commands import Command, Publish, in_database, is_plain, stored_name
-from riverbus.core.cold_reads import STUCK, ColdReads, DiskStuck, Fetch
 from riverbus.core.local.state import LocalState
+from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch
+from riverbus.core.loop.steps import Task
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
-from riverbus.core.steps import Task
 from riverbus.messages import BusError
 
 if TYPE_CHECKING:

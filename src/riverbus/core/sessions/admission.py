@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.ports import Backend
+    from riverbus.core.ports.interfaces import Backend
     from riverbus.core.sessions.inflight import InFlight
 
 

@@ -19,7 +19,7 @@ from riverbus.commands import (
     SettingsChange,
     split_name,
 )
-from riverbus.core.counters import EVENTS_UNREAD
+from riverbus.core.model.counters import EVENTS_UNREAD
 from riverbus.messages import PUBLISH
 
 if TYPE_CHECKING:
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     from riverbus.core.access.users import Users
     from riverbus.core.delivery.durable.names import DurableNames
     from riverbus.core.delivery.subscriber import Delivery
-    from riverbus.core.results import AppliedEntry, BatchResult, Event
+    from riverbus.core.ports.results import AppliedEntry, BatchResult, Event
     from riverbus.core.sessions.settings import NodeSettings
-    from riverbus.edge_messages import App
+    from riverbus.messages.pusher import App
 
 
 _FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed)
@@ -44,7 +44,7 @@ class WriteTap(Protocol):
 
 
 class PagesOfNode(Protocol):
-    """The node's pages, which the commands of `commands/edge.py` concern (core/edge/edge.py)."""
+    """The node's pages, which the commands of `commands/pusher.py` concern (core/pusher/service.py)."""
 
     apps: dict[str, App]  # by key
 

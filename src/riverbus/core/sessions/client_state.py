@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from riverbus.core.access.rules import bytes_of, text_of
-from riverbus.feed_messages import ClientState
+from riverbus.messages.feed import ClientState
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session

@@ -19,8 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from riverbus.core.cold_reads import fetching
-from riverbus.core.delivery.topics import (
+from riverbus.core.delivery.reports import (
     ROWS_MAX,
     Given,
     Tell,
@@ -32,10 +31,11 @@ from riverbus.core.delivery.topics import (
     shown,
     text_of,
 )
-from riverbus.core.queries import SubscriberLag
-from riverbus.core.roster import name_of
-from riverbus.core.rules import ChannelRule
-from riverbus.core.steps import Task
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.membership import name_of
+from riverbus.core.model.rules import ChannelRule
+from riverbus.core.ports.queries import SubscriberLag
 from riverbus.limits import SUBSCRIBERS_SHOWN_MAX
 from riverbus.messages import MessageId
 

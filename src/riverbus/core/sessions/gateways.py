@@ -4,7 +4,7 @@ Once a second each gateway is asked what it has counted since (core/gateway/repo
 counters, so totals never go back when a gateway ends, and a message costs the node nothing here. What edges count is
 kept apart: INFO shows it, and /metrics does not, because each edge has metrics of its own.
 
-All else is asked for when somebody wants it: a task that `run` drives may use `ask_gateways` (core/delivery/topics.py).
+All else is asked for when somebody wants it: a task that `run` drives may use `ask_gateways` (core/delivery/reports.py).
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import msgspec
 
-from riverbus.core.counters import Counters, LostHistory, Totals
-from riverbus.core.delivery import census
-from riverbus.core.delivery.topics import NO_ANSWER, Inquiry, Told, ask_gateways
-from riverbus.core.levels import LOST_EDGES
+from riverbus.core.delivery import cluster_query
+from riverbus.core.delivery.reports import NO_ANSWER, Inquiry, Told, ask_gateways
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import Counters, LostHistory, Totals
+from riverbus.core.model.levels import LOST_EDGES
+from riverbus.core.model.status import GatewaysStatus, GatewayStatus, SessionsStatus, Usage, summed
 from riverbus.core.sessions.lost_edges import LostEdges
 from riverbus.core.sessions.slowlog import Slow, Slowlog
-from riverbus.core.status import GatewaysStatus, GatewayStatus, SessionsStatus, Usage, summed
-from riverbus.core.steps import Task
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
-    from riverbus.core.ports import FeedLink
+    from riverbus.core.ports.interfaces import FeedLink
 
 _ROUND_S = 1.0
 REPORT_NOW = "report"  # a topic of gateways: the answer follows a report
@@ -170,7 +170,7 @@ class Gateways:
         """Whoever takes samples of the status calls it each time, so that one round lies between any two."""
         self._round, self._round_at = self._round + 1, self._backend.time()
         if self.linked:
-            question = census.encode(census.About(REPORT_NOW, {"round": str(self._round)}))
+            question = cluster_query.encode(cluster_query.About(REPORT_NOW, {"round": str(self._round)}))
             self.ask(question, list(self.linked), self._round_at + _ROUND_S, lambda _: None)
 
     def run(self, task: Task[None]) -> Task[None]:
@@ -187,11 +187,11 @@ class Gateways:
 
         def on_answers(answers: Mapping[int, bytes]) -> None:
             for origin, title in titles.items():
-                told = census.decode_answers([answers.get(origin, b"")], Told)
+                told = cluster_query.decode_answers([answers.get(origin, b"")], Told)
                 inquiry.answers.append((origin, title, told[0] if told else Told(0, refusal=NO_ANSWER)))
             done()
 
-        question = census.encode(census.About(inquiry.topic, dict(inquiry.given)))
+        question = cluster_query.encode(cluster_query.About(inquiry.topic, dict(inquiry.given)))
         self.ask(question, list(titles), self._backend.time() + inquiry.wait_s, on_answers)
 
     def refresh(self, done: Callable[[], None], client: int) -> None:
@@ -211,7 +211,7 @@ class Gateways:
         if waiting:
             feeds = [each.feed for each in self.linked.values() if not self._silent_s(each)]
             heard = [it.origin for it in feeds if it.is_worker or any(it.has_proxy(client) for client, _ in waiting)]
-            question = census.encode(census.About(REPORT_NOW, {}))
+            question = cluster_query.encode(cluster_query.About(REPORT_NOW, {}))
             self.ask(question, heard, self._backend.time() + _REFRESH_S, lambda _: self._next_round(waiting))
 
     def _tell_refreshed(self, _: object) -> Task[None]:

@@ -14,7 +14,7 @@ from riverbus.limits import HUNG_UP_S
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.ports import Backend
+    from riverbus.core.ports.interfaces import Backend
 
 
 class HungUp:

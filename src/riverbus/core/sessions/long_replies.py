@@ -11,10 +11,10 @@ from itertools import chain
 from typing import Any, Protocol
 
 from riverbus.commands import Command, Pairs, touched_by
-from riverbus.core.ports import Backend
-from riverbus.core.queries import LookUp
-from riverbus.core.refusals import REPLY_TOO_LARGE
-from riverbus.core.steps import LazyArray, Steps, Wrap, slices
+from riverbus.core.loop.steps import LazyArray, Steps, Wrap, slices
+from riverbus.core.model.refusals import REPLY_TOO_LARGE
+from riverbus.core.ports.interfaces import Backend
+from riverbus.core.ports.queries import LookUp
 from riverbus.limits import BYTES_PER_US, QUANTUM_US
 from riverbus.messages import (
     Couples,
@@ -45,7 +45,7 @@ class BoundedEncoder(Protocol):
 
 
 def lookups(backend: Backend, command: Command | None) -> Iterator[Callable[[], object]]:
-    """The parts of a read (cold_reads.py): each looks one of its keys up."""
+    """The parts of a read (loop/cold_reads.py): each looks one of its keys up."""
     keys = () if command is None else touched_by(command)
     for key in keys if len(keys) > 1 else ():
         yield partial(backend.query, backend.shard_of(key), LookUp(key))

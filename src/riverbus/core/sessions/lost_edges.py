@@ -1,13 +1,13 @@
 """The edges whose link to this node has ended, though they had not said that they stop.
 
-Most of them have only gone to another home. That one soon says so (core/feeds/lives.py), and they are forgotten.
+Most of them have only gone to another home. That one soon says so (core/feeds/liveness.py), and they are forgotten.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-from riverbus.core.status import LostEdge
+from riverbus.core.model.status import LostEdge
 from riverbus.limits import GATEWAYS_MAX
 
 MOVE_S = 3.0  # for an edge to find another home, and for that one to tell this node

@@ -13,7 +13,7 @@ from riverbus.messages import PUBLISH
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.fanout import Fanout
-    from riverbus.core.ports import Backend, NodeAddress
+    from riverbus.core.ports.interfaces import Backend, NodeAddress
     from riverbus.core.sessions.settings import NodeSettings
 
 

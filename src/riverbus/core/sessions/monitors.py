@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from riverbus.commands import Command, Traced
-from riverbus.core.counters import MONITOR_SLOW
+from riverbus.core.model.counters import MONITOR_SLOW
 from riverbus.messages import Status
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from riverbus.commands import Order
 
 if TYPE_CHECKING:
-    from riverbus.core.ports import Backend, Cancellable
+    from riverbus.core.ports.interfaces import Backend, Cancellable
 
 
 class Pause:

@@ -36,20 +36,20 @@ from riverbus.commands import (
     name_of,
     touched_by,
 )
-from riverbus.core.cold_reads import STUCK_REPLY, DiskStuck, fetching
 from riverbus.core.delivery.claims import DeferredRead
 from riverbus.core.delivery.outbox import Owner, PendingReply
-from riverbus.core.refusals import NO_AUTH, subscriber_refusal
+from riverbus.core.loop.cold_reads import STUCK_REPLY, DiskStuck, fetching
+from riverbus.core.loop.steps import NOTHING, Task
+from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.inflight import InFlight, command_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, StreamingEncoder, lookups
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
 from riverbus.core.sessions.writing import start_batch
-from riverbus.core.steps import NOTHING, Task
 from riverbus.messages import ErrorReply, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
-    from riverbus.core.ports import Cancellable
+    from riverbus.core.ports.interfaces import Cancellable
     from riverbus.core.sessions.session import Session
 
 
@@ -387,7 +387,7 @@ class Pipeline:
     def answer_with(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:
         """Calls `produce` once there is time and room. It returns the reply, or a task that returns the reply.
 
-        `produce` is a read (cold_reads.py), and is repeated if it needs the disk. A task does its own fetching.
+        `produce` is a read (loop/cold_reads.py), and is repeated if it needs the disk. A task does its own fetching.
         """
         if self._long_replies or self._queue.left <= 0 or self.is_congested:
             self._enqueue(self._long_reply(pending, produce), pending.asked)

@@ -16,18 +16,19 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
-from riverbus.core.cold_reads import ColdReads
-from riverbus.core.counters import CLIENTS_MEMORY
-from riverbus.core.delivery import census
+from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.durable.names import DurableNames
+from riverbus.core.delivery.reports import Told
 from riverbus.core.delivery.subscriber import Delivery, Subscriber
-from riverbus.core.delivery.topics import Told
-from riverbus.core.refusals import CLIENTS_MEMORY_FULL
+from riverbus.core.loop.cold_reads import ColdReads
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import CLIENTS_MEMORY
+from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL
 from riverbus.core.sessions.admission import Admission
 from riverbus.core.sessions.applied import Applied
+from riverbus.core.sessions.client_memory import Holdings
 from riverbus.core.sessions.clients import Clients
 from riverbus.core.sessions.gateways import Gateways
-from riverbus.core.sessions.holdings import Holdings
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.monitors import Monitors
@@ -37,12 +38,11 @@ from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.slowlog import Slowlog
 from riverbus.core.sessions.writing import Warming
-from riverbus.core.steps import Task
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
-    from riverbus.core.ports import Backend, Output, ReplyEncoder, WriteEach
+    from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder, WriteEach
     from riverbus.core.sessions.pipeline import Handler
 
 
@@ -77,7 +77,7 @@ class Registry(Delivery):
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
         self.by_user: dict[str, list[Session]] = {}  # made on demand, and valid until a login or the turn's end
-        self.pages: Mapping[str, Subscriber] = {}  # the sessions of browsers (core/edge/)
+        self.pages: Mapping[str, Subscriber] = {}  # the sessions of browsers (core/pusher/)
         self.write_each: WriteEach = _write_each
         self._started_at: float | None = None  # the time of the first turn; before it no time is known
         self.front_warnings: dict[str, str] = {}  # the front's warnings, for `Engine.warnings`
@@ -244,16 +244,16 @@ class Registry(Delivery):
 
     def ask_all(self, topic: str, given: Mapping[str, str], done: Callable[[list[Told]], None]) -> None:
         """Like `ask_cluster`, about a topic (topics.py)."""
-        question = census.encode(census.About(topic, dict(given)))
-        self.ask_cluster(question, lambda answers: done(census.decode_answers(answers, Told)))
+        question = cluster_query.encode(cluster_query.About(topic, dict(given)))
+        self.ask_cluster(question, lambda answers: done(cluster_query.decode_answers(answers, Told)))
 
     def ask_this(self, topic: str, given: Mapping[str, str], done: Callable[[list[Told]], None]) -> None:
         """Like `ask_all`, but asks only this node."""
-        question = census.encode(census.About(topic, dict(given)))
-        self.answer(question, lambda own: done(census.decode_answers([own], Told)))
+        question = cluster_query.encode(cluster_query.About(topic, dict(given)))
+        self.answer(question, lambda own: done(cluster_query.decode_answers([own], Told)))
 
     def _answer(self, question: bytes, reply: Callable[[bytes], None]) -> Task[None]:
-        reply((yield from census.answer_bytes(self, question)))
+        reply((yield from cluster_query.answer_bytes(self, question)))
         yield 5
 
     def on_state_replaced(self, shard: int, missed: Mapping[bytes, MessageId]) -> None:

@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from riverbus import limits
-from riverbus.core.interpreter import Interpreter
-from riverbus.core.steps import Task
+from riverbus.core.loop.steps import Task
+from riverbus.core.ports.interpreter import Interpreter
 
 
 class Schedulable(Protocol):

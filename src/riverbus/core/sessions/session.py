@@ -24,9 +24,9 @@ from riverbus.commands import (
     without_database,
 )
 from riverbus.core.access.rules import User
-from riverbus.core.counters import USER_REVOKED
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.model.counters import USER_REVOKED
 from riverbus.core.sessions.pipeline import Pipeline
 from riverbus.core.sessions.tracking import Tracking
 from riverbus.core.sessions.transaction import QueuedTransaction
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from riverbus.core.access.rights import Denial, Rights
     from riverbus.core.delivery.durable.connection import DurableConnection
     from riverbus.core.delivery.waiting import RemoteClient, Waiting
-    from riverbus.core.ports import Output, ReplyEncoder
+    from riverbus.core.ports.interfaces import Output, ReplyEncoder
     from riverbus.core.sessions.registry import Registry
 
 

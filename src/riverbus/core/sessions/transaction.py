@@ -33,9 +33,9 @@ from riverbus.commands import (
     touched_by,
     without_database,
 )
-from riverbus.core.cold_reads import STUCK_REPLY
 from riverbus.core.delivery.outbox import PendingReply
-from riverbus.core.refusals import (
+from riverbus.core.loop.cold_reads import STUCK_REPLY
+from riverbus.core.model.refusals import (
     REPLY_TOO_LARGE,
     TRANSACTION_TOO_LARGE,
 )

@@ -27,14 +27,14 @@ from riverbus.commands import (
     keys_of,
     name_of,
 )
-from riverbus.core.counters import MEMORY_UNCONFIRMED
 from riverbus.core.delivery.outbox import Owner, PendingReply, error_reply
-from riverbus.core.levels import DERIVED_NODES
-from riverbus.core.queries import NodeEntries
-from riverbus.core.rules import MEMORY, QUORUM
+from riverbus.core.loop.steps import NOTHING, Task
+from riverbus.core.model.counters import MEMORY_UNCONFIRMED
+from riverbus.core.model.levels import DERIVED_NODES
+from riverbus.core.model.rules import MEMORY, QUORUM
+from riverbus.core.ports.queries import NodeEntries
+from riverbus.core.ports.writes import Result, Write, ack_of
 from riverbus.core.sessions.inflight import InFlight
-from riverbus.core.steps import NOTHING, Task
-from riverbus.core.writes import Result, Write, ack_of
 from riverbus.messages import BusError, ErrorReply, Reply, Several
 
 if TYPE_CHECKING:

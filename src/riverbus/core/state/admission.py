@@ -20,7 +20,7 @@ from xxhash import xxh3_64_intdigest
 from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Transaction, split_name, touched_by
-from riverbus.core.levels import COLLECTIONS, LAZY_FLUSHDB, STAMPS
+from riverbus.core.model.levels import COLLECTIONS, LAZY_FLUSHDB, STAMPS
 from riverbus.core.state import execute, replies
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.flushing import memory_by_partition

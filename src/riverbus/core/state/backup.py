@@ -20,7 +20,7 @@ from msgspec import Meta
 from xxhash import xxh3_128
 
 from riverbus._native import Volume
-from riverbus.core.levels import fault_of
+from riverbus.core.model.levels import fault_of
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, fed_with
 from riverbus.core.state.snapshot.trees import LiveRows, import_live_rows, trees_in
@@ -64,7 +64,7 @@ class Section(msgspec.Struct, frozen=True, tag="shard"):
     shard: int
     index: Annotated[int, Meta(ge=1, lt=2**62)]
     term: Annotated[int, Meta(ge=0, lt=2**62)]  # 0: not known, as only a snapshot was salvaged
-    level: int = 1  # a release must know this level to read the shard (core/levels.py)
+    level: int = 1  # a release must know this level to read the shard (core/model/levels.py)
     missing: int = 0  # entries before that one, which a salvage could not read
     disk_bytes: _Size | msgspec.UnsetType = msgspec.UNSET
 

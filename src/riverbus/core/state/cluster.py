@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from riverbus.commands import LevelSet, RosterSet, Tear, Unreadable
-from riverbus.core import roster
+from riverbus.core.model import membership
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Reply, unreadable
 
@@ -13,7 +13,7 @@ def roster_set(space: Keyspace, command: RosterSet) -> Reply:
 
     The first roster of a log may follow the one that the founders had written down (runtime/disk/identity.py).
     """
-    new = roster.from_bytes(command.table)
+    new = membership.from_bytes(command.table)
     if space.roster is not None and new.version != space.roster.version + 1:
         return 0
     space.roster = new

@@ -16,7 +16,8 @@ from typing import Any, get_type_hints
 from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction
-from riverbus.core.refusals import REPLY_TOO_LARGE
+from riverbus.core.loop.steps import LazyArray, Steps, whole
+from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import cluster, publishing, rule_changes, scanning, sweeping
 from riverbus.core.state.collections import hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import commands as key_commands
@@ -25,7 +26,6 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, together
 from riverbus.core.state.streams import append, deliveries, done, erasing, groups, inspection, stream, trimming
-from riverbus.core.steps import LazyArray, Steps, whole
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)

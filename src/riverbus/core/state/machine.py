@@ -18,11 +18,11 @@ from xxhash import xxh3_128_digest
 
 from riverbus._native import Cut, Job, Volume, apply_batch
 from riverbus.commands import OTHERS, Transaction, plain_name
-from riverbus.core.history import ReadResult
-from riverbus.core.levels import ALL_OR_NOTHING, LEVEL
-from riverbus.core.results import AppliedEntry, BatchResult
-from riverbus.core.roster import Roster
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
+from riverbus.core.model.membership import Roster
+from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.state.admission import execute_whole
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.catalog import Catalog
@@ -202,7 +202,7 @@ class StateMachine:
 
     @property
     def level(self) -> int:
-        """The level, which says what the shard's log may hold (levels.py)."""
+        """The level, which says what the shard's log may hold (model/levels.py)."""
         return self._store.level
 
     @property

@@ -13,7 +13,7 @@ from zlib import crc32
 
 from riverbus._native import Channel, Flush, Import, Job, Mending, Volume
 from riverbus.commands import APART_PREFIX, split_name
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.keys.key import NO_EXPIRY, Key
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine

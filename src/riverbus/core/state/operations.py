@@ -21,9 +21,9 @@ from riverbus import commands
 from riverbus._native import Ids, check_trim, check_xadd, most_fields
 from riverbus.commands import FACTS, Order, Transaction, level_of
 from riverbus.commands.bounds import Count, Name
-from riverbus.core import levels, roster
-from riverbus.core.long_names import NO_LONG_NAMES_YET, has_long_name
-from riverbus.core.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
+from riverbus.core.model import levels, membership
+from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
+from riverbus.core.model.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
 from riverbus.messages import XADD, BusError, NotAccepted
 
 AnyCommand = Any  # a NamedTuple of the table below
@@ -115,8 +115,8 @@ def _check_kind(command: commands.Publish | commands.PublishOnce) -> None:
 
 
 def _check_roster(command: commands.RosterSet) -> None:
-    if (table := roster.from_bytes(command.table)).level > levels.LEVEL:
-        raise UnknownEntry(roster.fault_of(table))
+    if (table := membership.from_bytes(command.table)).level > levels.LEVEL:
+        raise UnknownEntry(membership.fault_of(table))
 
 
 def _check_level(command: commands.LevelSet) -> None:

@@ -15,8 +15,8 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from riverbus.commands import APART_PREFIX
-from riverbus.core.rules import UNLIMITED
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store

@@ -14,7 +14,7 @@ from zlib import crc32
 from riverbus import commands, limits
 from riverbus._native import Channel, ChannelStore, Excerpt, HistoryDamaged, Job, NotYet, Run
 from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, XAdd, touched_by
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.history import read_range
 from riverbus.core.state.channels.windows import Window

@@ -18,8 +18,8 @@ from zlib import crc32
 
 from riverbus._native import HistoryDamaged, NotYet
 from riverbus.commands import APART_PREFIX, Erase, FlushAll, FlushDatabase, Transaction, Unreadable
-from riverbus.core.results import AppliedEntry
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.entries import Batch, Entry, decode_entry
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS
 from riverbus.core.state.machine import StateMachine
@@ -94,7 +94,7 @@ class Quarantine:
         return method(name, *rest)
 
     def _error(self, damage: str) -> Exception:
-        """A read fails in the same steps as one that meets the damage itself (cold_reads.py)."""
+        """A read fails in the same steps as one that meets the damage itself (loop/cold_reads.py)."""
         return HistoryDamaged(damage) if self._machine.catalog.archive.volume.may_block else NotYet(_FailingJob(damage))
 
     @contextmanager

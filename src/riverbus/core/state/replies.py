@@ -16,7 +16,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import plain_name
-from riverbus.core.refusals import REPLY_TOO_LARGE
+from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state.entries import message_fields
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Message, Reply, reply_bytes
 

@@ -13,10 +13,10 @@ from collections.abc import Iterable
 from xxhash import xxh3_128
 
 from riverbus._native import Volume
-from riverbus.core.rules import Rules, rules_from_bytes
+from riverbus.core.model.rules import Rules, rules_from_bytes
 from riverbus.core.state.channels.channel import Channel, Head
+from riverbus.core.state.channels.restore_gaps import Tears, Torn
 from riverbus.core.state.channels.store import Store
-from riverbus.core.state.channels.tears import Tears, Torn
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine

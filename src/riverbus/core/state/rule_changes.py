@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from riverbus.commands import MemoryShare, RuleDel, RulesCopy, RuleSet, RuleSetStorage, RuleSetStreams
-from riverbus.core.rules import ChannelRule, commanded_from_bytes
+from riverbus.core.model.rules import ChannelRule, commanded_from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.limits import RULES_MAX
 from riverbus.messages import OK, ErrorReply, Reply

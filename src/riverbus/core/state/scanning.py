@@ -14,13 +14,13 @@ from riverbus import limits
 from riverbus._native import Channel, catalog_partition
 from riverbus.commands import OTHERS, Keys, RandomKey, Scan, split_name
 from riverbus.commands.bounds import I64_MAX
-from riverbus.core.cold_reads import fetching
-from riverbus.core.glob import Glob
-from riverbus.core.refusals import REPLY_TOO_LARGE
-from riverbus.core.slots import PARTITIONS, Position
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Steps, Task, slices
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.refusals import REPLY_TOO_LARGE
+from riverbus.core.model.slots import PARTITIONS, Position
 from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.steps import Steps, Task, slices
 
 Item = TypeVar("Item")
 Found = TypeVar("Found")
@@ -82,7 +82,7 @@ class Page:
 
 
 class Scanner(Generic[Found]):
-    """`take` is a read (cold_reads.py) that gets what is wanted from a page."""
+    """`take` is a read (loop/cold_reads.py) that gets what is wanted from a page."""
 
     def __init__(self, source: Source, take: Callable[[Page], Found], partition: int = 0) -> None:
         self.position: Position = partition, b""

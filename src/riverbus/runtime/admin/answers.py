@@ -1,7 +1,7 @@
 """The JSON of the admin endpoints that commands read. A node builds these types, and the command line decodes by them.
 
 The field names are public. A new field is `NotRequired`, so that the answer of an earlier release decodes too. The
-other answers are in core/status.py, core/explain/answers.py, console/facts.py and runtime/tracing/records.py.
+other answers are in core/model/status.py, core/observe/explain/answers.py, console/facts.py and runtime/tracing/records.py.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ import msgspec
 
 from riverbus.console.doctor import Finding, examine
 from riverbus.console.facts import Facts, Machine
-from riverbus.core.delivery.topics import NO_ANSWER
+from riverbus.core.delivery.reports import NO_ANSWER
 from riverbus.core.local.groups import GroupTold
 from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
 

@@ -15,7 +15,7 @@ from typing import Any, TextIO
 
 import structlog
 
-from riverbus.core.roster import life_of, name_of
+from riverbus.core.model.membership import life_of, name_of
 from riverbus.quoting import escaped
 
 SECRET_WORDS = ("password", "secret", "token", "authorization", "credential")

@@ -21,11 +21,11 @@ from typing import NamedTuple
 from riverbus import system
 from riverbus.console.facts import Held, Machine, Pace
 from riverbus.console.pulse import between
-from riverbus.core.consensus.membership import read_group
+from riverbus.core.consensus.conf_change import read_group
 from riverbus.core.consensus.reach import margin
 from riverbus.core.engine import Engine
-from riverbus.core.roster import name_of
-from riverbus.core.status import Status
+from riverbus.core.model.membership import name_of
+from riverbus.core.model.status import Status
 from riverbus.runtime.admin.members import lacking
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import memory_bytes

@@ -1,6 +1,6 @@
 """Shows an operator the cluster's members, and has the operations that change them.
 
-Any node carries a change out (core/changes.py), and answers when it has happened. The shards follow it by themselves.
+Any node carries a change out (core/cluster/changes.py), and answers when it has happened. The shards follow it by themselves.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ from typing import Any
 
 import msgspec
 
-from riverbus.core.changes import Edit
+from riverbus.core.cluster.changes import Edit
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.engine import Engine
-from riverbus.core.roster import Roster, Row, life_of, name_of, node_of
+from riverbus.core.model.membership import Roster, Row, life_of, name_of, node_of
 from riverbus.limits import NODES_MAX
 from riverbus.runtime.admin.answers import Member, Membership, RefusedNode
 

@@ -22,9 +22,9 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from riverbus.core.counters import Counters, Latency
-from riverbus.core.roster import name_of
-from riverbus.core.status import BasicStatus, GatewaysStatus, Status
+from riverbus.core.model.counters import Counters, Latency
+from riverbus.core.model.membership import name_of
+from riverbus.core.model.status import BasicStatus, GatewaysStatus, Status
 from riverbus.runtime.turn import Histogram
 
 

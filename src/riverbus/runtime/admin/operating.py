@@ -1,4 +1,4 @@
-"""The endpoints by which an operator changes a node or its cluster. doors.py says who may use them.
+"""The endpoints by which an operator changes a node or its cluster. guards.py says who may use them.
 
 `OPERATIONS` has a row for each. Its function gets the node and what was asked: the fields of the request's JSON object,
 and the parts of the path that are named in braces. What it returns is answered as JSON. To refuse, it raises `Refusal`
@@ -17,18 +17,18 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from riverbus.console.channels import joined_channels
-from riverbus.core.changes import Edit
-from riverbus.core.delivery.topics import name_of_text
-from riverbus.core.edge.publishing import BadRequest
-from riverbus.core.explain.following import Answers, counts_of
-from riverbus.core.explain.life import life_of
-from riverbus.core.health import alarming
-from riverbus.core.roster import NodeFacts
-from riverbus.core.roster import Refusal as Refused
+from riverbus.core.cluster.changes import Edit
+from riverbus.core.delivery.reports import name_of_text
+from riverbus.core.model.membership import NodeFacts
+from riverbus.core.model.membership import Refusal as Refused
+from riverbus.core.observe.explain.following import Answers, counts_of
+from riverbus.core.observe.explain.timeline import life_of
+from riverbus.core.observe.health import alarming
+from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin.answers import Membership, Reload, Upgrade
 from riverbus.runtime.admin.checkup import examined
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.reload import Reloaded
@@ -73,7 +73,7 @@ class Operated(Protocol):
         ...
 
     async def about(self, topic: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
-        """Asks all nodes about a topic, or only this one: see core/delivery/topics.py. Raises ValueError, BusError."""
+        """Asks all nodes about a topic, or only this one: see core/delivery/reports.py. Raises ValueError, BusError."""
         ...
 
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
@@ -232,7 +232,7 @@ async def _claim(node: Operated, given: Given) -> object:
 async def _explain(node: Operated, given: Given) -> object:
     """What became of a message (`channel`, `id`: a Life), or of all for one client (`subscriber`: a Following).
 
-    With a `channel` alone: each node's Newest messages. See core/explain/.
+    With a `channel` alone: each node's Newest messages. See core/observe/explain/.
     """
     asked = {name: str(value) for name, value in given.items()}
     try:

@@ -13,9 +13,9 @@ from functools import partial
 import msgspec
 
 from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
-from riverbus.core.delivery.topics import Told
+from riverbus.core.delivery.reports import Told
 from riverbus.core.engine import Engine
-from riverbus.core.roster import name_of, node_of
+from riverbus.core.model.membership import name_of, node_of
 
 EVERY_S = 30.0
 STALLED_S = 600.0

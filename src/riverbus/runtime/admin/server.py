@@ -2,7 +2,7 @@
 the console's page (console/).
 
 It answers on the admin port, and on a socket in the node's data directory. Tokens are bearer tokens
-(`Authorization: Bearer ...`); doors.py says who needs which. Health checks never need one, because load balancers make
+(`Authorization: Bearer ...`); guards.py says who needs which. Health checks never need one, because load balancers make
 them.
 
 Strangers can't keep health checks out. If there are too many connections, the oldest makes room for a new one
@@ -27,10 +27,10 @@ from starlette.routing import BaseRoute, Match, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from riverbus.console import pages
-from riverbus.core.health import alarming
-from riverbus.core.status import BasicStatus, Status
+from riverbus.core.model.status import BasicStatus, Status
+from riverbus.core.observe.health import alarming
 from riverbus.messages import BusError
-from riverbus.runtime.admin.doors import EVERYBODY_READS, Door
+from riverbus.runtime.admin.guards import EVERYBODY_READS, Door
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, bind_in
 from riverbus.runtime.admin.operating import OPERATIONS, Operated, Operation, answer
 from riverbus.runtime.asgi import asgi_server, exempt_from_eviction

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from riverbus.core.engine import Engine
-from riverbus.core.roster import name_of
+from riverbus.core.model.membership import name_of
 from riverbus.runtime.admin.answers import Upgrade
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import resource
 
 from riverbus import system
-from riverbus.core.status import Usage
+from riverbus.core.model.status import Usage
 
 
 def usage() -> Usage:

@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping
 
 import structlog
 
-from riverbus.core import counters
 from riverbus.core.access.log import DenialLog
-from riverbus.core.status import Status
+from riverbus.core.model import counters
+from riverbus.core.model.status import Status
 
 log = structlog.get_logger("riverbus.node")
 

@@ -17,7 +17,7 @@ from typing import cast
 
 from riverbus import limits, system
 from riverbus._native import send_each
-from riverbus.core.ports import Output
+from riverbus.core.ports.interfaces import Output
 from riverbus.runtime.clients.send_queue import QueueReceipts, TlsReceipts, acknowledged_bytes
 from riverbus.runtime.clients.sockets import tune
 from riverbus.runtime.security.tls import sealed_transport
@@ -35,7 +35,7 @@ class ClientSocket(asyncio.Protocol):
         self._is_direct = False  # the transport's buffer is empty, so the socket may be written
         self._written_bytes = 0  # bytes given to the transport: with receipts, all of them
         self._receipts: TlsReceipts | QueueReceipts | None = None
-        self.is_ending = False  # the node stops: the connection ends behind the next reply (farewell.py)
+        self.is_ending = False  # the node stops: the connection ends behind the next reply (drain.py)
         self.transport: asyncio.Transport
 
     def take_socket(self, transport: asyncio.BaseTransport) -> None:

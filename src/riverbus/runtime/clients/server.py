@@ -17,8 +17,8 @@ from time import thread_time
 from riverbus import limits
 from riverbus.commands import Command, count_of
 from riverbus.core.access.logins import host_of
-from riverbus.core.edge.tally import CLIENTS, HOST_CLIENTS, Tally
-from riverbus.core.ports import ReplyEncoder
+from riverbus.core.ports.interfaces import ReplyEncoder
+from riverbus.core.pusher.tally import CLIENTS, HOST_CLIENTS, Tally
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.runtime.clients.lingering import Lingering
@@ -69,7 +69,7 @@ class ClientConnection(ClientSocket):
     def __init__(self, clients: ClientServer) -> None:
         super().__init__()
         self._clients = clients
-        self._fresh_bytes = 0  # received since the session was weighed (core/sessions/holdings.py)
+        self._fresh_bytes = 0  # received since the session was weighed (core/sessions/client_memory.py)
         self._protocol = self.protocol_type()
         self._deadline: asyncio.TimerHandle | None = None
         self._budget: Budget | None = None

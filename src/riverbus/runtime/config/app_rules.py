@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from string import ascii_lowercase, digits
 
-from riverbus.core.glob import Glob, bytes_allowed, literal
-from riverbus.core.rules import ChannelRule
-from riverbus.core.view import ClusterView
-from riverbus.edge_messages import CHANNEL_NAME, App
+from riverbus.core.model.glob import Glob, bytes_allowed, literal
+from riverbus.core.model.rules import ChannelRule
+from riverbus.core.ports.view import ClusterView
+from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.quoting import redis_word
 from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.channel_rules import rules_of

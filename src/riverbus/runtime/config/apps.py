@@ -9,8 +9,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr
 
-from riverbus.core.edge.wanted import EVENTS, is_event
-from riverbus.edge_messages import App, Webhook
+from riverbus.core.pusher.wanted import EVENTS, is_event
 from riverbus.limits import (
     HOOK_BATCH_MAX,
     KIB,
@@ -19,6 +18,7 @@ from riverbus.limits import (
     PAGE_GRACE_S,
     PAGE_MEMBERS_MAX,
 )
+from riverbus.messages.pusher import App, Webhook
 from riverbus.runtime.config.units import Address, parse_bytes, parse_duration
 from riverbus.runtime.config.users import Section
 from riverbus.wire.redis.parsing import RESERVED_PREFIX

@@ -6,8 +6,8 @@ import hmac
 
 from msgspec import UNSET
 
-from riverbus.core.glob import literal
-from riverbus.core.rules import APART, ChannelRule, Rules
+from riverbus.core.model.glob import literal
+from riverbus.core.model.rules import APART, ChannelRule, Rules
 from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.config import Config
@@ -78,7 +78,7 @@ def stated_of(config: Config, secret: bytes) -> dict[str, str]:
 
 
 def _budget_of(config: Config) -> int:
-    """Without a setting all nodes state the same, whatever their memory: core/consensus/budget.py lowers it."""
+    """Without a setting all nodes state the same, whatever their memory: core/model/budget.py lowers it."""
     return config.limits.retained or NODE_RETAINED_BYTES_DEFAULT
 
 

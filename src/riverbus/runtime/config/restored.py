@@ -10,7 +10,7 @@ from pathlib import Path
 
 import structlog
 
-from riverbus.core.rules import ChannelRule
+from riverbus.core.model.rules import ChannelRule
 from riverbus.runtime.config.channel_rules import rules_of
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.sections import Channel, ChannelHistory

@@ -13,8 +13,8 @@ from pydantic import BeforeValidator, Field, IPvAnyNetwork, SecretStr, model_val
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from riverbus import limits
-from riverbus.core.glob import literal
-from riverbus.core.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
+from riverbus.core.model.glob import literal
+from riverbus.core.model.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
 from riverbus.runtime.config.apps import AppSection, apps_of
 from riverbus.runtime.config.units import (
     Address,
@@ -28,7 +28,7 @@ from riverbus.runtime.config.users import ClientTls, GatewayTls, Section, Tls, U
 from riverbus.units import parse_choice
 
 LAYERS = ("flags", "environment", "file")  # the first one that has a key wins
-_HISTORY_MAX = 2**62  # UNLIMITED in core/rules.py
+_HISTORY_MAX = 2**62  # UNLIMITED in core/model/rules.py
 WORKERS_MAX = 64  # the node writes a feed for each, and with more it does little else
 
 

@@ -5,7 +5,7 @@ all others and no member knows a cluster. It writes down the incarnations of all
 is a hash of them. The others copy its record if their own incarnation is in it. So there can't be two records, even
 after a crash. Raft runs only after that, and the record is durable before any other node learns it.
 
-A node may also join later (`join`). What a node knows of the members (core/roster.py) is written down, too. While
+A node may also join later (`join`). What a node knows of the members (core/model/membership.py) is written down, too. While
 there is no roster, the file is of the first format, so that an older release can start again. Only one process at a
 time can use a directory (flock).
 """
@@ -25,7 +25,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from riverbus.core.roster import Roster, fault_of, founded, from_bytes, life_of, peer_of, to_bytes
+from riverbus.core.model.membership import Roster, fault_of, founded, from_bytes, life_of, peer_of, to_bytes
 from riverbus.limits import NODES_MAX, SHARDS_DEFAULT, SHARDS_MAX
 from riverbus.runtime.disk.file_thread import FileThread
 from riverbus.runtime.disk.files import FULL, make_directory, naming, write_durably

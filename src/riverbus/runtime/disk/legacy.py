@@ -11,8 +11,8 @@ from pathlib import Path
 
 import msgspec
 
-from riverbus.core.levels import KNOWN_GUARDS
-from riverbus.core.rules import ChannelRule
+from riverbus.core.model.levels import KNOWN_GUARDS
+from riverbus.core.model.rules import ChannelRule
 from riverbus.runtime.disk.files import write_durably
 
 LEGACY_NAME = "restored.json"

@@ -1,7 +1,7 @@
 """Checks a backup by building the state of each shard, and makes the data directory of a new cluster of it.
 
 The new cluster has one node, and an id of its own, so that no node of the old one can join it by mistake. Its first
-leaders tell that what came after the backup is lost (core/state/channels/tears.py).
+leaders tell that what came after the backup is lost (core/state/channels/restore_gaps.py).
 
 All is made in the folder `restoring` of the directory. The identity is the last thing that leaves it: a directory with
 data and without an identity is refused by every node, so half a restore can't be taken for a whole one.
@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from riverbus._native import Log
 from riverbus.core.consensus.shard import begin_group
-from riverbus.core.levels import LEVEL
-from riverbus.core.rules import Rules
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.backup import BackupReader, Header, Readable, Section, read_shard, slices_of
 from riverbus.core.state.machine import StateMachine
 from riverbus.limits import MIB, SNAPSHOT_BACKLOG_BYTES_MAX

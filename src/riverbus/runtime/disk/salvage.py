@@ -5,7 +5,7 @@ of the last entries were committed. The newest snapshot that can be read begins 
 whichever source has the entries. Trees are copied to a temporary folder, one shard at a time.
 
 An entry that none can read is left out, and what follows is taken. A reader is told of the gap, as it is where a backup
-was restored (core/state/channels/tears.py). Ids stay what they were: a message gets the time of its entry. Only what
+was restored (core/state/channels/restore_gaps.py). Ids stay what they were: a message gets the time of its entry. Only what
 came within a millisecond after the lost part could be numbered otherwise, and is left out, too.
 """
 
@@ -22,7 +22,7 @@ from typing import BinaryIO, NamedTuple
 import riverbus
 from riverbus._native import Job
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.state.backup import BackupWriter, Header, Section, disk_bytes_of, slices_of
 from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine

@@ -46,7 +46,7 @@ FETCHED = re.compile(r"shard-(\d+)-(\d+)\.[0-9a-f]{32}\.part")
 
 
 class SnapshotFile:
-    """Implements `SnapshotFile` of core/ports.py. The loop calls the methods before `_open`, the thread the rest."""
+    """Implements `SnapshotFile` of core/ports/interfaces.py. The loop calls the methods before `_open`, the thread the rest."""
 
     def __init__(self, store: SnapshotStore, shard: int, index: int, part: Path, descriptor: int = -1) -> None:
         self.shard = shard
@@ -234,7 +234,7 @@ class Source(NamedTuple):
 
 
 class SnapshotStore:
-    """Implements `Snapshots` of core/ports.py, in the folder `snapshots`. peers/links.py sets `fetcher`."""
+    """Implements `Snapshots` of core/ports/interfaces.py, in the folder `snapshots`. peers/links.py sets `fetcher`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, data: Path, bytes_per_s: float = math.inf) -> None:
         """`bytes_per_s`: the highest rate at which snapshots are written, or sent to all peers. It may be changed."""

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from riverbus._native import ENTRY_CONF_CHANGE, Archive, HistoryDamaged, Log, LogDamaged, Raft, Volume
-from riverbus.core.levels import LEVEL_MIN
-from riverbus.core.roster import Roster
+from riverbus.core.model.levels import LEVEL_MIN
+from riverbus.core.model.membership import Roster
 from riverbus.core.state.backup import BackupReader, BadBackup, read_shard
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.mending import mended

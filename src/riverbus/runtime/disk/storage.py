@@ -11,7 +11,7 @@ from secrets import randbits
 
 from riverbus import limits
 from riverbus._native import Job, Volume
-from riverbus.core.storage import Lane, Storage
+from riverbus.core.loop.disk_jobs import Lane, Storage
 from riverbus.runtime.descriptors import for_history
 from riverbus.runtime.disk.file_thread import FileThread
 from riverbus.runtime.disk.files import SyncFailed, make_directory

@@ -15,8 +15,8 @@ from random import SystemRandom
 
 from riverbus._native import Log
 from riverbus.core.consensus.members import Members
-from riverbus.core.ports import SnapshotFile
-from riverbus.peer_messages import PeerMessage
+from riverbus.core.ports.interfaces import SnapshotFile
+from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.embedded.node import EmbeddedConnection, EmbeddedNode, Membership
 
@@ -25,7 +25,7 @@ POLL_S = 0.01
 
 
 class MemoryLinks:
-    """Implements `Links` of core/ports.py. Messages of one turn arrive in a later one, in order."""
+    """Implements `Links` of core/ports/interfaces.py. Messages of one turn arrive in a later one, in order."""
 
     def __init__(self, cluster: EmbeddedCluster, node: int) -> None:
         self._cluster = cluster
@@ -54,7 +54,7 @@ class MemoryLinks:
 
 
 class MemorySnapshotFile:
-    """Implements `SnapshotFile` of core/ports.py."""
+    """Implements `SnapshotFile` of core/ports/interfaces.py."""
 
     backlog_bytes = 0
 
@@ -75,7 +75,7 @@ class MemorySnapshotFile:
 
 
 class MemorySnapshots:
-    """Implements `Snapshots` of core/ports.py."""
+    """Implements `Snapshots` of core/ports/interfaces.py."""
 
     def __init__(self, cluster: EmbeddedCluster, node: int) -> None:
         self._cluster = cluster

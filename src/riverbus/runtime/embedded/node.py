@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from riverbus._native import Log
 from riverbus.core.consensus.members import Members
-from riverbus.core.ports import Links, SnapshotFile, Snapshots
-from riverbus.peer_messages import PeerMessage
+from riverbus.core.ports.interfaces import Links, SnapshotFile, Snapshots
+from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address
@@ -26,7 +26,7 @@ from riverbus.runtime.embedded.transport import MemoryTransport, join
 
 
 class NoLinks:
-    """Implements `Links` of core/ports.py for a node without peers."""
+    """Implements `Links` of core/ports/interfaces.py for a node without peers."""
 
     def send(self, peer: int, message: PeerMessage) -> None:
         raise AssertionError("a cluster of one has no peers")
@@ -57,7 +57,7 @@ class ForgottenSnapshot:
 
 
 class ForgottenSnapshots:
-    """Implements `Snapshots` of core/ports.py for a node that never restarts and has no peers."""
+    """Implements `Snapshots` of core/ports/interfaces.py for a node that never restarts and has no peers."""
 
     def create(self, shard: int, index: int) -> SnapshotFile:
         return ForgottenSnapshot()

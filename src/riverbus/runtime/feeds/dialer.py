@@ -18,7 +18,7 @@ from random import Random
 import structlog
 
 from riverbus import limits
-from riverbus.feed_messages import VERSION
+from riverbus.messages.feed import VERSION
 from riverbus.runtime.config.units import Address, words_of
 from riverbus.runtime.feeds.greeting import Greeting, Unfinished
 from riverbus.runtime.feeds.login import NONCE_BYTES, Doors, EdgeLogin, Hello, LoginError

@@ -18,10 +18,10 @@ from random import Random
 import structlog
 
 import riverbus
-from riverbus.core.status import Status
-from riverbus.edge_messages import App
+from riverbus.core.model.status import Status
+from riverbus.messages.pusher import App
 from riverbus.runtime.admin import logs
-from riverbus.runtime.admin.doors import Door
+from riverbus.runtime.admin.guards import Door
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import EdgeAdminServer
 from riverbus.runtime.admin.watch import Watch

@@ -20,7 +20,7 @@ from typing import Annotated
 
 import msgspec
 
-from riverbus.feed_messages import VERSION
+from riverbus.messages.feed import VERSION
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.peers.connection import TLS_RECORD
 from riverbus.runtime.peers.handshake import digest_of

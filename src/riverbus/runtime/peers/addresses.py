@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from riverbus.core.roster import Row, node_of
+from riverbus.core.model.membership import Row, node_of
 from riverbus.runtime.config.units import Address, parse_address
 from riverbus.runtime.disk.identity import Identity
 

@@ -18,7 +18,7 @@ from typing import Protocol, cast
 
 from riverbus.limits import HANDSHAKE_DEADLINE_S, KIB
 from riverbus.runtime.peers.handshake import Handshake, State
-from riverbus.wire.peers.frame_nouns import Frame, Role
+from riverbus.wire.peers.frame_types import Frame, Role
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode_into
 
 TLS_RECORD = re.compile(rb"[\x15\x16]\x03[\x01-\x04]")  # the first bytes of TLS, which no frame has

@@ -20,11 +20,11 @@ from collections.abc import Callable, Collection
 from enum import Enum, auto
 from typing import NamedTuple
 
-from riverbus.core.levels import OURS, RELEASES, ROSTER, Levels
-from riverbus.core.roster import Roster, Row, name_of, uninvited
+from riverbus.core.model.levels import OURS, RELEASES, ROSTER, Levels
+from riverbus.core.model.membership import Roster, Row, name_of, uninvited
 from riverbus.runtime.config.secret_forms import forms_of
 from riverbus.runtime.disk.identity import Identity
-from riverbus.wire.peers.frame_nouns import Accepted, Frame, Hello, OtherVersion, Proof, Refusal, Refused, Role
+from riverbus.wire.peers.frame_types import Accepted, Frame, Hello, OtherVersion, Proof, Refusal, Refused, Role
 from riverbus.wire.peers.frames import PROTOCOL_VERSION, FrameError, encode
 
 _FIRST = Levels(1, 1)  # the levels in a HELLO that the first release can read, too

@@ -10,11 +10,11 @@ from typing import Protocol
 
 import structlog
 
-from riverbus.core.levels import ROSTER
-from riverbus.core.roster import Roster
-from riverbus.peer_messages import PeerMessage
+from riverbus.core.model.levels import ROSTER
+from riverbus.core.model.membership import Roster
+from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.peers.connection import PeerConnection
-from riverbus.wire.peers.frame_nouns import Hello, Knock, Known, Refusal, Waits
+from riverbus.wire.peers.frame_types import Hello, Knock, Known, Refusal, Waits
 
 log = structlog.get_logger("riverbus.peers")
 

@@ -23,22 +23,22 @@ import structlog
 
 from riverbus import limits
 from riverbus.core.access.logins import host_of
-from riverbus.core.levels import LEVEL, ROSTER
-from riverbus.core.roster import Roster, fault_of, from_bytes, name_of, node_of, to_bytes
-from riverbus.peer_messages import PeerMessage
+from riverbus.core.model.levels import LEVEL, ROSTER
+from riverbus.core.model.membership import Roster, fault_of, from_bytes, name_of, node_of, to_bytes
+from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.units import Address, cannot_listen, words_of
 from riverbus.runtime.disk.identity import Identity, IdentityError, cluster_id_of
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.peers.addresses import AddressBook
 from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure
 from riverbus.runtime.peers.handshake import FATAL, Handshake, Judge, hello_of, judge
-from riverbus.runtime.peers.knocking import Door
+from riverbus.runtime.peers.joining import Door
 from riverbus.runtime.peers.link import STRANGER, Link, PeerHandler, Troubles
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.peers.snapshot_transfer import Bulk
 from riverbus.runtime.peers.visitors import Visitors
 from riverbus.runtime.security.tls import REFUSED, WENT_AWAY, Certificates, Gate
-from riverbus.wire.peers.frame_nouns import CONTROL, Founded, Frame, Hello, Known, Ping, Pong, Refusal, Refused, Role
+from riverbus.wire.peers.frame_types import CONTROL, Founded, Frame, Hello, Known, Ping, Pong, Refusal, Refused, Role
 from riverbus.wire.peers.frames import encode_into
 
 log = structlog.get_logger("riverbus.peers")
@@ -50,7 +50,7 @@ _SILENCES, _SILENCES_S = 4, 60.0  # one hang or cut alone makes no link fall sil
 
 
 class PeerLinks:
-    """Implements `Links` of core/ports.py. After `start`, `address` has the port that the system chose."""
+    """Implements `Links` of core/ports/interfaces.py. After `start`, `address` has the port that the system chose."""
 
     def __init__(
         self,

@@ -25,13 +25,13 @@ import xxhash
 
 from riverbus import limits
 from riverbus._native import Export, HistoryDamaged, Tree
-from riverbus.core.roster import name_of
+from riverbus.core.model.membership import name_of
 from riverbus.core.state.snapshot.trees import archive_of, trees_in
 from riverbus.runtime.disk.snapshot_format import read_slices, uncache
 from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source
 from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure
 from riverbus.runtime.peers.tree_intake import TreeIntake
-from riverbus.wire.peers.frame_nouns import (
+from riverbus.wire.peers.frame_types import (
     BulkChunk,
     BulkMissing,
     BulkOffer,
@@ -118,7 +118,7 @@ class Bulk:
         self._start(self._serve(talk, connection), f"snapshot for {connection.address}")
 
     def fetch(self, peer: int, shard: int, index: int, done: Done) -> None:
-        """`Snapshots.fetch` of core/ports.py."""
+        """`Snapshots.fetch` of core/ports/interfaces.py."""
         if (shard, index) in self._fetching:
             self._loop.call_soon(done, f"snapshot {index} of shard {shard} is being fetched already")
             return

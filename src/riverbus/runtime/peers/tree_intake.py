@@ -10,7 +10,7 @@ from queue import SimpleQueue
 from riverbus import limits
 from riverbus._native import HistoryDamaged, Import, Tree, Volume
 from riverbus.runtime.disk.storage import stop_at_io_error
-from riverbus.wire.peers.frame_nouns import BulkTree
+from riverbus.wire.peers.frame_types import BulkTree
 
 _BLOCKS_WAITING_MAX = 4
 

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 
 from riverbus import limits
-from riverbus.core.delivery.topics import Given
+from riverbus.core.delivery.reports import Given
 from riverbus.runtime.tracing.recorder import Recorder
 from riverbus.runtime.tracing.records import FORMAT, Begun, Head, Part
 

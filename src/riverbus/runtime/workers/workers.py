@@ -15,9 +15,9 @@ from functools import partial
 import structlog
 
 import riverbus
-from riverbus.core.edge.tally import Pool, Tally
 from riverbus.core.engine import Engine
-from riverbus.runtime.clients.farewell import NOTICE_S
+from riverbus.core.pusher.tally import Pool, Tally
+from riverbus.runtime.clients.drain import NOTICE_S
 from riverbus.runtime.clients.server import ACCEPT_BACKLOG
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import client_memory_of
@@ -186,7 +186,7 @@ class Workers:
     # --- the end ------------------------------------------------------------------------------------------------------
 
     async def drain(self, others: Callable[[], Sequence[Address]]) -> None:
-        """Does what a node does with its own clients (clients/farewell.py), and returns when they are gone."""
+        """Does what a node does with its own clients (runtime/clients/drain.py), and returns when they are gone."""
         self._is_ending = True
         until = self._node.loop.time() + NOTICE_S
         told: list[tuple[str, int]] | None = None

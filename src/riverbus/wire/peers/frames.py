@@ -17,11 +17,11 @@ from itertools import pairwise
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
-from riverbus import peer_messages as messages
 from riverbus.limits import HANDSHAKE_FRAME_BYTES_MAX, NODES_MAX, PEER_FRAME_BYTES_MAX, SHARDS_MAX
-from riverbus.peer_messages import Health, Piece, Rejected, SnapshotStatus, Stage
-from riverbus.wire.peers import frame_nouns as control
-from riverbus.wire.peers.frame_nouns import Founded, Frame, Hello, Knock, OtherVersion, Refusal, Refused, Role
+from riverbus.messages import peer as messages
+from riverbus.messages.peer import Health, Piece, Rejected, SnapshotStatus, Stage
+from riverbus.wire.peers import frame_types as control
+from riverbus.wire.peers.frame_types import Founded, Frame, Hello, Knock, OtherVersion, Refusal, Refused, Role
 
 PROTOCOL_VERSION: Final = 1  # the version of HELLO itself: later versions only add to its end
 MAGIC: Final = b"RBUS"

@@ -1,4 +1,4 @@
-"""What pages get, as WebSocket frames (`EdgeEncoder` in core/edge/ports.py). An app has an encoder of its own.
+"""What pages get, as WebSocket frames (`EdgeEncoder` in core/pusher/ports.py). An app has an encoder of its own.
 
 Pages get an event's data as text. Data that is no text on the bus is written as JSON text. Whatever is published and is
 no event arrives as the event `message` with the payload as data, or as `binary` with base64 of it.
@@ -12,8 +12,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from riverbus.edge_messages import RESERVED_EVENTS, Event, Failure, SparingFrames, Told, decode_json
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
+from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, SparingFrames, Told, decode_json
 from riverbus.wire.pusher.websocket import PING_FRAME, close_frame, text_frame
 
 OVER_CAPACITY = 4100

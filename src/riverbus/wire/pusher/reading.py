@@ -1,4 +1,4 @@
-"""Reads the messages of pages into nouns (edge_messages.py). Each event has a row."""
+"""Reads the messages of pages into nouns (messages/pusher.py). Each event has a row."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from riverbus.edge_messages import ClientEvent, Join, Malformed, Ping, Pong, Quit, Said, SignIn, decode_json
 from riverbus.messages import MessageId
+from riverbus.messages.pusher import ClientEvent, Join, Malformed, Ping, Pong, Quit, Said, SignIn, decode_json
 from riverbus.wire.redis.parsing import CommandError, stream_id
 
 _COUNT = re.compile(r"-\d{1,20}")

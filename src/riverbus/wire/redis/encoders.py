@@ -1,4 +1,4 @@
-"""Replies and deliveries as bytes, in RESP2 and RESP3 (`ReplyEncoder` in core/ports.py).
+"""Replies and deliveries as bytes, in RESP2 and RESP3 (`ReplyEncoder` in core/ports/interfaces.py).
 
 native/src/resp/replies.rs does the encoding. Sessions whose encoders have the same `key` share the bytes of a delivery:
 `deliver` runs once for a run of messages, not once for each subscriber.

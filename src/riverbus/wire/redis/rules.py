@@ -32,7 +32,7 @@ from riverbus.wire.redis.parsing import (
     text_of,
 )
 
-_LIMIT_MAX = 2**62  # core/rules.py UNLIMITED
+_LIMIT_MAX = 2**62  # core/model/rules.py UNLIMITED
 _BARE = re.compile(rb"[0-9]{1,18}")
 
 

@@ -11,7 +11,7 @@ import random
 import pytest
 
 from riverbus.commands import ClientSetName, Subscribe
-from riverbus.core.glob import Glob
+from riverbus.core.model.glob import Glob
 from riverbus.messages import Kind
 from tests.core.delivery.durable.test_connection import NAME, come_back
 from tests.core.fakes import FakeNode, publish

@@ -19,8 +19,8 @@ from riverbus.commands import (
     XAdd,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.levels import AT_HOME
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.levels import AT_HOME
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import Kind, MessageId, NotAccepted
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish
 

@@ -8,7 +8,7 @@ import pytest
 
 from riverbus.commands import ClientSetName, Subscribe
 from riverbus.core.delivery.durable import catch_up as durable_lag
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.channels import store
 from riverbus.messages import MessageId
 from riverbus.wire.redis.parsing import GAP_CHANNEL

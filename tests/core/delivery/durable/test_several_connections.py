@@ -8,7 +8,7 @@ import pytest
 
 from riverbus.commands import ClientSetName, DurableCursor, DurableSave, DurableTarget, Subscribe, Unsubscribe
 from riverbus.core.local.state import report_replacement
-from riverbus.core.writes import Write
+from riverbus.core.ports.writes import Write
 from riverbus.limits import DURABLE_LEAVE_S
 from tests.core.delivery.durable.test_connection import NAME, come_back, messages, received
 from tests.core.fakes import FakeClient, FakeNode, publish

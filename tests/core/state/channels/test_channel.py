@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus._native import Run, summarize
-from riverbus.core.rules import ChannelRule
+from riverbus.core.model.rules import ChannelRule
 from riverbus.core.state.channels.channel import Channel, check_invariants
 from riverbus.core.state.channels.history import pieces_from, read_range
 from riverbus.core.state.channels.windows import Window

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from riverbus.commands import Del, Erase, MemoryShare, PublishRuns, RuleSet
-from riverbus.core.levels import LARGEST_FIRST
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.levels import LARGEST_FIRST
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.channels.ranking import rank_of
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.restore import Restore

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.commands import LevelSet
-from riverbus.core.levels import SHARED_TOMBSTONES
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.levels import SHARED_TOMBSTONES
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.channels import store, tombstones
 from riverbus.core.state.channels.tombstones import Tombstones
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE

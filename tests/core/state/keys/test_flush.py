@@ -20,8 +20,8 @@ from riverbus.commands import (
     XLen,
     XRange,
 )
-from riverbus.core.levels import AT_HOME, LEVEL
-from riverbus.core.rules import Rules
+from riverbus.core.model.levels import AT_HOME, LEVEL
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.keys import keyspace
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore

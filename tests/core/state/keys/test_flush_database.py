@@ -22,8 +22,8 @@ from riverbus.commands import (
     XLen,
     stored_name,
 )
-from riverbus.core.levels import LAZY_FLUSHDB, LEVEL
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.levels import LAZY_FLUSHDB, LEVEL
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.backup import slices_of
 from riverbus.core.state.keys import flushing, keyspace
 from riverbus.core.state.restore import restore_all

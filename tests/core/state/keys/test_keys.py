@@ -26,7 +26,7 @@ from riverbus.commands import (
     XAdd,
     XLen,
 )
-from riverbus.core.levels import AT_HOME, LEVEL, LEVEL_MIN
+from riverbus.core.model.levels import AT_HOME, LEVEL, LEVEL_MIN
 from riverbus.core.state.keys import expiries, keyspace
 from tests.core.state.shard import Shard, body
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules, rules_to_bytes
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels import store
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore

@@ -16,8 +16,8 @@ from riverbus.commands import (
     XGroupCreate,
     XReadGroup,
 )
-from riverbus.core.levels import LEVEL
-from riverbus.core.rules import Rules
+from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.keys import pending
 from riverbus.core.state.machine import StateMachine

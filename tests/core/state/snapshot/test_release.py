@@ -7,7 +7,7 @@ import tracemalloc
 
 import pytest
 
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore

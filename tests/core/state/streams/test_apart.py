@@ -7,7 +7,7 @@ import redis.asyncio as redis
 
 import riverbus
 from riverbus.commands import FlushAll, RuleSet
-from riverbus.core.rules import APART, ChannelRule, Rules, rules_to_bytes
+from riverbus.core.model.rules import APART, ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.channels.store import MIGRATE_STEPS
 from riverbus.core.state.restore import restore_all
 from riverbus.core.state.streams.apart import MIXED

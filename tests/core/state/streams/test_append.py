@@ -26,7 +26,7 @@ from riverbus.commands import (
     XTrim,
 )
 from riverbus.commands.fields import DamagedFields, decode_fields
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.operations import AnyCommand
 from riverbus.messages import PUBLISH, SEQ_MAX, XADD, MessageId
 from tests.core.seeds import seeds

@@ -2,7 +2,7 @@
 
 import pytest
 
-from riverbus.core.levels import STREAMS_OF_8_8
+from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeNode, error_text, words_of
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from riverbus.commands import BusAck, MemoryShare, RuleSet, XAck, XGroupCreate, XGroupDestroy, XLen, XReadGroup
-from riverbus.core.rules import UNLIMITED, ChannelRule, Rules
+from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
 from tests.core.seeds import seeds
 from tests.core.state.shard import Shard, id_

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from riverbus.commands import Erase, Expire, XAck, XGroupCreate, XInfoGroups, XLen, XPending, XReadGroup
-from riverbus.core.rules import ChannelRule, Rules
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Kind, Message, MessageId
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import Shard

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from xxhash import xxh3_64
 
-from riverbus.core.rules import Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.streams import deliveries

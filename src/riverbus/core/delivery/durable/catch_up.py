@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING
 from zlib import crc32
 
 from riverbus.commands import DurablePlace
-from riverbus.core.cold_reads import fetching
 from riverbus.core.delivery.catch_up import CatchUp
-from riverbus.core.glob import Glob
-from riverbus.core.history import ReadResult
 from riverbus.core.journal.notes import Key
-from riverbus.core.queries import ChangedChannels, Changes
-from riverbus.core.slots import PARTITIONS
-from riverbus.core.steps import Task
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.queries import ChangedChannels, Changes
 from riverbus.limits import DURABLE_SCAN_CHANNELS, DURABLE_SCAN_CURSORS
 from riverbus.messages import MessageId
 

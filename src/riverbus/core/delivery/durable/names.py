@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.commands import Command, DurableCursor, DurablePlace, DurableSave, DurableTarget
-from riverbus.core.counters import CURSORS_UNSAVED
 from riverbus.core.delivery.checkpoints import SPACING_S, Checkpoints
 from riverbus.core.delivery.durable.connection import DurableConnection, DurableProgress
 from riverbus.core.delivery.durable.opening import Opened, Opening
 from riverbus.core.delivery.outbox import PendingReply
-from riverbus.core.levels import AT_HOME
-from riverbus.core.queries import CursorCount
+from riverbus.core.model.counters import CURSORS_UNSAVED
+from riverbus.core.model.levels import AT_HOME
+from riverbus.core.ports.queries import CursorCount
 from riverbus.limits import (
     DURABLE_CURSORS_MAX,
     DURABLE_LEAVE_CURSORS_MAX,

@@ -11,9 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from riverbus.commands import DurableOpen, DurablePlace, DurableTarget
-from riverbus.core.counters import DURABLE_UNAVAILABLE
 from riverbus.core.delivery.outbox import PendingReply, error_reply
-from riverbus.core.writes import Result, submit_one
+from riverbus.core.model.counters import DURABLE_UNAVAILABLE
+from riverbus.core.ports.writes import Result, submit_one
 from riverbus.limits import DURABLE_OPEN_S
 from riverbus.messages import BusError, ErrorReply, NotAccepted, OutcomeUnknown, Reply
 

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any
 from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Command, Eval, Order, Publish, ScriptLoad, XAdd, in_database, touched_by
-from riverbus.core import refusals
-from riverbus.core.delivery import census
+from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.admission import CHECKED, first_refusal
 from riverbus.core.handlers.atomic import PARTS, prepared_for_log
@@ -18,6 +17,7 @@ from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.scripting.commits import Effect
 from riverbus.core.handlers.scripting.jobs import Answer, Job
 from riverbus.core.handlers.scripting.sources import fetch, script_of
+from riverbus.core.model import refusals
 from riverbus.core.sessions.writing import with_node_size
 from riverbus.core.state.admission import LIMIT_ERRORS
 from riverbus.core.state.execute import ON_STREAMS
@@ -89,7 +89,7 @@ class Attempt:
         command = self.job.commands[len(self.replies)]
         if isinstance(command, ScriptLoad) and not isinstance(reply, ErrorReply):
             digest = self._session.registry.scripts.learn(command.script)
-            question = census.encode(census.LearnScript(command.script))
+            question = cluster_query.encode(cluster_query.LearnScript(command.script))
             self._session.backend.ask_peers(question, lambda _: self._on_reply(digest))
         else:
             self._on_reply(reply)

@@ -20,13 +20,13 @@ from riverbus.core.handlers.reads import version_of
 from riverbus.core.handlers.scripting.attempts import Attempt
 from riverbus.core.handlers.scripting.commits import Commit, release
 from riverbus.core.handlers.scripting.jobs import Job, ScriptLine
-from riverbus.core.levels import STAMPS
-from riverbus.core.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
+from riverbus.core.loop.steps import NOTHING
+from riverbus.core.model.levels import STAMPS
+from riverbus.core.model.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
+from riverbus.core.ports.writes import messages_in
 from riverbus.core.sessions.inflight import command_bytes
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.state.rehearsal import Rehearsal
-from riverbus.core.steps import NOTHING
-from riverbus.core.writes import messages_in
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply, reply_bytes
 
 if TYPE_CHECKING:

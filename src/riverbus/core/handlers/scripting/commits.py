@@ -18,14 +18,14 @@ from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.parts import by_shard
 from riverbus.core.handlers.scripting.jobs import Job
-from riverbus.core.levels import STAMPS
 from riverbus.core.local.state import machine_of
-from riverbus.core.refusals import CROSS_SHARD, REPLY_TOO_LARGE
-from riverbus.core.rules import NONE
+from riverbus.core.model.levels import STAMPS
+from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
+from riverbus.core.model.rules import NONE
+from riverbus.core.ports.writes import Result, Write, ack_of
 from riverbus.core.state.admission import ANY_RESULT, digest_of
 from riverbus.core.state.replies import Outcome
 from riverbus.core.state.stamps import ALWAYS, NEVER
-from riverbus.core.writes import Result, Write, ack_of
 from riverbus.messages import NULL_ARRAY, BusError, DiskFull, ErrorReply, OutcomeUnknown
 
 if TYPE_CHECKING:

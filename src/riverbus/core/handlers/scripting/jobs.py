@@ -10,7 +10,7 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import Command, Eval
 from riverbus.core.delivery.outbox import PendingReply
-from riverbus.core.refusals import NO_SCRIPT_RUNS
+from riverbus.core.model.refusals import NO_SCRIPT_RUNS
 from riverbus.core.sessions.transaction import Execution
 from riverbus.messages import ErrorReply, Reply
 

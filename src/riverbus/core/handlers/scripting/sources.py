@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from riverbus.commands import Eval, ScriptLoad
-from riverbus.core.delivery import census
-from riverbus.core.interpreter import Script
-from riverbus.core.known_scripts import KnownScripts
-from riverbus.core.refusals import NO_SCRIPT
+from riverbus.core.delivery import cluster_query
+from riverbus.core.model.known_scripts import KnownScripts
+from riverbus.core.model.refusals import NO_SCRIPT
+from riverbus.core.ports.interpreter import Script
 from riverbus.messages import ErrorReply
 
 if TYPE_CHECKING:
@@ -35,12 +35,12 @@ def fetch(session: Session, digests: list[bytes], done: Callable[[], None]) -> N
     """Learns those of the scripts that other nodes know."""
 
     def on_answers(answers: list[bytes]) -> None:
-        for answer in census.decode_answers(answers, census.Names):
+        for answer in cluster_query.decode_answers(answers, cluster_query.Names):
             for script in answer.names:
                 session.registry.scripts.learn(script)
         done()
 
-    session.backend.ask_peers(census.encode(census.ScriptsOf(digests)), on_answers)
+    session.backend.ask_peers(cluster_query.encode(cluster_query.ScriptsOf(digests)), on_answers)
 
 
 def _flags_of(script: bytes) -> frozenset[bytes] | ErrorReply:

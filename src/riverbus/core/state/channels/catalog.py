@@ -14,7 +14,7 @@ from itertools import chain, compress, count, islice
 from typing import TYPE_CHECKING, Any, Protocol
 
 from riverbus._native import Archive, Channel, Flush, Job, NotYet, catalog_partition, channel_of_record
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.channel import CHANNEL_COST
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from riverbus.commands.bounds import Count
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.slots import PARTITIONS
 
 
 class DatabaseFlush(msgspec.Struct, array_like=True, gc=False):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from riverbus.core.glob import Glob
-from riverbus.core.glob_index import GlobIndex
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.glob_index import GlobIndex
 
 CHANGES_MAX = 64  # after more changes of the patterns within one sweep, the oldest change is forgotten
 

@@ -19,17 +19,17 @@ from zlib import crc32
 
 from riverbus._native import CHUNK_COST, Archive, ChannelStore, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, Sweep, split_name
-from riverbus.core.glob_index import GlobIndex
-from riverbus.core.levels import LARGEST_FIRST, SHARED_TOMBSTONES
-from riverbus.core.long_names import weight_of
-from riverbus.core.rules import APART, DISK, MEMORY, UNLIMITED, Rules
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.glob_index import GlobIndex
+from riverbus.core.model.levels import LARGEST_FIRST, SHARED_TOMBSTONES
+from riverbus.core.model.long_names import weight_of
+from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED, Rules
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
 from riverbus.core.state.channels.database_flush import DatabaseFlush
 from riverbus.core.state.channels.past_cuts import PastCut, PastCuts
 from riverbus.core.state.channels.ranking import Ranking, rank_of
-from riverbus.core.state.channels.tears import Tears
+from riverbus.core.state.channels.restore_gaps import Tears
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import Window
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN

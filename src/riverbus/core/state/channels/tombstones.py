@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from zlib import crc32
 
-from riverbus.core.long_names import weight_of
+from riverbus.core.model.long_names import weight_of
 from riverbus.messages import SEQ_MAX, MessageId
 
 BLOCK_MAX = 512

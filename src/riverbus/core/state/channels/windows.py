@@ -6,8 +6,8 @@ from heapq import heappop
 from typing import TYPE_CHECKING
 
 from riverbus._native import Retention
-from riverbus.core.glob import Glob
-from riverbus.core.rules import NONE, ChannelRule
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.rules import NONE, ChannelRule
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.channel import Channel

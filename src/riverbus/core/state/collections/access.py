@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from riverbus import limits
 from riverbus._native import size_of
-from riverbus.core.results import CREATED
+from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.keys.key import COLLECTION_COST, ELEMENT_COST_MAX, CollectionKey

@@ -5,6 +5,7 @@ from __future__ import annotations
 from riverbus import limits
 from riverbus._native import Deque
 from riverbus.commands import LIndex, LInsert, ListMove, ListPop, ListPush, LLen, LPos, LRange, LRem, LSet, LTrim
+from riverbus.core.loop.steps import costing
 from riverbus.core.state import replies
 from riverbus.core.state.collections.access import (
     changed,
@@ -20,7 +21,6 @@ from riverbus.core.state.collections.reading import listing
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import ListKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.steps import costing
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
 
 _OUT_OF_RANGE = ErrorReply("ERR index out of range")

@@ -10,10 +10,10 @@ from xxhash import xxh3_64_intdigest
 
 from riverbus._native import Deque, Table, size_of
 from riverbus.commands import HScan, SScan, ZScan
-from riverbus.core.glob import Glob
+from riverbus.core.loop.steps import LazyArray, Wrap, costing, streamed
+from riverbus.core.model.glob import Glob
 from riverbus.core.state.collections.access import read_work
 from riverbus.core.state.keys.estimate import WORK, Estimate
-from riverbus.core.steps import LazyArray, Wrap, costing, streamed
 from riverbus.limits import CHUNK_ELEMENTS, ELEMENT_CHUNK_BYTES, SCAN_KEYS_MAX, SCAN_MATCH_US_MAX
 from riverbus.messages import ErrorReply, Reply
 

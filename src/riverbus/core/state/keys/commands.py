@@ -31,9 +31,9 @@ from riverbus.commands import (
     touched_by,
 )
 from riverbus.commands.bounds import I64_MAX
-from riverbus.core.levels import AT_HOME, LAZY_FLUSHDB
-from riverbus.core.results import CREATED
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
+from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
 from riverbus.core.state.keys import flushing
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate

@@ -15,7 +15,7 @@ import msgspec
 
 from riverbus._native import NotYet
 from riverbus.commands import APART_PREFIX
-from riverbus.core.rules import UNLIMITED
+from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.idempotency.producers import Producers

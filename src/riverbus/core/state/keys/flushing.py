@@ -11,7 +11,7 @@ from array import array
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.database_flush import DatabaseFlush
 from riverbus.core.state.keys.key import Key, StreamKey
 

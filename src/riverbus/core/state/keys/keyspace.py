@@ -42,11 +42,10 @@ from riverbus.commands import (
     split_name,
 )
 from riverbus.core.access.replicated import AclState
-from riverbus.core.levels import ALL_OR_NOTHING, AT_HOME, DISTINCT_SOCKETS, STAMPS, USER_VERSIONS
-from riverbus.core.results import Event
-from riverbus.core.roster import Roster
-from riverbus.core.slots import PARTITIONS
-from riverbus.core.state.attendance import Attendance
+from riverbus.core.model.levels import ALL_OR_NOTHING, AT_HOME, DISTINCT_SOCKETS, STAMPS, USER_VERSIONS
+from riverbus.core.model.membership import Roster
+from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.ports.results import Event
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.cursors import Cursors, place_now
@@ -59,7 +58,8 @@ from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
-from riverbus.core.state.places import PagePlaces
+from riverbus.core.state.presence import Attendance
+from riverbus.core.state.web_offsets import PagePlaces
 from riverbus.limits import DATABASES
 from riverbus.messages import OK, MessageId, Reply
 

@@ -13,7 +13,7 @@ import msgspec
 from riverbus._native import Deque, Table
 from riverbus.core.state.collections.reading import chunks_of
 from riverbus.core.state.keys.key import CollectionKey, HashKey, ListKey, SetKey, SortedSetKey
-from riverbus.core.state.snapshot.page_records import Record
+from riverbus.core.state.snapshot.pusher_records import Record
 
 COLLECTION, ELEMENTS = 60, 61
 _KINDS = {kind.type_name: kind for kind in (HashKey, SetKey, SortedSetKey, ListKey)}

@@ -1,7 +1,7 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
     KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
-    those of page_records.py,
+    those of pusher_records.py,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
@@ -19,9 +19,9 @@ import msgspec
 from riverbus.commands import DurableTarget
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.access.rules import User
-from riverbus.core.levels import LEVEL, fault_of
-from riverbus.core.roster import Roster
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.levels import LEVEL, fault_of
+from riverbus.core.model.membership import Roster
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.database_flush import DatabaseFlush
 from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner, frozen_cursors
 from riverbus.core.state.idempotency import sequences
@@ -29,14 +29,14 @@ from riverbus.core.state.idempotency.producers import Producers, Used
 from riverbus.core.state.keys.key import CollectionKey, Consumer, Group, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import NOBODY, new_pending
-from riverbus.core.state.snapshot import page_records
+from riverbus.core.state.snapshot import pusher_records
 from riverbus.core.state.snapshot.collection_records import (
     COLLECTION,
     ELEMENTS,
     CollectionRestore,
     records_of_collection,
 )
-from riverbus.core.state.snapshot.page_records import (
+from riverbus.core.state.snapshot.pusher_records import (
     ATTENDANCE,
     COUNTED,
     HOOKS,
@@ -273,7 +273,7 @@ class KeyspaceRestore:
         elif kind == SETTINGS:
             self._space.settings = _decode_settings(payload)
         elif kind in _OF_PAGES:
-            page_records.restore(self._space, kind, payload)
+            pusher_records.restore(self._space, kind, payload)
         elif kind == ERASED:
             self._space.erased = int.from_bytes(payload, "big")
         elif kind == FLUSHES:

@@ -21,8 +21,8 @@ from zlib import crc32
 from xxhash import xxh3_64_intdigest, xxh3_128
 
 from riverbus._native import Archive, Job
-from riverbus.core.rules import rules_to_bytes
-from riverbus.core.slots import PARTITIONS
+from riverbus.core.model.rules import rules_to_bytes
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import Key

@@ -11,7 +11,7 @@ from xxhash import xxh3_128_digest
 
 from riverbus._native import Channel, Run, most_fields
 from riverbus.commands import Publish, Trim, XAdd, XAddCapped
-from riverbus.core.levels import STREAM_ORIGINS
+from riverbus.core.model.levels import STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id, visible_length
 from riverbus.core.state.keys.estimate import GROWTH, Estimate

@@ -18,7 +18,7 @@ from riverbus import limits
 from riverbus._native import Excerpt
 from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup, keys_of
 from riverbus.commands.fields import field_count
-from riverbus.core.levels import ALL_OR_NOTHING, STREAMS_OF_8_8, UNREAD_ATTEMPTS
+from riverbus.core.model.levels import ALL_OR_NOTHING, STREAMS_OF_8_8, UNREAD_ATTEMPTS
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel

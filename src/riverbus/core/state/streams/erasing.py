@@ -1,13 +1,13 @@
 """BUS.ERASE: messages go out of the state for good, whoever published them and whatever would keep them.
 
 They leave the disk, too: each node sees from `Keyspace.erased` that its log and snapshots have to be written anew
-(consensus/cleaning.py). The groups of a stream stay, and ids are never used again.
+(storage/cleaning.py). The groups of a stream stay, and ids are never used again.
 """
 
 from __future__ import annotations
 
 from riverbus.commands import Erase
-from riverbus.core.results import ERASED
+from riverbus.core.ports.results import ERASED
 from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.stream import Found, find

@@ -20,7 +20,7 @@ from riverbus.commands import (
     XGroupDestroy,
     XGroupSetId,
 )
-from riverbus.core.levels import STREAMS_OF_8_8
+from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import visible_length

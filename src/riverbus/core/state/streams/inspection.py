@@ -15,8 +15,9 @@ from operator import attrgetter
 from riverbus._native import node_entries
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
 from riverbus.commands.fields import field_count
-from riverbus.core.levels import AT_HOME, STREAMS_OF_8_8
-from riverbus.core.refusals import REPLY_TOO_LARGE
+from riverbus.core.loop.steps import Steps, costing, slices, whole
+from riverbus.core.model.levels import AT_HOME, STREAMS_OF_8_8
+from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
@@ -27,7 +28,6 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import BLOCK_ENTRIES, NOBODY, Pending, PendingEntry
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
-from riverbus.core.steps import Steps, costing, slices, whole
 from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, SEQ_MAX, XADD, ErrorReply, Message, MessageId, Reply
 
@@ -307,7 +307,7 @@ def _consumer_rows(consumers: list[_ConsumerThen], now_ms: int) -> Steps:
 
 
 def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | Steps:
-    """It is no generator, so that it can be repeated until the head is cached (cold_reads.py)."""
+    """It is no generator, so that it can be repeated until the head is cached (loop/cold_reads.py)."""
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel

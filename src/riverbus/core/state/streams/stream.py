@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from riverbus._native import CHUNK_COST, CHUNK_FRAMING_BYTES
 from riverbus.commands import XCfgSet, XSetId
-from riverbus.core.levels import STREAM_ORIGINS, STREAMS_OF_8_8
+from riverbus.core.model.levels import STREAM_ORIGINS, STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
 from riverbus.core.state.channels.history import read_range

@@ -12,7 +12,7 @@ from itertools import islice
 
 from riverbus import limits
 from riverbus.commands import BusAck, Trim, XAckDel, XAdd, XDel, XDelEx, XTrim
-from riverbus.core.levels import DERIVED_NODES, STREAMS_OF_8_8
+from riverbus.core.model.levels import DERIVED_NODES, STREAMS_OF_8_8
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.estimate import BOUND, IDS_MAX, WORK, Clock, Estimate, KeyspaceOf

@@ -1,0 +1,240 @@
+"""The client's messages, gaps and errors, and conversions between Python's values and bytes.
+
+The errors of the bus (`NotAccepted`, `OutcomeUnknown`, ...) are in messages/__init__.py. Only `error_from_reply` knows
+which error belongs to which code of a reply.
+
+Process pools and task queues make an error again from its `args`, by `type(error)(*error.args)`. With JSON, as in
+Celery, tuples come back as lists.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeAlias
+
+from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX
+from riverbus.messages import (
+    SEQ_MAX,
+    BusError,
+    DiskFull,
+    MessageId,
+    NotAccepted,
+    OutcomeUnknown,
+    OutOfMemory,
+    Overloaded,
+)
+from riverbus.quoting import escape_record
+
+if TYPE_CHECKING:  # type checkers know this module without its being installed
+    from typing_extensions import TypeVar
+
+    Payload = TypeVar("Payload", default=bytes)
+else:
+    from typing import TypeVar
+
+    Payload = TypeVar("Payload")
+
+Name: TypeAlias = str | bytes
+Body: TypeAlias = str | bytes | bytearray | memoryview
+
+
+class Message(NamedTuple, Generic[Payload]):
+    """One message of a channel. Its payload is bytes, or what the `Channel` makes of them.
+
+    `id` is None if the message came through a pattern, or if its channel has durability none. `fields` is None for a
+    published message. For one that XADD appended, `fields` has the entry's fields, and `payload` is empty.
+    `tries` is above 1 if another consumer of the group had the message before, and did not finish it.
+    """
+
+    channel: str
+    id: MessageId | None
+    payload: Payload
+    pattern: str | None = None
+    fields: Mapping[bytes, bytes] | None = None
+    tries: int = 1
+
+
+class Gap(NamedTuple):
+    """A subscription has missed some messages of `channel` for ever. Their ids are in (after, until].
+
+    A pattern, or a channel of durability none, has no ids. Its gap has only the name, and means that the connection was
+    lost and messages may have been missed.
+    """
+
+    channel: str | None
+    after: MessageId | None
+    until: MessageId | None
+    pattern: str | None = None
+
+    def __str__(self) -> str:
+        name = self.channel or self.pattern
+        if self.until is None:
+            return f"messages of {name} may have been missed: the connection was lost, and no history is kept"
+        return f"messages of {name} after {self.after} up to {self.until} are gone: its history no longer has them"
+
+
+OnGap: TypeAlias = Callable[[Gap], Awaitable[None] | None]
+
+logger = logging.getLogger("riverbus")
+logger.addFilter(escape_record)
+
+
+def log_gap(gap: Gap) -> None:
+    """Log a warning. Python prints it on standard error if the program has not configured its logging."""
+    logger.warning("%s", gap)
+
+
+class HistoryLost(Exception):
+    """Raised by a subscription with `on_gap="raise"`. The program may go on iterating, behind the gap."""
+
+    def __init__(self, gap: Gap) -> None:
+        self.gap = Gap(*gap)
+        super().__init__(self.gap)
+
+
+class Undecodable(Exception):
+    """The `decode` function of a `Channel` has failed; __cause__ says why. The program may iterate on behind it."""
+
+    def __init__(self, message: Message) -> None:
+        self.message = Message(*message)
+        super().__init__(self.message)
+
+    def __str__(self) -> str:
+        message = self.message
+        return f"message {message.id} of {message.channel} can't be decoded: {message.payload!r:.100}"
+
+
+class Unreachable(NotAccepted):
+    """Before the deadline no node could be reached, or none accepted the command. It had no effect."""
+
+
+class Ended(Unreachable):
+    """Waiting would not help: the embedded node has ended for good, or the URL is wrong."""
+
+
+class Refused(BusError):
+    """Any other error of the server (NOAUTH, WRONGPASS, ERR ...). The same command would fail again."""
+
+    def __init__(self, code: str, text: str) -> None:
+        super().__init__(code, text)
+        self.code = code
+
+    @property
+    def reason(self) -> str:
+        return str(self.args[1])
+
+
+class TooLarge(Refused, ValueError):
+    """No node would take a name, key or message of this length. It was not sent."""
+
+
+class PartlyPublished(OutcomeUnknown):
+    """Some messages of `publish_many` are in the channel, or may be, and others are not.
+
+    `results` has the id or the error of each message, in the order of the payloads.
+    """
+
+    def __init__(self, results: Sequence[MessageId | BusError]) -> None:
+        super().__init__(results)
+        self.results = results
+
+    @property
+    def reason(self) -> str:
+        errors = [each for each in self.results if isinstance(each, BusError)]
+        if not errors:  # it was JSON meanwhile, and has the results as text
+            return super().reason
+        return f"{len(errors)} of {len(self.results)} messages were not published, or may not be: {errors[0].reason}"
+
+
+class ConnectionLost(Exception):
+    """Used inside the client: a connection ended before the reply. If `is_sent`, the command may have been executed."""
+
+    def __init__(self, reason: str, is_sent: bool) -> None:
+        super().__init__(reason)
+        self.is_sent = is_sent
+
+
+ERRORS: dict[str, type[BusError]] = {
+    kind.code: kind for kind in (NotAccepted, OutcomeUnknown, OutOfMemory, DiskFull, Overloaded)
+}
+ERRORS["LOADING"] = NotAccepted  # a Redis server answers so while it starts
+
+
+def error_from_reply(text: str) -> BusError:
+    """`CLUSTERDOWN no leader` -> NotAccepted("no leader")."""
+    code, _, rest = text.partition(" ")
+    kind = ERRORS.get(code)
+    return Refused(code, rest) if kind is None else kind(rest)
+
+
+def reason_of(error: BaseException) -> str:
+    """The error's text without its code, for a sentence of another error."""
+    return error.reason if isinstance(error, BusError) else str(error)
+
+
+def id_from_bytes(data: bytes) -> MessageId:
+    """b"12-3" or b"12" -> MessageId. Raises ValueError, also for numbers beyond 64 bits."""
+    ms, dash, seq = data.partition(b"-")
+    if ms.isdigit() and (seq.isdigit() or not dash):
+        found = int(ms), int(seq or 0)
+        if found[0] | found[1] <= SEQ_MAX:
+            return tuple.__new__(MessageId, found)  # in half the time of a call of the class
+    raise ValueError(f"not a message id, such as 1766500000000-0: {name_from_bytes(data)!r}")
+
+
+def id_from(value: MessageId | str | bytes) -> MessageId:
+    """The id that a program gives as a position. Raises ValueError or TypeError."""
+    if isinstance(value, MessageId):
+        return value
+    if not isinstance(value, str | bytes):
+        raise TypeError(f"a position is a MessageId, str or bytes, not {type(value).__name__}")
+    return id_from_bytes(value.encode() if isinstance(value, str) else value)
+
+
+def name_to_bytes(name: Name) -> bytes:
+    """Raises TypeError. It is checked here because a later error would hit other messages of the same turn too."""
+    if isinstance(name, str):
+        return name.encode("utf-8", "surrogateescape")
+    if not isinstance(name, bytes):
+        raise TypeError(f"a name is str or bytes, not {type(name).__name__}")
+    return name
+
+
+def channel_to_bytes(channel: Name) -> bytes:
+    """Raises TypeError and TooLarge."""
+    return _limited("channel name", name_to_bytes(channel), CHANNEL_BYTES_MAX)
+
+
+def payload_to_bytes(payload: Body) -> bytes:
+    """A payload as bytes. Copies what the program could change before it is sent. Raises TypeError and TooLarge."""
+    if isinstance(payload, str):
+        payload = payload.encode()
+    elif isinstance(payload, bytearray | memoryview):
+        payload = bytes(payload)
+    elif not isinstance(payload, bytes):
+        raise TypeError(f"a payload is str or bytes, not {type(payload).__name__}")
+    return _limited("message", payload, MESSAGE_BYTES_MAX)
+
+
+def key_to_bytes(key: Name) -> bytes:
+    """Raises TypeError, TooLarge, and ValueError for an empty key."""
+    if not key:
+        raise ValueError("a key has at least one byte")
+    return _limited("key", name_to_bytes(key), IDEMPOTENCY_KEY_BYTES_MAX)
+
+
+def pattern_to_bytes(pattern: Name) -> bytes:
+    """Raises TypeError and TooLarge."""
+    return _limited("pattern", name_to_bytes(pattern), PATTERN_BYTES_MAX)
+
+
+def _limited(what: str, data: bytes, size_max: int) -> bytes:
+    if len(data) > size_max:
+        raise TooLarge("ERR", f"{what} of {len(data)} bytes, the limit is {size_max}")
+    return data
+
+
+def name_from_bytes(name: bytes) -> str:
+    """The reverse of `name_to_bytes`, also for names that are not UTF-8."""
+    return name.decode("utf-8", "surrogateescape")

@@ -1,0 +1,101 @@
+"""Carries out a change of the cluster's members, on any node, as one step.
+
+A change is a function from one roster to the next (core/model/membership.py). It begins with the newest roster, behind a
+read barrier, and its result replaces that one or nothing: if another change came first, it is made again of the new
+one. So a change that was refused has changed nothing, and one whose outcome is unknown may be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+import msgspec
+
+from riverbus import limits
+from riverbus.commands import RosterSet
+from riverbus.core.consensus.members import Members
+from riverbus.core.model.levels import ROSTER
+from riverbus.core.model.membership import Refusal, Roster, to_bytes
+from riverbus.core.ports.interfaces import Backend
+from riverbus.core.ports.writes import Result, submit_one
+from riverbus.messages import BusError, NotAccepted, OutcomeUnknown
+
+ROSTER_SHARD = 0
+_RETRY_S = 0.1
+
+Edit: TypeAlias = Callable[[Roster], Roster]
+Changed: TypeAlias = Callable[[Roster | Refusal | BusError], None]  # the roster that has the change, or why not
+
+
+class Change:
+    """A change of the members.
+
+    Call `begin` to start it. `changed` is called once, within a second after CHANGE_DEADLINE_S at the latest.
+    """
+
+    def __init__(self, backend: Backend, members: Members, edit: Edit, changed: Changed) -> None:
+        self._backend = backend
+        self._members = members
+        self._edit = edit
+        self._done: Changed | None = changed
+        self._deadline = backend.time() + limits.CHANGE_DEADLINE_S
+        self._wanted = members.roster
+        self._unknown: OutcomeUnknown | None = None  # a try that may still have its effect
+        self._is_submitted = False
+        self._timer = backend.schedule(self._deadline + limits.COMMAND_DEADLINE_S + limits.TICK_S, self._give_up)
+
+    def begin(self) -> None:
+        self._backend.await_read_index((ROSTER_SHARD,), self._on_read_index)
+
+    def _on_read_index(self, error: BusError | None) -> None:
+        if self._done is None:
+            return
+        if error is not None:
+            self._retry(error)
+            return
+        before = self._members.roster
+        try:
+            edited = self._edit(before)
+        except Refusal as refusal:
+            self._changed(refusal)
+            return
+        if edited is before:
+            self._changed(before)
+        elif edited.level < ROSTER:  # a node of an older release would stop at the entry
+            self._changed(Refusal("the upgrade is not finished: run `riverbus upgrade finalize` first"))
+        else:
+            self._wanted = msgspec.structs.replace(edited, version=before.version + 1)
+            self._is_submitted = True
+            submit_one(self._backend, ROSTER_SHARD, RosterSet(to_bytes(self._wanted)), self._on_written)
+
+    def _on_written(self, result: Result) -> None:
+        self._is_submitted = False
+        if isinstance(result, BusError):
+            self._retry(result)
+        elif result == 1:
+            self._changed(self._wanted)
+        else:
+            self._retry(NotAccepted("others change the members at the same time: nothing was changed, try again"))
+
+    def _retry(self, error: BusError) -> None:
+        """Look again: perhaps it has happened."""
+        now = self._backend.time()
+        if isinstance(error, OutcomeUnknown):
+            self._unknown = error
+        if isinstance(error, OutcomeUnknown | NotAccepted) and now < self._deadline:
+            self._backend.schedule(now + _RETRY_S, self.begin)
+        else:
+            self._changed(self._unknown or error)
+
+    def _give_up(self) -> None:
+        """An operator waits less than a client's command may."""
+        if self._is_submitted:
+            self._unknown = OutcomeUnknown("not confirmed in time: the change may or may not be made")
+        self._changed(self._unknown or NotAccepted("no leader has answered in time: nothing was changed, try again"))
+
+    def _changed(self, outcome: Roster | Refusal | BusError) -> None:
+        done, self._done = self._done, None
+        self._timer.cancel()
+        if done is not None:
+            done(outcome)

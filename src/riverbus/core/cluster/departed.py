@@ -1,0 +1,71 @@
+"""Ends what a node holds in a shard's attendance, and its pages' places, when that life of the node is over.
+
+The shard's leader looks once a second which lives of nodes hold members, and which of them are in reach (`Health`). One
+that was missing for DEPARTED_S is ended, a bounded part in each tick. Until then its pages can come back at another
+node, and nobody is told that their members were gone.
+
+Only the leader's own clock counts, from when it began to lead at the earliest. So no clock that is wrong can end
+anybody. A node that was only cut off finds its end in the log when it is back, and says its members again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from itertools import islice
+
+from riverbus.commands import Attend, PagesLost
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.model.presence import notified_count
+from riverbus.limits import ATTEND_MAX, ATTEND_TOLD_MAX, DEPARTED_S
+
+
+class Departed:
+    def __init__(self, propose: Callable[[Shard, Attend | PagesLost], None]) -> None:
+        self._propose = propose
+        self._missing_since: dict[tuple[int, int], float] = {}  # by shard and origin
+        self._ending: dict[int, int] = {}  # by shard: the origin that is being ended
+
+    @property
+    def has_work(self) -> bool:
+        """`go_on` has something to do in some shard."""
+        return bool(self._ending)
+
+    def look(self, shard: Shard, living: Collection[int], now: float) -> None:
+        """Call it once a second for each shard that this node leads. `living` are the origins of nodes in reach."""
+        self._ending.pop(shard.number, None)
+        members, pages = shard.replica.machine.keyspace.attendance.origins, shard.replica.machine.keyspace.pages.held
+        held = {*members, *pages}
+        for number, origin in [key for key in self._missing_since if key[0] == shard.number]:
+            if origin in living or origin not in held:
+                del self._missing_since[number, origin]
+        for origin in sorted(held):
+            if origin in living:
+                continue
+            since = self._missing_since.setdefault((shard.number, origin), now)
+            if now - since >= DEPARTED_S:
+                self._ending[shard.number] = origin
+                return
+
+    def go_on(self, shard: Shard) -> None:
+        """Call it every tick, where nothing that this leader proposed is under way."""
+        if (origin := self._ending.get(shard.number)) is None:
+            return
+        attendance, pages = shard.replica.machine.keyspace.attendance, shard.replica.machine.keyspace.pages
+        gone, told = [], 0
+        for pair in islice(attendance.origins.get(origin, ()), ATTEND_MAX):
+            gone.append(pair)
+            told += notified_count(attendance.members(pair[0]), pair[1], origin)
+            if told > ATTEND_TOLD_MAX:
+                break
+        if gone:
+            self._propose(shard, Attend(origin, gone=tuple(gone)))
+        elif origin in pages.held:
+            self._propose(shard, PagesLost(origin, tuple(islice(pages.held[origin], ATTEND_MAX))))
+        else:
+            del self._ending[shard.number]
+
+    def forget(self, shard: Shard) -> None:
+        """Another node leads the shard."""
+        self._ending.pop(shard.number, None)
+        for key in [key for key in self._missing_since if key[0] == shard.number]:
+            del self._missing_since[key]

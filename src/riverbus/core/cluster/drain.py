@@ -1,0 +1,135 @@
+"""Takes a node out of its cluster for a while: it hands over what it leads, so that nobody waits for an election.
+
+1. The node tells the others that it was told to stop: from now on they hand no shard to it.
+2. It enters itself in the roster as `away`. There is one roster for all nodes: so of two that are told to stop in the
+   same moment, one goes, and the other one waits until the first is back. Both wait for other nodes that are down. But
+   if all others are stopping as well, or are out of reach, it is no use to wait.
+3. It hands over one shard after the other. Writes that arrive meanwhile wait at their nodes, and go to the new leader.
+
+Then the node works on while its clients go to others. The world limits the time for all of it. When the node is back
+and has been ready for READY_S, it takes itself out of `away`, and gets its shards back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from riverbus.core.cluster.changes import Changed, Edit
+from riverbus.core.cluster.maintenance import Upkeep
+from riverbus.core.consensus.members import Members
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.model.levels import ROSTER
+from riverbus.core.model.membership import Refusal, Roster, name_of
+from riverbus.messages import BusError
+from riverbus.messages.peer import Stage
+
+READY_S = 5.0  # a node that has just started may fail again
+
+
+class Leaving:
+    def __init__(
+        self,
+        members: Members,
+        shards: Sequence[Shard],
+        upkeep: Upkeep,
+        change_members: Callable[[Edit, Changed], None],
+        unready: Callable[[], list[str]],  # gives the reasons why the node is not ready
+    ) -> None:
+        self._members = members
+        self._shards = shards
+        self._upkeep = upkeep
+        self._successors = upkeep.successors
+        self._change_members = change_members
+        self._unready = unready
+        self._on_done: Callable[[], None] | None = None
+        self._ready_since: float | None = None  # looked at only while this node is `away`
+        self._is_changing = False  # the roster
+        self._obstacle = ""
+        self._asked_at = 0.0
+        self.is_asked = False  # this node was told to stop
+        self.has_begun = False  # no other node has to come back first
+
+    def begin(self, now: float, on_done: Callable[[], None]) -> None:
+        """This node was told to stop. `on_done` is called once, when it leads nothing any more."""
+        self._on_done = on_done
+        self._asked_at = now
+        self.is_asked = True
+        self._upkeep.on_leave()
+
+    @property
+    def staying(self) -> list[int]:
+        """The other nodes that can take shards and clients."""
+        return self._successors.at(Stage.SERVES)
+
+    def unready(self) -> list[str]:
+        return ["leaving"] if self.has_begun else []
+
+    def warnings(self) -> dict[str, str]:
+        return {"the stop": self._obstacle} if self._obstacle and not self.has_begun else {}
+
+    def on_tick(self, now: float) -> None:
+        if self._is_changing:
+            return
+        if not self.is_asked:
+            self._maybe_come_back(now)
+        elif not self.has_begun:
+            self._maybe_leave()
+
+    def _maybe_come_back(self, now: float) -> None:
+        if self._members.node not in self._members.roster.away or self._unready():
+            self._ready_since = None
+        elif self._ready_since is None:
+            self._ready_since = now
+        elif now - self._ready_since >= READY_S:
+            self._change(lambda roster: roster.come_back(self._members.node))
+
+    def _maybe_leave(self) -> None:
+        voters, away = self._members.voters, self._members.roster.away
+        others = [peer for peer in voters if peer != self._members.node]
+        ready = [peer for peer in others if self._successors.is_ready_for(peer, READY_S)]
+        # They have answered since: one that hangs looks well for some seconds.
+        staying = [peer for peer in ready if peer not in away and self._successors.has_heard(peer, self._asked_at)]
+        if self._is_useless_to_wait():
+            self.has_begun = True
+        elif 2 * len(staying) > len(voters) or self._members.node not in voters:
+            if self._members.roster.level < ROSTER:  # there is no common list yet
+                self.has_begun = True
+            else:
+                self._change(lambda roster: roster.leave(self._members.node))
+        else:
+            missing = ", ".join(f"node {name_of(peer)}" for peer in others if peer not in staying)
+            self._obstacle = f"this node stops later, as there is no majority without it: it waits for {missing}"
+
+    def _is_useless_to_wait(self) -> bool:
+        """All other nodes are stopping, too, or are out of reach. Or there is only one, which is no majority of two."""
+        return len(self._members.voters) <= 2 or not (self.staying or self._successors.at(Stage.STARTS))
+
+    def _change(self, edit: Edit) -> None:
+        self._is_changing = True
+        self._change_members(edit, self._on_changed)
+
+    def _on_changed(self, outcome: Roster | Refusal | BusError) -> None:
+        self._is_changing = False
+        if not isinstance(outcome, Roster):
+            self._obstacle = f"this node stops later: {outcome}"
+        elif self._members.node in outcome.away:
+            self.has_begun = True
+
+    def on_turn(self) -> None:
+        """Call it at the end of each turn, once this node `has_begun`."""
+        is_over = self._has_handed_over() or self._is_useless_to_wait()  # but a shard may come back, if its leader dies
+        if is_over and self._on_done is not None:
+            on_done, self._on_done = self._on_done, None
+            on_done()
+
+    def _has_handed_over(self) -> bool:
+        """Begin with the next shard if none is under way. True if another node leads each of them."""
+        for shard in self._shards:
+            replica = shard.replica
+            if replica.is_transferring or not replica.leader:
+                return False
+            if replica.is_leader:
+                if (peer := self._successors.best(shard)) is not None:
+                    replica.transfer(peer)
+                return False
+        return True

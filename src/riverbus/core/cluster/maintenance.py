@@ -1,0 +1,299 @@
+"""What a node does without being asked: it spreads leaders, brings channel rules into force, and lets time pass.
+
+- A shard's leader hands over to the preferred node when that one has caught up: one shard a second, so that clients
+  don't notice. If its own disk is full or its clock is wrong, it hands over to any node that is fit. It also does so if
+  another node reaches more of the shard's members (successors.py).
+- The level of each shard's log follows the one that is in force for the cluster (core/model/levels.py).
+- Channel rules are replicated state, so all replicas trim alike. A leader proposes the rules that most configurations
+  ask for (consensus/agreement.py). It also copies rules that a command has set in shard 0 to the other shards.
+- Messages and keys expire when an entry brings a later time. A shard without traffic gets an empty entry for that.
+- The members of a dead node's pages are gone some seconds after it (departed.py).
+- A follower may never report what became of a snapshot, and Raft would wait for ever. So it is sent the snapshot again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from riverbus import limits
+from riverbus.commands import Attend, LevelSet, MemoryShare, PagesLost, RulesCopy, StoredShare, Sweep, Tear
+from riverbus.core.cluster.departed import Departed
+from riverbus.core.cluster.successors import SETTLED_S, Successors
+from riverbus.core.consensus.agreement import Agreement, AskNodes
+from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.conf_change import read_group
+from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.shard import Settings, Shard
+from riverbus.core.loop.timers import Timers
+from riverbus.core.model.levels import LINKS, ROSTER
+from riverbus.core.model.rules import RULES_SHARD, Rules, commanded_to_bytes
+from riverbus.core.ports.interfaces import Links
+from riverbus.core.state.entries import encode_batch
+from riverbus.core.storage.cleaning import Cleaning
+from riverbus.core.storage.disk_budget import DiskBudget
+from riverbus.core.storage.history.maintenance import HistoryUpkeep
+from riverbus.core.storage.history.repair import Repair, damage_of
+from riverbus.core.storage.reclaiming import Reclaiming
+from riverbus.core.storage.retention import Retention
+from riverbus.core.storage.sweeper import Sweeper
+from riverbus.messages.peer import Health, Stage
+
+_PERIOD_S = 1.0
+_STALLED_S = 5.0  # a node that waits so long for a flush counts as not writable. Shorter stalls are backpressure
+_SNAPSHOT_REPORT_S = 5.0  # an install may take longer: the follower ignores the same message while it is busy
+
+
+class Upkeep:
+    def __init__(
+        self,
+        settings: Settings,
+        shards: Sequence[Shard],
+        links: Links,
+        timers: Timers,
+        clocks: Clocks,
+        disk: DiskWatch,
+        ask: AskNodes,
+        mark: Callable[[int], None],
+        unready: Callable[[], list[str]],
+    ) -> None:
+        """`mark`: the end of the turn has something to do for this shard. `unready`: why this node can't serve now."""
+        self._settings = settings
+        self._shards = shards
+        self._links = links
+        self._timers = timers
+        self._clocks = clocks
+        self._disk = disk
+        self._mark = mark
+        self._unready = unready
+        self._next_at = self._unstalled_at = 0.0
+        self.history = HistoryUpkeep(shards, settings.storage, timers, disk, mark)
+        self.repair = Repair(shards, settings.members, links, timers, mark)
+        self.cleaning = Cleaning(shards, Reclaiming(shards, disk, mark))
+        self.gateway_origins: Callable[[], set[int]] = set  # of the cluster's living gateways
+        self._health = Health(True, Stage.STARTS, settings.origin)  # this node's
+        self.successors = Successors(settings.members, timers, clocks)
+        self._leads_since: dict[int, float] = {}  # by shard
+        self._leaders: dict[int, int] = {}  # by shard: the last that was known
+        self.agreement = Agreement(
+            settings, ask, self.on_agreement, lambda: any(shard.replica.machine.torn_ms for shard in shards)
+        )
+        self.retention = Retention(shards, timers, self.agreement, self._write)
+        self.disk_budget = DiskBudget(shards, self.agreement, self._write)
+        self.sweeper = Sweeper(shards, settings.storage, timers, clocks, self._write)
+        self._departed = Departed(self._write)
+        self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules
+        self._clock_entry_at: dict[int, float] = {}  # by shard
+        self._resting: dict[int, int] = {}  # by shard: an applied index at which nothing expires in this period
+        self._snapshot_since: dict[tuple[int, int], tuple[int, float]] = {}  # by shard and peer: index, first seen
+
+    def on_peer_up(self, peer: int) -> None:
+        self.agreement.on_peer_up(peer)
+        self._links.send(peer, self._told_health)
+
+    def on_peer_down(self, peer: int) -> None:
+        self.agreement.on_peer_down(peer)
+        self.successors.on_peer_down(peer)
+
+    def on_health(self, peer: int, health: Health) -> None:
+        if health.stage == Stage.LEAVES and peer not in self.successors.at(Stage.LEAVES):
+            self._links.send(peer, self._told_health)  # it may leave only if others are well now
+        self.successors.on_health(peer, health)
+
+    def on_leave(self) -> None:
+        """This node is about to stop. The others learn it at once, so that they hand no shard to it."""
+        self._say(self._health._replace(stage=Stage.LEAVES))
+
+    @property
+    def _told_health(self) -> Health:
+        """Nodes of older releases know no stages, or no links."""
+        level = self._settings.members.roster.level
+        if level < ROSTER:
+            return Health(self._health.is_writable)
+        return self._health if level < LINKS else self._health._replace(linked=self.successors.linked)
+
+    def _say(self, health: Health) -> None:
+        self._health = health
+        told = self._told_health
+        # Also some that must leave.
+        voting = {peer for shard in self._shards for peer in shard.replica.electorate.peers}
+        for peer in sorted({*self._settings.members.peers, *voting} - {self._settings.node}):
+            if self._links.is_up(peer):
+                self._links.send(peer, told)
+
+    def on_members(self) -> None:
+        self.agreement.on_members()
+        self.on_agreement()
+
+    def on_leader(self, shard: Shard) -> None:
+        """A new leader first proposes the tear of a restored shard, and the rules that are agreed on."""
+        replica = shard.replica
+        if replica.leader:
+            self._look_who_led(shard)
+        if replica.is_leader and self._rules_proposed.get(shard.number) != replica.term:
+            self._rules_proposed[shard.number] = replica.term
+            self._maybe_tear(shard)
+            self._maybe_raise_level(shard)
+            self._maybe_propose_rules(shard)
+            self.retention.on_leader(shard)
+
+    def _look_who_led(self, shard: Shard) -> None:
+        """A node that is told to stop is not the preferred leader any more when it hands over its shards."""
+        before, self._leaders[shard.number] = self._leaders.get(shard.number), shard.replica.leader
+        if before == self._settings.members.preferred_leader(shard.number) != shard.replica.leader:
+            self.successors.on_lost(before)
+
+    def on_agreement(self) -> None:
+        """The nodes' configurations may ask for other rules than before."""
+        for shard in self._shards:
+            if shard.replica.is_leader:
+                self._maybe_propose_rules(shard)
+
+    def _maybe_propose_rules(self, shard: Shard) -> None:
+        replica, rules = shard.replica, self.retention.rules_for(shard)
+        if rules is not None and not replica.machine.rules.is_configured_as(rules):
+            if rules.at_level(replica.machine.level) != rules:
+                self._maybe_raise_level(shard)
+            self._write(shard, rules)
+
+    def _follow_budget(self) -> None:
+        for shard in self._shards:
+            if shard.is_in_charge:
+                self._maybe_propose_rules(shard)
+
+    def _maybe_raise_level(self, shard: Shard) -> None:
+        if shard.replica.machine.level < (level := self._settings.members.roster.level):
+            self._write(shard, LevelSet(level))
+        self.disk_budget.maybe_begin(shard)
+
+    def _maybe_tear(self, shard: Shard) -> None:
+        if shard.replica.machine.awaits_tear:
+            self._write(shard, Tear())
+
+    def _write(
+        self,
+        shard: Shard,
+        command: Attend | LevelSet | MemoryShare | PagesLost | Rules | RulesCopy | StoredShare | Sweep | Tear,
+    ) -> None:
+        """Nobody waits for the outcome: no batch of clients has the number 0."""
+        shard.replica.submit(None, 0, encode_batch(self._settings.origin, 0, [command]))
+        self._mark(shard.number)
+
+    def on_rules(self, shard: Shard) -> None:
+        """Other rules hold in a shard. Those that a command has set in shard 0 must hold in all."""
+        for other in self._shards if shard.number == RULES_SHARD else ():
+            self._maybe_copy_rules(other)
+
+    def _maybe_copy_rules(self, shard: Shard) -> None:
+        """The node that carried out the command has done so already, unless it failed halfway."""
+        replica, source = shard.replica, self._shards[RULES_SHARD].replica.machine.rules
+        if not replica.is_leader or replica.machine.rules.version >= source.version:
+            return
+        self._write(shard, RulesCopy(source.version, commanded_to_bytes(source)))
+
+    def on_tick(self, is_well: bool) -> None:
+        now = self._timers.now
+        has_departed = self._departed.has_work
+        for shard in self._shards:
+            if shard.replica.is_leader:
+                if self._resting.get(shard.number) != shard.replica.applied_index:
+                    self._maybe_propose_clock(shard)
+                if has_departed and shard.replica.has_committed_in_term and not shard.replica.has_submitted:
+                    self._departed.go_on(shard)
+        self.retention.on_tick()
+        self.disk_budget.on_tick()
+        self.sweeper.on_tick()
+        if self.agreement.is_budget_fitted:
+            self._follow_budget()
+        self.cleaning.on_tick(now)
+        self.history.on_tick()
+        self.repair.on_tick()
+        if not self._next_at or not any(shard.replica.is_stalled for shard in self._shards):
+            self._unstalled_at = now
+        if self._health.stage == Stage.STARTS and not self._unready():
+            self._say(self._health._replace(stage=Stage.SERVES))
+        if now < self._next_at:
+            return
+        self._next_at = now + _PERIOD_S
+        self._resting.clear()
+        is_writable = is_well and not self._disk.is_full and now - self._unstalled_at < _STALLED_S
+        is_writable = is_writable and not self.repair.is_halted
+        self.agreement.tell_silent()
+        self._say(self._health._replace(is_writable=is_writable))
+        has_moved = self._health.stage == Stage.LEAVES  # then drain.py hands over
+        for shard in self._shards:
+            if not shard.replica.is_leader:
+                self._leads_since.pop(shard.number, None)
+                self._departed.forget(shard)
+                continue
+            self._leads_since.setdefault(shard.number, now)
+            if shard.replica.has_committed_in_term:
+                living = {self._settings.origin, *self.successors.origins, *self.gateway_origins()}
+                self._departed.look(shard, living, now)
+            if shard.replica.has_committed_in_term and not shard.replica.has_submitted:
+                self._maybe_tear(shard)
+                self._maybe_propose_rules(shard)  # the first proposal may have been refused: too much was waiting
+                self._maybe_copy_rules(shard)
+                self._maybe_raise_level(shard)
+            has_moved = has_moved or self._maybe_transfer(shard, is_writable)
+            self._maybe_send_snapshot_again(shard)
+
+    def _maybe_propose_clock(self, shard: Shard) -> None:
+        now, machine = self._timers.now, shard.replica.machine
+        expiry_ms = machine.next_expiry_ms
+        if expiry_ms is None or expiry_ms > (now_ms := self._clocks.time_ms(shard.number)) + 2000 * _PERIOD_S:
+            self._resting[shard.number] = shard.replica.applied_index
+            return
+        if expiry_ms > now_ms:
+            return
+        key_ms = machine.next_key_expiry_ms
+        is_key_due = key_ms is not None and key_ms <= now_ms  # a client may wait for its event
+        has_backlog = expiry_ms <= machine.time_ms  # one entry frees a bounded part of what has expired
+        was_long_ago = now - self._clock_entry_at.get(shard.number, 0.0) >= limits.CLOCK_ENTRY_S
+        if has_backlog or is_key_due or was_long_ago:
+            self._clock_entry_at[shard.number] = now
+            shard.replica.want_clock_entry()
+
+    def _maybe_transfer(self, shard: Shard, is_writable: bool) -> bool:
+        """True if another node takes over, and the next shard has to wait for a second."""
+        if self._timers.now - self._leads_since[shard.number] < SETTLED_S:
+            return False
+        members, successors, may_lead = self._settings.members, self.successors, self._clocks.may_lead
+        preferred = members.preferred_leader(shard.number)
+        is_copying = self._owes_history(shard)  # a copy begins anew under another leader
+        is_urgent = not is_writable or not may_lead(members.node) or (is_copying and bool(damage_of(shard)))
+        reach = {peer: successors.reach(shard, peer) for peer in (members.node, *members.peers)}
+
+        def rank(peer: int) -> tuple[bool, int, bool]:
+            return may_lead(peer), reach[peer], peer == preferred
+
+        for peer in sorted(members.peers, key=rank, reverse=True):
+            is_better = is_urgent or reach[peer] > successors.reach_lately(shard)
+            is_trusted = successors.is_trusted(peer) or members.roster.pins.get(shard.number) == peer
+            is_due = peer == preferred and reach[peer] >= reach[members.node] and is_trusted and not is_copying
+            # A node whose clock is wrong takes over from one whose disk is full, but from no other.
+            if (is_better or is_due) and (may_lead(peer) or not is_writable) and successors.is_fit(peer, shard):
+                shard.replica.transfer(peer)
+                return not is_better
+        return False
+
+    def _owes_history(self, shard: Shard) -> bool:
+        """A peer in reach is behind the log, and so needs the shard's trees."""
+        if not shard.store.catalog.archive.layers:
+            return False
+        first, progress = shard.keeper.log.first_index(shard.number), read_group(shard.replica.raft).progress
+        return any(its.matched + 1 < first and self.successors.has_heard(peer, 0.0) for peer, its in progress.items())
+
+    def _maybe_send_snapshot_again(self, shard: Shard) -> None:
+        replica, now = shard.replica, self._timers.now
+        for peer, progress in read_group(replica.raft).progress.items():
+            key = (shard.number, peer)
+            index = progress.pending_snapshot if progress.state == "snapshot" else 0
+            known = self._snapshot_since.get(key)
+            if not index:
+                self._snapshot_since.pop(key, None)
+            elif known is None or known[0] != index:
+                self._snapshot_since[key] = (index, now)
+            elif now - known[1] >= _SNAPSHOT_REPORT_S:
+                del self._snapshot_since[key]
+                replica.raft.report(peer, "snapshot_failed")
+                replica.advance()

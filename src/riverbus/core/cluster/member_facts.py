@@ -1,0 +1,48 @@
+"""Keeps the members' rows in the roster true: addresses, releases, and the levels that the nodes can work at.
+
+The nodes tell each other (consensus/agreement.py). The leader of the roster's shard compares once a second, and writes
+the rows that differ, all in one change. So nodes that start together cost one entry, and one that tells nothing new
+costs none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from riverbus.core.cluster.changes import Changed, Edit
+from riverbus.core.consensus.agreement import Agreement
+from riverbus.core.consensus.members import Members
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.model.levels import ROSTER
+from riverbus.core.model.membership import Roster
+
+_PERIOD_S = 1.0
+
+
+class Rows:
+    def __init__(
+        self, members: Members, shard: Shard, agreement: Agreement, change_members: Callable[[Edit, Changed], None]
+    ) -> None:
+        """`shard`: the one that has the roster."""
+        self._members = members
+        self._shard = shard
+        self._agreement = agreement
+        self._change_members = change_members
+        self._look_at = 0.0
+        self._is_changing = False
+
+    def on_tick(self, now: float) -> None:
+        if now < self._look_at or self._is_changing or not self._shard.replica.is_leader:
+            return
+        self._look_at = now + _PERIOD_S
+        roster = self._members.roster
+        if roster.level >= ROSTER and self._correct(roster) is not roster:
+            self._is_changing = True
+            self._change_members(self._correct, self._on_changed)
+
+    def _correct(self, roster: Roster) -> Roster:
+        return roster.correct(self._agreement.facts)
+
+    def _on_changed(self, _: object) -> None:
+        """If it was refused, the next second looks again."""
+        self._is_changing = False

@@ -1,0 +1,124 @@
+"""Brings the Raft groups that this node leads in line with the members, a step a second for each.
+
+core/consensus/conf_change.py decides the step. A command has happened when the roster has it, and is done when all
+groups agree. What is halfway goes on under the next leader, too. A node that was removed sends its clients to others.
+Until it has said that they are gone, the groups wait: without them it could answer nobody.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from riverbus._native import RaftError
+from riverbus.core.cluster.changes import ROSTER_SHARD
+from riverbus.core.cluster.successors import Successors
+from riverbus.core.consensus.conf_change import ConfChange, Ripeness, Transfer, next_step, read_group
+from riverbus.core.consensus.members import Electorate, Members
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.ports.interfaces import Done
+from riverbus.limits import FAREWELL_S
+from riverbus.messages import BusError
+
+_PERIOD_S = 1.0
+
+
+class Regrouping:
+    def __init__(
+        self,
+        members: Members,
+        shards: Sequence[Shard],
+        successors: Successors,
+        await_read_index: Callable[[Sequence[int], Done], None],
+        is_seated: bool,
+    ) -> None:
+        """`is_seated`: this node's identity says that its disk has all shards. An empty log is damage from then on, and
+        the node may vote. A node that joins waits until `has_all_shards`, writes it down, and sets `is_seated`.
+        """
+        self._members = members
+        self._shards = shards
+        self._successors = successors
+        self._serving_since: dict[int, float] = {}  # by peer that was removed
+        self._fresh_shards = await_read_index
+        self._ripeness = [Ripeness() for _ in shards]
+        self._look_at = 0.0
+        self.is_seated = is_seated
+        self.has_all_shards = False
+        self._had_all_shards = False
+        self._seating_batch: int | None = None  # with this batch the log on the disk has all shards
+        self.refused = ""  # why Raft did not take the last step that it was given
+
+    def is_as_wanted(self, shard: Shard) -> bool:
+        """Is the shard's group what the roster wants, as far as this node's replica knows?"""
+        wishes = self._members.roster.wishes
+        voters, learners = (tuple(sorted(p for p, wish in wishes.items() if wish == it)) for it in ("voter", "learner"))
+        return shard.replica.electorate == Electorate((voters,), learners)
+
+    @property
+    def departing(self) -> set[int]:
+        """Peers that are no members any more, and still belong to a shard's group."""
+        there = {peer for shard in self._shards for peer in shard.replica.relied_on}
+        return there.difference((self._members.node, *self._members.peers))
+
+    @property
+    def is_removed(self) -> bool:
+        """This node is no member any more. It goes on for the shards that can't do without it yet."""
+        return self._members.node not in self._members.roster.wishes
+
+    def unready(self) -> list[str]:
+        if self.is_removed:
+            return ["this node was removed from the cluster"]
+        return [] if self.is_seated else ["this node has joined, and gets the state of its shards"]
+
+    def on_tick(self, now: float, flushed_batch: int, completed_batch: int) -> None:
+        """Look once a second. A step needs the newest roster: an old one would undo what others have done.
+
+        Only a node that was removed may go by what it knows. The shard with the roster may do without it already, and
+        nothing brings it back: what it leads must find another leader.
+        """
+        if now < self._look_at:
+            return
+        self._look_at = now + _PERIOD_S
+        if not self.is_seated:
+            self._look_for_seat(flushed_batch, completed_batch)
+        has_clients = self._have_removed_clients(now)
+        for shard in self._shards:
+            replica = shard.replica
+            if replica.is_leader and replica.has_committed_in_term and not self.is_as_wanted(shard):
+                if self.is_removed:
+                    self._take_step(shard, None)
+                elif not has_clients:
+                    self._fresh_shards((ROSTER_SHARD,), partial(self._take_step, shard))
+
+    def _have_removed_clients(self, now: float) -> bool:
+        """Do removed nodes have clients? Only for FAREWELL_S: clients may stay, and an older release doesn't say it."""
+        serving = [peer for peer in self.departing if self._successors.serves(peer)]
+        self._serving_since = {peer: self._serving_since.get(peer, now) for peer in serving}
+        return any(now - since < FAREWELL_S for since in self._serving_since.values())
+
+    def _look_for_seat(self, flushed_batch: int, completed_batch: int) -> None:
+        if self._seating_batch is not None:
+            self.has_all_shards = completed_batch >= self._seating_batch
+        elif self._had_all_shards:
+            self._seating_batch = flushed_batch  # a turn has ended since
+        else:
+            self._had_all_shards = all(shard.replica.electorate.peers for shard in self._shards)
+
+    def _take_step(self, shard: Shard, error: BusError | None) -> None:
+        replica = shard.replica
+        if error is not None or not replica.is_leader:
+            return
+        group = read_group(replica.raft)
+        ripe = self._ripeness[shard.number].look(
+            group, {peer for peer in group.progress if self._successors.can_vote(peer)}
+        )
+        step = next_step(group, self._members.roster.wishes, ripe)
+        try:
+            match step:
+                case ConfChange(changes):
+                    replica.raft.propose_conf(changes, b"")
+                    replica.advance()
+                case Transfer(peer):
+                    replica.transfer(peer)
+        except RaftError as refused:  # the next second finds what is possible then
+            self.refused = str(refused)

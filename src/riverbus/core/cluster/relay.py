@@ -1,0 +1,93 @@
+"""Messages of channels of durability `none`: delivered here at once, sent to the other nodes once a turn, and gone.
+
+They touch no log, so nothing is promised of them but their order: what one connection publishes to such channels
+arrives in that order, or is missing. They are given up, and counted, for a peer without a link or with too much waiting
+on it (RELAY_DROPPED), and for a subscriber whose socket is full (EPHEMERAL_UNREAD): there is no history to read later.
+
+A turn's messages travel to each peer as one `Relay` frame, in the form that a log's batch has (state/entries.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from riverbus import limits
+from riverbus._native import Run
+from riverbus.commands import Command
+from riverbus.core.model.counters import RELAY_DROPPED
+from riverbus.core.ports.writes import Write, hand_out
+from riverbus.core.state.entries import CODEC, DamagedEntry, UnknownEntry, decode_batch
+from riverbus.messages import Kind, Repeated, Reply, Several
+from riverbus.messages.peer import Relay
+
+if TYPE_CHECKING:
+    from riverbus.core.consensus.members import Members
+    from riverbus.core.delivery.subscriber import Delivery
+    from riverbus.core.ports.interfaces import Links
+
+_FRAMING_BYTES = 16  # of a message in a batch, at most
+_KINDS = (Kind.PUBLISH, Kind.SPUBLISH)
+
+
+def ephemeral_replies(write: Write, receivers: list[int]) -> tuple[list[Reply], list[int]]:
+    """The reply to each of its publishes, and their numbers of messages."""
+    replies: list[Reply] = []
+    counts = []
+    for (_, _, payloads, style), reached in zip(write.commands, receivers, strict=True):
+        counts.append(count := len(payloads))
+        replies.append(Several((b"0-0",) * count) if style == "id" else Repeated(reached, count))
+    return replies, counts
+
+
+class Relayer:
+    def __init__(self, links: Links, members: Members, registry: Delivery) -> None:
+        self._links = links
+        self._members = members
+        self._fanout = registry.fanout
+        self._counters = registry.counters
+        self._gathered: list[Command] = []
+        self._bytes = 0
+        self._messages = 0  # the number of messages in `_gathered`
+
+    def publish(self, write: Write) -> None:
+        """Answers first, then delivers to the subscribers here, and to the other nodes at the end of the turn."""
+        receivers = [self._fanout.receivers(command[0], command[1]) for command in write.commands]
+        hand_out((write,), *ephemeral_replies(write, receivers), self._counters)
+        for command in write.commands:
+            self._deliver(command)
+
+    def _deliver(self, command: Command) -> None:
+        channel, kind, payloads, _ = command
+        self._fanout.traffic.tally.add(channel, len(payloads), size := sum(map(len, payloads)))
+        self._fanout.deliver_now(channel, kind, payloads)
+        if self._members.peers:
+            self._gathered.append(command)
+            self._bytes += len(channel) + size + _FRAMING_BYTES * len(payloads)
+            self._messages += len(payloads)
+            if self._bytes > limits.RELAY_BYTES_TARGET:
+                self.flush()
+
+    def flush(self) -> None:
+        """Sends the gathered messages, at the end of a turn. It is cheap when there are none."""
+        if not self._messages:
+            return
+        frame, self._gathered, self._bytes = Relay(CODEC.encode(0, 0, self._gathered, 0)), [], 0
+        for peer in self._members.peers:
+            if self._links.is_up(peer) and self._links.backlog_bytes(peer) < limits.RELAY_BACKLOG_BYTES_MAX:
+                self._links.send(peer, frame)
+            else:
+                self._counters.dropped[RELAY_DROPPED] += self._messages
+        self._messages = 0
+
+    def on_relay(self, relay: Relay) -> None:
+        """Delivers the messages that another node has relayed. Raises DamagedEntry."""
+        try:
+            runs = decode_batch(relay.batch).ops
+        except UnknownEntry as unknown:
+            raise DamagedEntry(str(unknown)) from unknown
+        for run in runs:
+            if not isinstance(run, Run) or run.kind not in _KINDS:
+                raise DamagedEntry("a relay holds messages and nothing else")
+        for run in runs:
+            self._fanout.traffic.tally.add(run.channel, run.count, run.body_bytes)
+            self._fanout.deliver_now(run.channel, run.kind, run.payloads())

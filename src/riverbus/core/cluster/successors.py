@@ -1,0 +1,148 @@
+"""Finds the other nodes that can take over a shard that this node leads.
+
+A node says once a second how it is (`Health`). It is settled when it has been well for some seconds and is to stay. It
+is fit for a shard when it also votes there and has nearly all of the log: then the shard changes its leader without a
+pause.
+
+It also says which nodes it is linked to. Where only the link between two nodes is down, a third one reaches more of a
+shard's members than a leader at one end of it, and can serve them all.
+
+Clients notice when a node loses the shards that it leads. So a node that loses them again and again gets them back
+later each time: it is on probation.
+"""
+
+from __future__ import annotations
+
+from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.conf_change import read_group
+from riverbus.core.consensus.members import Members
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.loop.timers import Timers
+from riverbus.messages.peer import Health, Stage
+
+SETTLED_S = 3.0
+_SILENT_S = 2.5  # a node that hangs keeps its links for longer
+_MISSED_S = 5.0  # a dead node is silent to the others as well, and by then they have said so
+_LATE_S = 1.8  # if the last `Health` is so old, one did not come
+_PROBATION_S_MAX = 300.0
+_FORGIVEN_S = 900.0  # so long after its last trouble, a node is forgiven
+CAUGHT_UP_ENTRIES = 100
+_CLOSE_ENTRIES = 16  # under way at any time while clients publish
+
+
+class Successors:
+    def __init__(self, members: Members, timers: Timers, clocks: Clocks) -> None:
+        self._members = members
+        self._timers = timers
+        self._clocks = clocks
+        self._health: dict[int, Health] = {}  # by peer
+        self._heard_at: dict[int, float] = {}  # by peer
+        self._linked_since: dict[int, float] = {}  # by peer
+        self._well_since: dict[int, float] = {}  # by peer
+        self._lost: dict[int, tuple[float, float]] = {}  # by peer that lost shards: its last trouble, and its probation
+
+    def on_health(self, peer: int, health: Health) -> None:
+        now = self._timers.now
+        if health.stage == Stage.LEAVES:
+            self._lost.pop(peer, None)  # somebody restarts it, and wants its shards back soon
+        elif (probation_s := self._probation_s(peer)) and now - self._heard_at.get(peer, now) > _LATE_S:
+            self._lost[peer] = (now, probation_s)  # it begins anew
+        self._health[peer] = health
+        self._heard_at[peer] = now
+        self._linked_since.setdefault(peer, now)
+        if health.is_writable and health.stage != Stage.STARTS:
+            self._well_since.setdefault(peer, now)
+        else:
+            self._well_since.pop(peer, None)
+
+    def on_peer_down(self, peer: int) -> None:
+        self._health.pop(peer, None)
+        self._linked_since.pop(peer, None)
+        self._well_since.pop(peer, None)
+
+    def on_lost(self, peer: int) -> None:
+        """Another node leads a shard in its place, and the peer was not told to stop."""
+        if self.is_trusted(peer):  # otherwise it is one of several shards that it has lost together
+            self._lost[peer] = (self._timers.now, min(2 * self._probation_s(peer), _PROBATION_S_MAX) or SETTLED_S)
+
+    def is_trusted(self, peer: int) -> bool:
+        """The peer is not on probation now."""
+        return peer not in self._lost or self._timers.now - self._lost[peer][0] >= self._probation_s(peer)
+
+    def _probation_s(self, peer: int) -> float:
+        """The length of the peer's last probation. 0 if there was none, or the peer is forgiven."""
+        trouble_at, probation_s = self._lost.get(peer, (0.0, 0.0))
+        return probation_s if self._timers.now - trouble_at < _FORGIVEN_S else 0.0
+
+    def at(self, stage: Stage) -> list[int]:
+        """The other nodes that are in reach and say so."""
+        return [peer for peer, health in sorted(self._health.items()) if health.stage == stage]
+
+    @property
+    def origins(self) -> set[int]:
+        """Which lives of the other nodes are in reach."""
+        return {health.origin for health in self._health.values()}
+
+    @property
+    def linked(self) -> tuple[int, ...]:
+        """The peers that have been linked for some seconds.
+
+        Others may link up later with a node that has just started.
+        """
+        return tuple(peer for peer in self._members.peers if self._is_linked(peer))
+
+    def reach(self, shard: Shard, peer: int) -> int:
+        """How many of the shard's members the peer is linked to, itself included. If it doesn't say: as many as we."""
+        said = self._health[peer].linked if peer in self._health else ()
+        return len(shard.replica.electorate.peers & ({peer, *said} if said else {self._members.node, *self.linked}))
+
+    def reach_lately(self, shard: Shard) -> int:
+        """How many of the shard's members this node has heard in the last seconds."""
+        heard = {peer for peer, at in self._heard_at.items() if self._timers.now - at < _MISSED_S}
+        return len(shard.replica.electorate.peers & {self._members.node, *heard})
+
+    def has_heard(self, peer: int, since: float) -> bool:
+        """The peer has said how it is, lately and since then."""
+        return self._heard_at.get(peer, -1.0) >= max(since, self._timers.now - _SILENT_S)
+
+    def is_ready_for(self, peer: int, seconds: float) -> bool:
+        """The peer serves, and has done so for `seconds`, though it may have been told to stop."""
+        since = self._well_since.get(peer)
+        return since is not None and self._timers.now - since >= seconds and self.has_heard(peer, since)
+
+    def is_settled(self, peer: int) -> bool:
+        return self.is_ready_for(peer, SETTLED_S) and self._health[peer].stage == Stage.SERVES
+
+    def serves(self, peer: int) -> bool:
+        """The peer is in reach, and has not said that it leaves."""
+        return peer in self._health and self._health[peer].stage == Stage.SERVES and self.has_heard(peer, 0.0)
+
+    def can_vote(self, peer: int) -> bool:
+        """The peer has been in reach for some seconds, and its disk has room. It may still wait for some shards."""
+        return self._is_linked(peer) and self._health[peer].is_writable
+
+    def _is_linked(self, peer: int) -> bool:
+        since = self._linked_since.get(peer)
+        return since is not None and self._timers.now - since >= SETTLED_S and self.has_heard(peer, since)
+
+    def is_fit(self, peer: int, shard: Shard) -> bool:
+        return self.is_settled(peer) and peer in self._behind(shard)
+
+    def best(self, shard: Shard) -> int | None:
+        """The peer that should lead the shard when this node has stopped. None if nobody can take over now."""
+        behind = self._behind(shard)
+        able = [peer for peer in self.at(Stage.SERVES) if peer in behind and self.is_ready_for(peer, 0.0)]
+        preferred = self._members.preferred_leader(shard.number)
+
+        def cost(peer: int) -> tuple[bool, bool, int, bool]:
+            is_wrong = not self._clocks.may_lead(peer)
+            return is_wrong, not self.is_settled(peer), behind[peer] // _CLOSE_ENTRIES, peer != preferred
+
+        return min(able, key=cost, default=None)
+
+    def _behind(self, shard: Shard) -> dict[int, int]:
+        """How many entries of this leader's log a peer lacks. Only the voters that have nearly all of it."""
+        group = read_group(shard.replica.raft)
+        voters = group.voters & set(self._members.voters)
+        behind = {peer: group.last - its.matched for peer, its in group.progress.items() if peer in voters}
+        return {peer: entries for peer, entries in behind.items() if entries <= CAUGHT_UP_ENTRIES}

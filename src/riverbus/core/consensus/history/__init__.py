@@ -1,1 +1,0 @@
-"""What a node does on its own for its history on disk. None of it is replicated. upkeep.py drives the parts."""

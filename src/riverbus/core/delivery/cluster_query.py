@@ -1,0 +1,205 @@
+"""Questions that nodes ask each other: for PUBSUB, WAIT, EVALSHA and SCRIPT, and for operators (reports.py).
+
+This file has their form on the wire (msgpack), and makes a node's answer.
+
+A question that can't be read (from a newer node) is answered by nothing, b""; an answer that can't be read is left out,
+as is that of a node out of reach. Answers have a size limit: a list that would pass it says that it is not complete.
+Whatever is long, to answer a question or to join the answers, is made in steps, so that nobody waits for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from heapq import merge
+from itertools import groupby
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
+
+import msgspec
+
+from riverbus.core.delivery.reports import Told
+from riverbus.core.loop.steps import Task, slices
+from riverbus.core.model.glob import Glob
+from riverbus.core.ports.queries import AppliedIndex
+from riverbus.limits import ANSWER_BYTES_MAX
+
+if TYPE_CHECKING:
+    from riverbus.core.delivery.subscriber import Delivery
+
+
+class Channels(msgspec.Struct, tag=True, frozen=True):
+    """Channels (or shard channels) with a subscriber whose name matches; all of them if `pattern` is None."""
+
+    pattern: bytes | None
+    shard: bool
+
+
+class Patterns(msgspec.Struct, tag=True, frozen=True):
+    """Patterns with a subscriber."""
+
+
+class Subscribed(msgspec.Struct, tag=True, frozen=True):
+    """Channels with subscribers whose name matches, and how many each has; all of them if `pattern` is None."""
+
+    pattern: bytes | None
+
+
+class Numsub(msgspec.Struct, tag=True, frozen=True):
+    """How many subscribers each channel has."""
+
+    channels: list[bytes]
+    shard: bool
+
+
+class Holds(msgspec.Struct, tag=True, frozen=True):
+    """Asks for WAIT whether a node has applied each shard's log up to `applied[shard]`. The answer is 1 or 0."""
+
+    applied: list[int]
+
+
+class Cleaned(msgspec.Struct, tag=True, frozen=True):
+    """Asks whether a node has applied the logs that far, and has no erased data on its disk. The answer is 1 or 0."""
+
+    applied: list[int]
+
+
+class ScriptsOf(msgspec.Struct, tag=True, frozen=True):
+    """Asks a node for the scripts with these digests, as far as it knows them."""
+
+    digests: list[bytes]
+
+
+class LearnScript(msgspec.Struct, tag=True, frozen=True):
+    script: bytes
+
+
+class ForgetScripts(msgspec.Struct, tag=True, frozen=True): ...
+
+
+class About(msgspec.Struct, tag=True, frozen=True):
+    """Asks a node about a topic: see reports.py."""
+
+    topic: str
+    given: dict[str, str]
+
+
+class Names(msgspec.Struct, frozen=True):
+    names: list[bytes]
+    is_complete: bool = True
+
+
+class NameCounts(msgspec.Struct, frozen=True):
+    """`counts[i]` is the number of subscribers of the name at place `i`."""
+
+    names: list[bytes]
+    counts: list[int]
+    is_complete: bool = True
+
+
+class Counts(msgspec.Struct, frozen=True):
+    counts: list[int]
+
+
+Question: TypeAlias = (
+    Channels | Subscribed | Patterns | Numsub | Holds | Cleaned | ScriptsOf | LearnScript | ForgetScripts | About
+)
+AnswerT = TypeVar("AnswerT", Names, Counts, NameCounts, Told)
+
+_encoder = msgspec.msgpack.Encoder()
+_questions: msgspec.msgpack.Decoder[Question] = msgspec.msgpack.Decoder(Question)
+
+
+def encode(question: Question) -> bytes:
+    return _encoder.encode(question)
+
+
+def answer_bytes(registry: Delivery, question: bytes) -> Task[bytes]:
+    """Answers a peer's question."""
+    try:
+        asked = _questions.decode(question)
+    except msgspec.DecodeError:
+        return b""
+    return _encoder.encode((yield from answer(registry, asked)))
+
+
+def answer(registry: Delivery, question: Question) -> Task[Names | Counts | NameCounts | Told]:
+    """Answers a question. A short answer takes one step."""
+    fanout = registry.fanout
+    match question:
+        case Holds(applied):
+            return Counts([int(_holds(registry, applied))])
+        case Cleaned(applied):
+            return Counts([int(_holds(registry, applied) and not registry.backend.status().erased_on_disk)])
+        case Channels(pattern, shard):
+            return _bounded((yield from _matching(fanout.names(shard), pattern)))
+        case Subscribed(pattern):
+            return (yield from subscribed(registry, pattern))
+        case ScriptsOf(digests):
+            return _bounded([script for digest in digests if (script := registry.scripts.get(digest)) is not None])
+        case LearnScript(script):
+            registry.scripts.learn(script)
+            return Counts([1])
+        case ForgetScripts():
+            registry.scripts.clear()
+            return Counts([1])
+        case About(topic, given):
+            return (yield from registry.topics.tell(registry.backend.topology().node, topic, given))
+        case Patterns():
+            return _bounded(fanout.patterns())
+        case Numsub(channels, shard):
+            counts: list[int] = []
+            for some in slices(channels):
+                counts += [fanout.subscriber_count(channel, shard) for channel in some]
+                yield len(some)
+            return Counts(counts)
+
+
+def _matching(names: list[bytes], pattern: bytes | None) -> Task[list[bytes]]:
+    return names if pattern is None else (yield from Glob(pattern).select(names))
+
+
+def subscribed(registry: Delivery, pattern: bytes | None) -> Task[NameCounts]:
+    """This node's answer to `Subscribed`."""
+    fanout = registry.fanout
+    names = _bounded((yield from _matching(fanout.names(shard=False), pattern)))
+    counts: list[int] = []
+    for some in slices(names.names):
+        counts += [fanout.subscriber_count(name, shard=False) for name in some]
+        yield len(some)
+    return NameCounts(names.names, counts, names.is_complete)
+
+
+def _holds(registry: Delivery, applied: list[int]) -> bool:
+    here = [registry.backend.query(shard, AppliedIndex()) for shard in registry.backend.view.shards]
+    return len(applied) == len(here) and all(a <= b for a, b in zip(applied, here, strict=True))
+
+
+def _bounded(names: list[bytes]) -> Names:
+    if sum(map(len, names)) + 5 * len(names) <= ANSWER_BYTES_MAX:
+        return Names(names)
+    return Names([], is_complete=False)
+
+
+def joined(answers: Sequence[Names]) -> Task[list[bytes] | None]:
+    """All names, sorted, each once; None if some are missing."""
+    if not all(answer.is_complete for answer in answers):
+        return None
+    pages: list[list[bytes]] = []
+    for answer in answers:
+        for some in slices(answer.names):
+            pages.append(sorted(some))
+            yield len(some)
+    names: list[bytes] = []
+    for some in slices(name for name, _ in groupby(merge(*pages))):
+        names += some
+        yield len(some)
+    return names
+
+
+def decode_answers(answers: Iterable[bytes], kind: type[AnswerT]) -> list[AnswerT]:
+    decoded = []
+    for data in answers:
+        try:
+            decoded.append(msgspec.msgpack.decode(data, type=kind))
+        except msgspec.DecodeError:
+            continue
+    return decoded

@@ -1,0 +1,55 @@
+"""Knows which gateways are alive in the cluster, so that a leader ends only the presence of dead ones.
+
+A home tells the other nodes the origins of its gateways once a second, and the names of its edges.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING
+
+from riverbus.core.delivery import cluster_query
+from riverbus.core.model.levels import LOST_EDGES
+
+if TYPE_CHECKING:
+    from riverbus.core.delivery.reports import Given
+    from riverbus.core.sessions.registry import Registry
+
+_TOPIC = "gateway origins"
+_TELL_S, _BELIEVED_S = 1.0, 2.5
+
+
+class Lives:
+    def __init__(self, node: Registry, own: Collection[int], tell: Callable[[bytes], None]) -> None:
+        """`own` are the origins of this node's gateways, at any time. `tell` asks the other nodes a question."""
+        self._tell = tell
+        self._backend = node.backend
+        self._gateways = node.gateways
+        self._own = own
+        self._heard: dict[int, float] = {}
+        self._tell_at = 0.0
+        node.topics.add(_TOPIC, self._on_told)
+
+    def origins(self) -> set[int]:
+        self._forget()
+        return {*self._own, *self._heard}
+
+    def on_tick(self) -> None:
+        if self._own and (now := self._backend.time()) >= self._tell_at:
+            self._tell_at = now + _TELL_S
+            given = {"origins": " ".join(map(str, self._own))}
+            if self._backend.view.level >= LOST_EDGES:
+                feeds = [each.feed for each in self._gateways.linked.values()]
+                given["edges"] = "\n".join(f"{it.origin} {it.name}" for it in feeds if not it.is_worker)
+            self._tell(cluster_query.encode(cluster_query.About(_TOPIC, given)))
+
+    def _on_told(self, given: Given) -> None:
+        self._forget()
+        self._heard |= dict.fromkeys(map(int, given.get("origins", "").split()), self._backend.time())
+        for line in given.get("edges", "").splitlines():
+            origin, _, name = line.partition(" ")
+            self._gateways.lost_edges.on_alive(int(origin), name)
+
+    def _forget(self) -> None:
+        now = self._backend.time()
+        self._heard = {origin: at for origin, at in self._heard.items() if now - at < _BELIEVED_S}

@@ -1,0 +1,195 @@
+"""Reads of history on disk that don't block the event loop.
+
+A read is a function that is safe to repeat. It is tried against memory alone. On a miss its task yields a `Fetch`, and
+is parked until a thread has read the page. Then the read begins again, so its result shows the state of one moment.
+Entries are applied and channels evicted in between: a read must look its channel up each time, or use a frozen one.
+
+While the disk is stuck, commands that need it fail: those that wait, and new ones at once, so that the timeouts of a
+pipeline don't add up. Only patient readers wait on, such as a subscriber that catches up.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+
+from riverbus import limits
+from riverbus._native import Job, NotYet, Volume
+from riverbus.core.loop.steps import Made, Task
+from riverbus.messages import ErrorReply, NotAccepted, unreadable
+
+Wake = Callable[[], object]
+_WARNING_S = 600  # a failure may pass, as a lack of descriptors does
+_TRY_US, _PART_US = 30, 10
+STUCK = NotAccepted("this node's disk did not answer in time; retry is safe")
+STUCK_REPLY = ErrorReply(str(STUCK))
+
+
+class DiskStuck(OSError):
+    """A fetch was abandoned. Its reader must not go on, because it would block."""
+
+
+class Fetch(int):
+    """The cost of a step that missed the cache. A driver that ignores it, as `whole` does, makes the read block."""
+
+    job: Job
+    wake: Wake | None = None
+    is_started = False
+    is_over = False
+    is_patient = False
+    is_abandoned = False
+
+    def end(self) -> None:
+        wake, self.wake, self.is_over = self.wake, None, True
+        if wake is not None:
+            wake()
+
+    def raise_if_abandoned(self) -> None:
+        if self.is_abandoned:
+            raise DiskStuck(STUCK.reason)
+
+
+def without_blocking(volume: Volume, read: Callable[[], Made]) -> Made:
+    """One try. Raises NotYet."""
+    before, volume.may_block = volume.may_block, False
+    try:
+        return read()
+    finally:
+        volume.may_block = before
+
+
+def fetching(
+    volume: Volume,
+    read: Callable[[], Made],
+    parts: Iterable[Callable[[], object]] | None = None,
+    *,
+    is_patient: bool = False,
+) -> Task[Made]:
+    """Returns `read()`, in the same step that called it. Raises OSError, such as HistoryDamaged or DiskStuck.
+
+    A read of many names would begin again for each of them. So after a miss, `parts` look them up one by one.
+    """
+    pages: list[object] = []  # they stay available while they are referred to
+    if parts is not None:
+        with suppress(NotYet):
+            return without_blocking(volume, read)
+        for part in parts:
+            yield from _tries(volume, part, pages, is_patient)
+            yield _PART_US
+    return (yield from _tries(volume, read, pages, is_patient))
+
+
+def _tries(volume: Volume, read: Callable[[], Made], pages: list[object], is_patient: bool) -> Task[Made]:
+    for _ in range(limits.COLD_READ_TRIES_MAX):
+        try:
+            return without_blocking(volume, read)
+        except NotYet as miss:
+            fetch = Fetch(_TRY_US)
+            fetch.job, fetch.is_patient = miss.args[0], is_patient
+        yield fetch
+        if not fetch.is_started:
+            break
+        while not fetch.is_over:
+            yield fetch
+        fetch.raise_if_abandoned()
+        pages.append(fetch.job.finish())
+    return read()
+
+
+class ColdReads:
+    """Runs the fetches of a node's readers, in order of arrival. `run` calls back within a turn, perhaps at once."""
+
+    fetches_max = limits.COLD_FETCHES_MAX
+
+    def __init__(self, volume: Volume, run: Callable[[Job, Callable[[], None]], None]) -> None:
+        self.volume = volume
+        self.warnings: dict[str, str] = {}  # about the last read that failed
+        self._warned_s = 0.0
+        self._run = run
+        self._waiting: deque[Fetch] = deque()
+        self._running: dict[Job, Fetch] = {}  # oldest first. An abandoned one counts until its thread returns
+        self._stalled_ticks = self._bytes_done = 0  # of the oldest
+
+    @property
+    def is_stuck(self) -> bool:
+        return self._stalled_ticks >= limits.COLD_STALL_TICKS
+
+    def parks(self, fetch: Fetch, wake: Wake | None) -> bool:
+        """Starts a fetch that a task has yielded. True: the task must wait for `wake`."""
+        if not fetch.is_started:
+            fetch.is_started = True
+            if self.is_stuck and not fetch.is_patient:
+                fetch.is_abandoned = fetch.is_over = True
+            else:
+                self._waiting.append(fetch)
+                self._start_next()
+        if not fetch.is_over:
+            fetch.wake = wake
+        return not fetch.is_over
+
+    def _start_next(self) -> None:
+        if self._waiting and len(self._running) < self.fetches_max:
+            fetch = self._waiting.popleft()
+            self._running[fetch.job] = fetch
+            self._run(fetch.job, partial(self._on_fetched, fetch))
+
+    def _on_fetched(self, fetch: Fetch) -> None:
+        if fetch.job is next(iter(self._running)):
+            self._stalled_ticks = self._bytes_done = 0
+        del self._running[fetch.job]
+        self._start_next()
+        fetch.end()
+
+    def _watch(self, oldest: Job) -> None:
+        before, self._bytes_done = self._bytes_done, oldest.bytes_done
+        self._stalled_ticks = self._stalled_ticks + 1 if self._bytes_done == before else 0
+        if self._stalled_ticks == limits.COLD_STALL_TICKS:
+            fetches = [*self._running.values(), *self._waiting]
+            self._waiting = deque(fetch for fetch in self._waiting if fetch.is_patient)
+            for fetch in fetches:
+                if not fetch.is_patient:
+                    fetch.is_abandoned = True
+                    fetch.end()
+
+    def call(
+        self,
+        read: Callable[[], Made],
+        done: Callable[[Made], object],
+        failed: Callable[[ErrorReply], object],
+        *,
+        is_patient: bool = False,
+    ) -> None:
+        """`fetching` with callbacks. On a hit, `done` is called before this returns."""
+
+        def task() -> Task[None]:
+            try:
+                made = yield from fetching(self.volume, read, is_patient=is_patient)
+            except OSError as error:
+                failed(self.report(error))
+            else:
+                done(made)
+
+        self.drive(task())
+
+    def drive(self, task: Task[None]) -> None:
+        """Runs a short task outside of the run queue: now, and after each of its fetches."""
+        for cost in task:
+            if type(cost) is Fetch and self.parks(cost, partial(self.drive, task)):
+                return
+
+    def report(self, error: OSError) -> ErrorReply:
+        """Makes a warning of a failed read, and returns the error for its client."""
+        if isinstance(error, DiskStuck):
+            return STUCK_REPLY  # nothing is damaged
+        text = unreadable(str(error))
+        self.warnings, self._warned_s = {"unreadable history": text}, 0.0
+        return ErrorReply(f"ERR {text}")
+
+    def on_tick(self) -> None:
+        if self._running:
+            self._watch(next(iter(self._running)))
+        self._warned_s += limits.TICK_S
+        if self._warned_s > _WARNING_S:
+            self.warnings = {}

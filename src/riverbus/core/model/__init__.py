@@ -1,0 +1,1 @@
+"""What every part of the core shares: levels, channel rules, slots, membership, patterns and status."""

@@ -1,0 +1,338 @@
+"""The roster: who belongs to the cluster, and what each node is meant to be. One value, in the state of shard 0.
+
+The Raft group of each shard follows it. Until somebody changes the members there is no
+roster: the founders are the members. Every change is a function here, from one roster to the next. It raises `Refusal`
+where it can't be done. A command that is repeated changes nothing more.
+
+- A **node** is the operator's number for a place. Its **life** says how many disks the place has had before this one.
+  Both together are a **peer**: the id that Raft knows, and that never comes twice.
+- A row without an incarnation is an invitation: no shard looks at it until a node with an empty disk has entered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, Literal
+
+import msgspec
+
+from riverbus.core.model import levels
+from riverbus.core.model.levels import OURS, Levels
+from riverbus.limits import NODES_MAX
+
+NODE_BITS = 32
+FORMER_MAX = 1024  # the roster remembers so many lives of nodes that are gone, so that no peer comes twice
+_TEXT_MAX = 300  # characters of an address or a release
+
+Wish = Literal["voter", "learner", "gone"]
+
+
+class Refusal(Exception):
+    """The members can't be changed so. The text names the reason, and the right command where there is one."""
+
+
+class NodeFacts(msgspec.Struct, frozen=True, array_like=True):
+    """The facts that a node states about itself. Its row repeats them."""
+
+    address: str = ""  # for other nodes
+    client_address: str = ""  # for clients that have to move there
+    release: str = ""
+    levels: Levels = OURS
+    sentinel_address: str = ""  # not in its row; older releases skip it
+
+    def for_row(self) -> dict[str, Any]:
+        return {name: getattr(self, name) for name in self.__struct_fields__ if name in Row.__struct_fields__}
+
+
+OLDER = NodeFacts(levels=Levels(1, 1))  # the facts of a node that says nothing: its release is older than levels
+
+
+class Row(msgspec.Struct, frozen=True, array_like=True):
+    """One life of a node."""
+
+    peer: int
+    wish: Wish = "voter"
+    incarnation: str = ""  # 32 hex digits
+    address: str = ""
+    client_address: str = ""
+    is_drained: bool = False
+    levels: Levels = Levels(1, 1)
+    release: str = ""
+
+    @property
+    def is_member(self) -> bool:
+        """The node has entered, and is not meant to leave."""
+        return self.wish != "gone" and bool(self.incarnation)
+
+
+class Roster(msgspec.Struct, frozen=True, array_like=True):
+    """`version` counts its changes. `founders` are incarnations by node: the cluster's id is made of them."""
+
+    version: int = 0
+    founders: dict[int, str] = {}
+    rows: tuple[Row, ...] = ()
+    away: tuple[int, ...] = ()  # peers that are stopping, or have stopped in order
+    pins: dict[int, int] = {}  # by shard: the peer that is to lead it
+    level: int = 1
+
+    def __getitem__(self, peer: int) -> Row:
+        return next(row for row in self.rows if row.peer == peer)
+
+    def row_of(self, node: int) -> Row | None:
+        """The node's present life, entered or invited."""
+        return next((row for row in self.rows if node_of(row.peer) == node and row.wish != "gone"), None)
+
+    @property
+    def members(self) -> tuple[Row, ...]:
+        return tuple(row for row in self.rows if row.is_member)
+
+    @property
+    def voters(self) -> tuple[int, ...]:
+        """The peers that are meant to vote."""
+        return tuple(row.peer for row in self.members if row.wish == "voter")
+
+    @property
+    def wishes(self) -> dict[int, Literal["voter", "learner"]]:
+        """The role that each peer should have in the Raft group of each shard."""
+        return {row.peer: "voter" if row.wish == "voter" else "learner" for row in self.members}
+
+    # --- changes that an operator asks for ----------------------------------------------------------------------------
+
+    def invite(self, node: int, wish: Wish = "voter") -> Roster:
+        """The node may enter, with an empty disk."""
+        _check_node(node)
+        row = self.row_of(node)
+        if row is not None:
+            if row.wish == wish:
+                return self
+            raise Refusal(f"node {node} is a {row.wish} already: `riverbus member {_turn(wish)} {node}` changes that")
+        if sum(row.wish != "gone" for row in self.rows) >= NODES_MAX:
+            raise Refusal(f"a cluster has {NODES_MAX} nodes at most")
+        return self._next(rows=(*self.rows, Row(self._next_life(node), wish)))
+
+    def remove(self, node: int) -> Roster:
+        row = self.row_of(node)
+        if row is None:
+            if any(node_of(each.peer) == node for each in self.rows):
+                return self
+            raise self._unknown(node)
+        self._keep_a_voter(row)
+        if not row.incarnation:
+            return self._next(rows=tuple(each for each in self.rows if each is not row))
+        return self._change(row, wish="gone")
+
+    def replace(self, node: int) -> Roster:
+        """The node's disk is lost. A new life of it is invited, and takes the old one's place."""
+        row = self.row_of(node)
+        if row is None:
+            raise Refusal(f"{self._unknown(node)}. `riverbus member add {node}` invites a new one")
+        if not row.incarnation:
+            return self
+        self._keep_a_voter(row)
+        successor = Row(self._next_life(node), row.wish)
+        rows = tuple(msgspec.structs.replace(each, wish="gone") if each is row else each for each in self.rows)
+        return self._next(rows=_forgetting((*rows, successor)), away=_without(self.away, row.peer))
+
+    def turn(self, node: int, wish: Wish) -> Roster:
+        """Promote it to a voter, or demote it to a learner."""
+        row = self._row(node)
+        if row.wish == wish:
+            return self
+        if wish != "voter":
+            self._keep_a_voter(row)
+        return self._change(row, wish=wish)
+
+    def drain(self, node: int, is_drained: bool) -> Roster:
+        row = self._row(node)
+        others = [each for each in self.members if each.peer != row.peer]
+        if is_drained and all(each.is_drained for each in others):
+            cure = "end the drain of another one" if others else "add another node"
+            raise Refusal(f"node {node} is the last one that may lead: {cure} first")
+        return self if row.is_drained == is_drained else self._change(row, is_drained=is_drained)
+
+    def pin(self, shard: int, node: int | None) -> Roster:
+        """Makes the node the one that should lead the shard. With None, the preferred node leads it."""
+        pins = {number: peer for number, peer in self.pins.items() if number != shard}
+        if node is not None:
+            row = self._row(node)
+            if row.wish != "voter":
+                raise Refusal(f"node {node} does not vote: run `riverbus member promote {node}` first")
+            if not row.incarnation:
+                raise Refusal(f"node {node} does not vote yet: start it first, with an empty directory")
+            if row.is_drained:
+                raise Refusal(f"node {node} is drained: run `riverbus drain {node} --end` first")
+            pins[shard] = row.peer
+        return self if pins == self.pins else self._next(pins=pins)
+
+    # --- changes that nodes make --------------------------------------------------------------------------------------
+
+    def enter(self, node: int, incarnation: str, facts: NodeFacts) -> Roster:
+        """An invited node has come, with an empty disk. Or a member has moved."""
+        row = self.row_of(node)
+        if row is None:
+            raise Refusal(uninvited(node))
+        if row.incarnation not in ("", incarnation):
+            raise Refusal(
+                f"node {node} is a member with another disk: if that one is lost, run `riverbus member replace {node}`"
+            )
+        return self._change(row, incarnation=incarnation, **facts.for_row())
+
+    def correct(self, facts: Mapping[int, NodeFacts]) -> Roster:
+        """Corrects the rows by what the members say about themselves now. `facts` is by peer."""
+        rows = self._corrected(facts)
+        return self if rows == self.rows else self._next(rows=rows)
+
+    def _corrected(self, facts: Mapping[int, NodeFacts]) -> tuple[Row, ...]:
+        known = {row.peer: facts[row.peer].for_row() for row in self.members if row.peer in facts}
+        return tuple(msgspec.structs.replace(row, **known.get(row.peer, {})) for row in self.rows)
+
+    def obstacles(self, level: int, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> list[str]:
+        """Why a level can't be in force yet. `facts` are those of the members in reach.
+
+        The nodes `without` may be out of reach. If one comes back with an old release, the others refuse it.
+        """
+        found = []
+        for row in self.members:
+            known, name = facts.get(row.peer), f"node {name_of(row.peer)}"
+            if known is None and node_of(row.peer) not in without:
+                found.append(f"{name} is not in reach")
+            elif known is not None and not known.levels.low <= level <= known.levels.high:
+                release = f"Riverbus {known.release}" if known.release else "an older release"
+                found.append(f"{name} runs {release}")
+        return found
+
+    def finalize(self, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> Roster:
+        """Raise the level to the highest that a member in reach knows, if all can work at it."""
+        for node in without:
+            self._row(node)
+        level = max(each.levels.high for each in facts.values())
+        if level <= self.level:
+            return self
+        if obstacles := self.obstacles(level, facts, without):
+            down = [node_of(row.peer) for row in self.members if row.peer not in facts]
+            cure = f". Start it, or add `--without {','.join(map(str, down))}`" if set(down) - set(without) else ""
+            raise Refusal(f"level {level} has to wait: {'; '.join(obstacles)}{cure}")
+        return self._next(rows=self._corrected(facts), level=level)
+
+    def leave(self, peer: int) -> Roster:
+        """The peer stops. Refused while the others would be no majority without it."""
+        if peer in self.away:
+            return self
+        staying = [voter for voter in self.voters if voter != peer and voter not in self.away]
+        if peer in self.voters and 2 * len(staying) <= len(self.voters) > 1:
+            nodes = ", ".join(name_of(each) for each in self.away)
+            raise Refusal(f"without this node there is no majority while nodes {nodes} are away")
+        return self._next(away=(*self.away, peer))
+
+    def come_back(self, peer: int) -> Roster:
+        return self._next(away=_without(self.away, peer)) if peer in self.away else self
+
+    # --- parts --------------------------------------------------------------------------------------------------------
+
+    def _next(self, **changes: object) -> Roster:
+        changed = msgspec.structs.replace(self, version=self.version + 1, **changes)
+        there = {row.peer for row in changed.members}
+        pins = {shard: peer for shard, peer in changed.pins.items() if peer in there}
+        return msgspec.structs.replace(changed, pins=pins)
+
+    def _change(self, row: Row, **changes: object) -> Roster:
+        changed = msgspec.structs.replace(row, **changes)
+        if changed == row:
+            return self
+        return self._next(rows=_forgetting(tuple(changed if each is row else each for each in self.rows)))
+
+    def _row(self, node: int) -> Row:
+        row = self.row_of(node)
+        if row is None:
+            raise self._unknown(node)
+        return row
+
+    def _unknown(self, node: int) -> Refusal:
+        nodes = ", ".join(map(str, sorted(node_of(row.peer) for row in self.rows if row.wish != "gone")))
+        return Refusal(f"there is no node {node}: the cluster has {nodes}")
+
+    def _next_life(self, node: int) -> int:
+        lives = [life_of(row.peer) for row in self.rows if node_of(row.peer) == node]
+        return peer_of(node, max(lives) + 1 if lives else 0)
+
+    def _keep_a_voter(self, row: Row) -> None:
+        if self.voters == (row.peer,):
+            node = node_of(row.peer)
+            raise Refusal(f"node {node} is the last voter: add another node first, with `riverbus member add`")
+
+
+def founded(founders: Mapping[int, str], addresses: Mapping[int, str], level: int = 1) -> Roster:
+    """The roster of a cluster whose members nobody has changed yet. Its version is 0 if it began without a roster."""
+    rows = tuple(Row(node, "voter", founders[node], addresses.get(node, "")) for node in sorted(founders))
+    return Roster(int(level >= levels.ROSTER), dict(founders), rows, level=level)
+
+
+def _forgetting(rows: tuple[Row, ...]) -> tuple[Row, ...]:
+    """Drops the oldest rows of nodes that are gone, if there are too many."""
+    gone = [row for row in rows if row.wish == "gone"]
+    dropped = gone[: max(len(gone) - FORMER_MAX, 0)]
+    return tuple(row for row in rows if row not in dropped) if dropped else rows
+
+
+def _without(peers: Sequence[int], peer: int) -> tuple[int, ...]:
+    return tuple(each for each in peers if each != peer)
+
+
+def uninvited(node: int) -> str:
+    return f"node {node} is not invited: on a member, run `riverbus member add {node}`"
+
+
+def _turn(wish: Wish) -> str:
+    return "promote" if wish == "voter" else "demote"
+
+
+def _check_node(node: int) -> None:
+    if not 0 < node < 1 << NODE_BITS:
+        raise Refusal(f"a node's number is from 1 to {(1 << NODE_BITS) - 1}, not {node}")
+
+
+# --- peers ------------------------------------------------------------------------------------------------------------
+
+
+def peer_of(node: int, life: int) -> int:
+    return life << NODE_BITS | node
+
+
+def node_of(peer: int) -> int:
+    return peer & (1 << NODE_BITS) - 1
+
+
+def life_of(peer: int) -> int:
+    return peer >> NODE_BITS
+
+
+def name_of(peer: int) -> str:
+    """A peer's name as people read it: `3`, and after a lost disk `3.1`."""
+    return f"{node_of(peer)}.{life_of(peer)}" if life_of(peer) else str(node_of(peer))
+
+
+# --- bytes ------------------------------------------------------------------------------------------------------------
+
+
+def fault_of(roster: Roster) -> str | None:
+    """Why this release can't work with these members any more, and what to install. None if it can."""
+    able = {row.release for row in roster.members if row.release and row.levels.high >= roster.level}
+    return levels.fault_of(roster.level, *(f"Riverbus {release}" for release in sorted(able)[-1:]))
+
+
+to_bytes = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(Roster).decode
+
+
+def from_bytes(table: bytes) -> Roster:
+    """Reads a roster. Raises ValueError if the bytes are not a roster."""
+    roster = _decode(table)
+    peers = [row.peer for row in roster.rows]
+    if len(set(peers)) < len(peers) or not all(node_of(peer) for peer in peers) or not roster.voters:
+        raise ValueError("a roster with a peer twice, with node 0, or without voters")
+    for row in roster.rows:
+        if row.incarnation and len(bytes.fromhex(row.incarnation)) != 16:
+            raise ValueError(f"the incarnation {row.incarnation!r}")
+        if max(map(len, (row.address, row.client_address, row.release))) > _TEXT_MAX:
+            raise ValueError("a text that is too long")
+    return roster

@@ -1,0 +1,151 @@
+"""The rules for channels, and the limit of a shard's memory. The first rule whose pattern matches a name holds for it.
+
+Rules are replicated, so that all replicas drop the same messages. The configured ones are an operation of a batch.
+Those of BUS.RULE, the commanded ones, come before them. They are changed in shard 0, and the other shards follow their
+`version`. As bytes, rules are canonical JSON, since the running hash covers them.
+
+All limits of a rule hold together. With durability `none` a channel keeps nothing, and its messages are in no log.
+`memory` changes when a publish is answered and applied, but not what applying does. `UNLIMITED` is a number, so that
+comparisons need no special case.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from riverbus.core.model.levels import ON_DISK, STREAMS_APART
+from riverbus.limits import (
+    HISTORY_AGE_MS_DEFAULT,
+    HISTORY_BYTES_DEFAULT,
+    HISTORY_COUNT_DEFAULT,
+    MESSAGE_BYTES_MAX,
+    NODE_RETAINED_BYTES_DEFAULT,
+    PUBLISH_KEYS_MS,
+    PUBLISH_WINDOW_MS_MAX,
+    PUBLISH_WINDOW_MS_MIN,
+    RULES_MAX,
+)
+
+UNLIMITED = 2**62
+RULES_SHARD = 0  # where BUS.RULE changes the commanded rules
+QUORUM, MEMORY, NONE = "quorum", "memory", "none"
+DURABILITIES = (QUORUM, MEMORY, NONE)
+SHARED, APART = "shared", "apart"
+DISK = "disk"
+COMMANDED, CONFIGURED, DEFAULT = "command", "configuration", "default"  # where a rule comes from
+_FIELD_LEVELS = {"streams": STREAMS_APART, "storage": ON_DISK}
+
+
+class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Channels that match the glob keep their newest `count` messages, up to an age of `age_ms`, and up to `bytes`.
+
+    The key of a publish is known for `window_ms`. A message may have `payload` bytes. `streams` says whether a stream
+    shares the log of the channel of its name. If unset, the default rule decides, and the field is not stored. The
+    same holds for `storage`. Without any, streams are on disk and other channels in memory.
+    """
+
+    match: str = "*"
+    count: int = HISTORY_COUNT_DEFAULT
+    age_ms: int = HISTORY_AGE_MS_DEFAULT
+    bytes: int = HISTORY_BYTES_DEFAULT
+    durability: str = QUORUM
+    window_ms: int = PUBLISH_KEYS_MS
+    payload: int = MESSAGE_BYTES_MAX
+    streams: str | msgspec.UnsetType = msgspec.UNSET
+    storage: str | msgspec.UnsetType = msgspec.UNSET
+
+    def __post_init__(self) -> None:
+        if self.durability not in DURABILITIES:
+            raise ValueError(f"durability of {self.match!r} must be one of {', '.join(DURABILITIES)}")
+        if self.streams not in (SHARED, APART, msgspec.UNSET):
+            raise ValueError(f"streams of {self.match!r} must be {SHARED} or {APART}")
+        if self.storage not in (MEMORY, DISK, msgspec.UNSET):
+            raise ValueError(f"storage of {self.match!r} must be {MEMORY} or {DISK}")
+        if not PUBLISH_WINDOW_MS_MIN <= self.window_ms <= PUBLISH_WINDOW_MS_MAX:
+            raise ValueError(f"window of {self.match!r} must be {PUBLISH_WINDOW_MS_MIN} to {PUBLISH_WINDOW_MS_MAX} ms")
+        if not 0 <= self.payload <= MESSAGE_BYTES_MAX:
+            raise ValueError(f"payload of {self.match!r} must be 0 to {MESSAGE_BYTES_MAX} bytes")
+        if not all(0 <= limit <= UNLIMITED for limit in (self.count, self.age_ms, self.bytes)):
+            raise ValueError(f"limits of {self.match!r} must be from 0 to {UNLIMITED}")
+
+
+class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The order is `commanded`, `channels`, `default`: the first match holds.
+
+    `shard_bytes_max` is memory, including the bookkeeping. `version` rises with each change of `commanded`.
+    """
+
+    channels: tuple[ChannelRule, ...] = ()
+    default: ChannelRule = ChannelRule()
+    shard_bytes_max: int = NODE_RETAINED_BYTES_DEFAULT // 8  # until the configuration's rules are in the log
+    commanded: tuple[ChannelRule, ...] = ()
+    version: int = 0
+
+    def __post_init__(self) -> None:
+        if not 0 < self.shard_bytes_max <= UNLIMITED:
+            raise ValueError("shard_bytes_max must be above 0")
+        if len(self.commanded) > RULES_MAX or not 0 <= self.version <= UNLIMITED:
+            raise ValueError(f"there may be {RULES_MAX} commanded rules")
+
+    @property
+    def in_order(self) -> tuple[ChannelRule, ...]:
+        """The first match holds. The last rule matches every name."""
+        return (*map(self.completed, (*self.commanded, *self.channels)), self.default)
+
+    def completed(self, rule: ChannelRule) -> ChannelRule:
+        """The rule with what it inherits from the default one."""
+        streams, storage = rule.streams or self.default.streams, rule.storage or self.default.storage
+        return msgspec.structs.replace(rule, streams=streams, storage=storage)
+
+    def stated(self, rule: ChannelRule) -> tuple[ChannelRule, str]:
+        """A rule that holds for some channel, without what it inherits, and where it comes from."""
+        for source, rules in ((COMMANDED, self.commanded), (CONFIGURED, self.channels)):
+            if (found := next((each for each in rules if each.match == rule.match), None)) is not None:
+                return found, source
+        return self.default, DEFAULT
+
+    def fields_above(self, level: int) -> list[str]:
+        """The fields of configured rules that are set, and need a higher level."""
+        unknown = (field for field, since in _FIELD_LEVELS.items() if level < since)
+        return [field for field in unknown if any(getattr(rule, field) for rule in (self.default, *self.channels))]
+
+    def at_level(self, level: int) -> Rules:
+        """Configured rules, without what the nodes of this level can't read."""
+        unknown = dict.fromkeys(self.fields_above(level), msgspec.UNSET)
+        if not unknown:
+            return self
+        default, *rest = (msgspec.structs.replace(it, **unknown) for it in (self.default, *self.channels))
+        return msgspec.structs.replace(self, channels=tuple(rest), default=default)
+
+    def is_configured_as(self, other: Rules) -> bool:
+        """Are they equal, apart from the commanded rules?"""
+        return self.with_commands_of(other) == other
+
+    def with_memory(self, shard_bytes_max: int) -> Rules:
+        return msgspec.structs.replace(self, shard_bytes_max=shard_bytes_max)
+
+    def with_commands_of(self, other: Rules) -> Rules:
+        return msgspec.structs.replace(self, commanded=other.commanded, version=other.version)
+
+
+_decoder = msgspec.json.Decoder(Rules)
+_commanded_decoder = msgspec.json.Decoder(tuple[ChannelRule, ...])
+_encoder = msgspec.json.Encoder(order="deterministic")
+
+
+def rules_to_bytes(rules: Rules) -> bytes:
+    return _encoder.encode(rules)
+
+
+def commanded_to_bytes(rules: Rules) -> bytes:
+    return _encoder.encode(rules.commanded)
+
+
+def commanded_from_bytes(data: bytes) -> tuple[ChannelRule, ...]:
+    """Raises ValueError."""
+    return _commanded_decoder.decode(data)
+
+
+def rules_from_bytes(data: bytes) -> Rules:
+    """Raises ValueError."""
+    return _decoder.decode(data)

@@ -1,0 +1,249 @@
+"""A node's status. /status, metrics, INFO, `riverbus doctor`, `top`, the console and the log all read it.
+
+observe/health.py gathers it. The field names are those of the JSON, so they are public. Every field has a default, so that the
+status of an earlier release decodes too. Counts of events are totals since the node's start.
+
+A node's figures include its workers. Those of its edges stand apart, because each edge has metrics of its own.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from msgspec import Struct, field
+from msgspec.structs import asdict
+
+
+class ShardStatus(Struct):
+    shard: int = 0
+    role: str = "follower"
+    leader: int = 0
+    term: int = 0
+    commit: int = 0
+    applied: int = 0
+    first: int = 0
+    last: int = 0
+    snapshot: int = 0
+    snapshots_taken: int = 0
+    snapshots_failed: int = 0
+    snapshots_installed: int = 0
+    snapshot_failure: str | None = None
+    hash: str = ""  # of the state at `applied`: equal on all replicas at equal indexes
+    channels: int = 0
+    messages: int = 0
+    bytes: int = 0
+    pending_bytes: int = 0
+    unknown_outcomes: int = 0
+
+    @property
+    def is_leader(self) -> bool:
+        return self.role == "leader"
+
+
+class DataStatus(Struct):
+    """The data of all shards together."""
+
+    memory_bytes: int = 0
+    memory_bytes_max: int = 0
+    keys: dict[int, tuple[int, int]] = {}  # by database that has any: all keys, and those that expire
+
+
+class HistoryStatus(Struct):
+    """The history on disk of all shards together. The first four are replicated."""
+
+    stored_bytes: int = 0
+    stored_bytes_max: int = 0
+    channels: int = 0
+    messages: int = 0
+    file_bytes: int = 0
+    trees: int = 0
+    cached_bytes: int = 0  # without the engine's blocks
+    cache_bytes_max: int = 0
+    unflushed_bytes: int = 0
+    flushes: int = 0
+    compactions: int = 0
+    compacted_bytes: int = 0  # that they have read
+    blocking_reads: int = 0
+    damage: list[str] = []  # each names a file
+
+    @property
+    def damage_count(self) -> int:
+        return len(self.damage)
+
+
+class SessionsStatus(Struct):
+    connected: int = 0
+    browsers: int = 0
+    sentinel_connected: int = 0
+    sentinel_rejected: int = 0
+    opened: int = 0
+    rejected: int = 0
+    blocked_reads: int = 0
+    durable: dict[str, object] = {}
+    subscriptions: dict[str, int] = {}
+    memory_bytes: int = 0
+    memory_bytes_max: int = 0
+    held_back: int = 0
+    published_messages: int = 0
+    delivered_messages: int = 0
+    publish_replies: int = 0
+    publish_usec: float = 0.0  # the sum of their latencies
+    publish_failures: int = 0  # CONFIG RESETSTAT takes away those of commands
+    early_answers: int = 0
+    error_replies: int = 0
+    commands: dict[str, int] = {}
+    api_answers: dict[str, int] = {}
+    dropped: dict[str, int] = {}
+
+    def plus(self, other: SessionsStatus) -> SessionsStatus:
+        total = SessionsStatus()
+        for name, value in asdict(self).items():
+            more = getattr(other, name)
+            setattr(total, name, summed(value, more) if isinstance(value, dict) else value + more)
+        return total
+
+
+def summed(one: dict[str, int], other: dict[str, int]) -> dict[str, int]:
+    total = Counter(one)
+    total.update(other)
+    return dict(total)
+
+
+class Usage(Struct):
+    """What a process uses of its machine."""
+
+    memory_bytes: int = 0  # resident
+    user_s: float = 0.0  # processor time
+    system_s: float = 0.0
+    files: int = 0  # open descriptors
+    files_max: int = 0
+
+
+class GatewayStatus(Struct):
+    """A worker or an edge, as its home sees it."""
+
+    name: str = ""
+    is_worker: bool = False
+    up_s: int = 0  # since it was linked
+    clients: int = 0
+    browsers: int = 0
+    watched: int = 0  # channels and patterns
+    behind_s: float = 0.0  # for how long its feed has lagged
+    silent_s: float = 0.0  # for how long it has owed an answer
+    backlog_bytes: int = 0  # sent, and not yet taken by the network
+    usage: Usage = field(default_factory=Usage)
+
+    @property
+    def lag_s(self) -> float:
+        return max(self.behind_s, self.silent_s)
+
+    @property
+    def is_lagging(self) -> bool:
+        return self.lag_s >= 1.0
+
+    @property
+    def title(self) -> str:
+        return self.name if self.is_worker else f"edge {self.name}"
+
+
+class LostEdge(Struct):
+    """An edge whose link has ended, though it had not said that it stops, and that has gone to no other node."""
+
+    name: str = ""
+    ago_s: int = 0
+    clients: int = 0  # that it had
+    is_back: bool = False  # an edge of this name has started since
+
+
+class GatewaysStatus(Struct):
+    """The workers and edges of a node."""
+
+    linked: list[GatewayStatus] = []
+    lost: list[LostEdge] = []  # in the last hour
+    workers_ended: int = 0  # each is started again
+    workers_memory_bytes: int = 0
+    workers_peak_bytes: int = 0  # the most that `workers_memory_bytes` has been
+    workers_user_s: float = 0.0  # also of those that have ended
+    workers_system_s: float = 0.0
+    at_edges: SessionsStatus | None = None  # None if this node has never had an edge
+
+    @property
+    def workers(self) -> int:
+        return sum(each.is_worker for each in self.linked)
+
+    @property
+    def edges(self) -> int:
+        return len(self.linked) - self.workers
+
+    @property
+    def edges_lost(self) -> int:
+        return sum(not each.is_back for each in self.lost)
+
+    @property
+    def lagging(self) -> int:
+        return sum(each.is_lagging for each in self.linked)
+
+    @property
+    def workers_processor_s(self) -> float:
+        return self.workers_user_s + self.workers_system_s
+
+
+class BasicStatus(Struct):
+    """All that a node reports while it starts or stops."""
+
+    state: str = "running"
+    version: str = ""
+    process: int = 0
+    node: int = 0
+    voters: list[int] = []
+    peers_up: list[int] = []
+    is_founded: bool = True
+    ready: bool = False
+    reasons: list[str] = []  # why it is not ready
+    warnings: list[str] = []
+
+    @property
+    def warning_count(self) -> int:
+        return len(self.warnings)
+
+
+class Status(BasicStatus):
+    cluster_id: str | None = None
+    nodes: int = 1
+    shards: list[ShardStatus] = []
+    data: DataStatus = field(default_factory=DataStatus)
+    history: HistoryStatus = field(default_factory=HistoryStatus)
+    sessions: SessionsStatus = field(default_factory=SessionsStatus)
+    apps: dict[str, dict[str, int]] = {}  # by id: the fields of `AppTraffic`
+    log: dict[str, int] = {}  # `Log.statistics`
+    log_stalled: str | None = None
+    bad_messages: int = 0
+    last_bad_message: str | None = None
+    disk_full: bool = False
+    why_disk_full: str = ""
+    clock_ahead_ms: int = 0
+    time_ahead_ms: int = 0
+    erased_on_disk: bool = False
+    history_cut: dict[str, int] = {}
+    writes_refused: dict[str, int] = {}  # by the budget that was used up
+    warnings_by_subject: dict[str, str] = {}
+    stalls: int = 0
+    backup_at: int = 0  # in Unix seconds
+    replicas_differ: bool = False
+    gateways: GatewaysStatus = field(default_factory=GatewaysStatus)
+    is_gateway: bool = False  # this is the status of an edge or a worker: it has sessions and apps, and no shards
+    home: int = 0  # of a gateway: the node that feeds it, 0 if none
+
+    @property
+    def has_home(self) -> bool:
+        return bool(self.home)
+
+    @property
+    def all_sessions(self) -> SessionsStatus:
+        """With those at this node's edges."""
+        at_edges = self.gateways.at_edges
+        return self.sessions if at_edges is None else self.sessions.plus(at_edges)
+
+    @property
+    def led_shards(self) -> set[int]:
+        return {shard.shard for shard in self.shards if shard.is_leader}

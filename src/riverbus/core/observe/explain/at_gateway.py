@@ -1,0 +1,182 @@
+"""A gateway's part in `riverbus explain`. Its home asks for it (explain.py), and adds it to its own answer.
+
+A gateway's journal has only the messages that it was fed, of the channels that it watched, and apart from them its own
+writes. So the home says where a message stands, and has the list of all messages. A message that a gateway was not
+fed has reached its subscribers only if a note says that they read it from the history.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from riverbus.core.delivery.reports import Given, from_given
+from riverbus.core.journal.journal import moment_at, ms_of, published_in
+from riverbus.core.journal.pages import RunOf
+from riverbus.core.loop.steps import Task
+from riverbus.core.observe.explain import answers
+from riverbus.core.observe.explain.answers import Followed, Portion, RefusedTo, Trip, Who
+from riverbus.core.observe.explain.outcomes import OutcomeRange, Standing, Subscription, Subscriptions
+from riverbus.core.observe.explain.witness import Witness
+from riverbus.limits import EXPLAINED_MAX
+from riverbus.messages import ID_MAX, ID_MIN, MessageId
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.registry import Registry
+
+TOPIC = "explain gateway"
+
+
+class Asked(msgspec.Struct, omit_defaults=True):
+    """The home's question: about the message `id`, about a `subscriber`, or else about who published `ids`."""
+
+    channel: bytes
+    log: bytes  # the name under which the messages are stored
+    now_ms: int = 0  # the home's time: an edge's clock may be wrong
+    id: MessageId | None = None
+    run: RunOf | None = None  # of the message, if the home knows when it was applied
+    index: int = 0  # ... its entry
+    applied_ms: int = 0
+    subscriber: str | None = None
+    ids: list[MessageId] = []
+
+
+class GatewayShare(msgspec.Struct, omit_defaults=True):
+    """A gateway's answer. The portions of `followed` cover only what its subscriber was there for, without counts."""
+
+    position: int  # it has been fed the channel's shard up to this entry
+    has_forgotten: bool = False
+    trip: Trip | None = None
+    followed: Followed | None = None
+    senders: dict[str, Who] = {}  # by id
+    refusals: list[RefusedTo] = []
+
+
+def add_explain(registry: Registry, position: Callable[[int], int]) -> None:
+    """`position` takes a shard."""
+
+    def tell(given: Given) -> Task[GatewayShare]:
+        if not registry.journal.is_on:
+            raise ValueError("it keeps no journal: journal.size is 0")
+        asked = from_given(given, Asked)
+        return _AtGateway(registry, asked, position(registry.backend.shard_of(asked.channel))).share()
+
+    registry.topics.add(TOPIC, tell)
+
+
+class _AtGateway(Witness):
+    def __init__(self, registry: Registry, asked: Asked, position: int) -> None:
+        super().__init__(registry)
+        self._asked = asked
+        self._shard = self._backend.shard_of(asked.channel)
+        self._offset_ms = asked.now_ms - int(self._backend.time() * 1000)
+        self._share = GatewayShare(position)
+
+    def _wall_ms(self, moment: int) -> int:
+        return ms_of(moment) + self._offset_ms
+
+    def share(self) -> Task[GatewayShare]:
+        asked, share = self._asked, self._share
+        if asked.id is not None:
+            share.trip = yield from self._trip(asked.id)
+        elif asked.subscriber is not None:
+            share.followed, subscriptions = yield from self._follow(asked.channel, asked.subscriber)
+            share.followed.portions = yield from self._portions(subscriptions)
+        else:
+            share.refusals = self._refusals(asked.channel)
+            yield from self._name_senders()
+        return share
+
+    # --- a message ----------------------------------------------------------------------------------------------------
+
+    def _trip(self, id_: MessageId) -> Task[Trip]:
+        asked, trip = self._asked, Trip(0, 0, False, "")
+        page, run = yield from self._find(published_in(self._shard), asked.log, id_)
+        if page is not None and run is not None:
+            trip.sent = self._sent(page, run, id_)
+        page, run = yield from self._find(self._shard, asked.log, id_)
+        if page is not None and run is not None:
+            yield from self._deliveries(trip, asked.channel, Standing(id_, run, page.entry_of(run.at).moment))
+        elif asked.run is not None and self._share.position < asked.index:
+            standing = Standing(id_, asked.run, self._journal.moment + 1)
+            yield from self._deliveries(trip, asked.channel, standing, _before_it_comes)
+        elif asked.run is not None:
+            standing = Standing(id_, asked.run, moment_at(asked.applied_ms - self._offset_ms))
+            self._share.has_forgotten = self._journal.has_dropped and standing.moment <= self._journal.begun
+            if not self._share.has_forgotten:
+                yield from self._deliveries(trip, asked.channel, standing, _as_it_never_came)
+        return trip
+
+    def _name_senders(self) -> Task[None]:
+        ids, name = self._asked.ids, hash(self._asked.log)
+        oldest = min(ids, default=ID_MAX)
+        for page in reversed(list(self._journal.pages.get(published_in(self._shard), ()))):
+            runs = list(page.runs_of(name))
+            yield 40 + len(runs)
+            if runs and max(run.last for run in runs) < oldest:
+                return
+            for run in [run for run in reversed(runs) if run.last >= oldest]:
+                for id_ in filter(run.has, ids):
+                    if (sent := self._sent(page, run, id_)) is not None:
+                        self._share.senders[str(id_)] = sent.who
+                yield 5
+
+    # --- a subscriber -------------------------------------------------------------------------------------------------
+
+    def _portions(self, subscriptions: Subscriptions) -> Task[list[Portion]]:
+        if not subscriptions.all:
+            return []
+        noted = sorted(subscriptions.noted())
+        fed = yield from self._fed(subscriptions, noted)
+        known_from = max([some[-EXPLAINED_MAX].first for some in (fed, noted) if len(some) > EXPLAINED_MAX] or [ID_MIN])
+        if self._journal.has_dropped:
+            begun = MessageId(self._wall_ms(self._journal.begun), 0)
+            known_from = max(known_from, min([begun, *[each.first for each in fed[:1]]]))
+        fed, noted = fed[-EXPLAINED_MAX:], noted[-EXPLAINED_MAX:]
+        cuts = sorted({cut for each in (*fed, *noted) for cut in (each.first, each.end) if cut > known_from})
+        portions = [Portion(str(ID_MIN), str(known_from.previous()), 0, answers.UNKNOWN)] if known_from > ID_MIN else []
+        for first, end in zip([known_from, *cuts], cuts, strict=False):
+            yield (len(fed) + len(noted)) // 4
+            found = [it.what for it in fed if it.has(first)] or [it.what for it in noted if it.has(first)]
+            if found:
+                portions.append(Portion(str(first), str(end.previous()), 0, min(found, key=answers.OUTCOMES.index)))
+        return portions
+
+    def _fed(self, subscriptions: Subscriptions, noted: list[OutcomeRange]) -> Task[list[OutcomeRange]]:
+        """The outcomes of the messages that came by the feed.
+
+        Between two of them there may be others that did not, if a subscription began or a cursor was used.
+        """
+        beginnings = sorted(each.since for each in subscriptions.all)
+        bounds = sorted(bound.previous() for each in noted for bound in (each.first, each.end))
+        runs = yield from subscriptions.runs()
+        found: list[OutcomeRange] = []
+        before: object = None
+        for run, entry in runs:
+            yield subscriptions.take_cost()
+            for first, last, what in subscriptions.outcomes(run, entry.moment):
+                alike = what, bisect_left(beginnings, entry.moment), bisect_left(bounds, first)
+                if what not in answers.AWAY:
+                    found.append(OutcomeRange(found.pop().first if alike == before else first, last.next(), what))
+                before = alike
+        return found
+
+
+def _before_it_comes(subscriptions: Subscriptions, subscription: Subscription, standing: Standing) -> tuple[str, int]:
+    if subscription.until is None:
+        return answers.WAITING, subscription.since
+    return subscriptions.outcome(subscription, standing)
+
+
+def _as_it_never_came(subscriptions: Subscriptions, subscription: Subscription, standing: Standing) -> tuple[str, int]:
+    """The moment is an estimate. If it falls into a subscription, it belongs just outside of the nearer end."""
+    since, until, moment = subscription.since, subscription.until, standing.moment
+    if since < moment and (until is None or moment <= until):
+        found = subscriptions.outcome(subscription, standing._replace(moment=since))
+        if found[0] == answers.NOT_YET and until is not None and until - moment < moment - since:
+            return answers.GONE, until
+        return found
+    return subscriptions.outcome(subscription, standing)

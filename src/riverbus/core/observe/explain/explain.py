@@ -1,0 +1,181 @@
+"""Answers questions about past messages: the topic `explain` (core/delivery/reports.py). `riverbus explain` asks for it.
+
+A `channel` alone is answered by `Newest`, an `id` by `Trip`, and a `subscriber` by `Followed`: see answers.py. timeline.py
+and following.py join the answers of all nodes. A node's answer includes those of its gateways (shares.py).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from riverbus.core.delivery.reports import Given, as_given, ask_gateways, name_of_text, text_of
+from riverbus.core.journal.journal import ms_of
+from riverbus.core.journal.pages import EntryPage, RunOf
+from riverbus.core.local.state import machine_of
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.membership import name_of
+from riverbus.core.observe.explain import answers
+from riverbus.core.observe.explain.answers import Brief, Followed, Newest, Portion, SeenEntry, Trip
+from riverbus.core.observe.explain.at_gateway import TOPIC, Asked, GatewayShare
+from riverbus.core.observe.explain.old_entries import in_log
+from riverbus.core.observe.explain.outcomes import Standing, Subscriptions
+from riverbus.core.observe.explain.shares import Elsewhere, Shares, add_to_followed, add_to_newest, add_to_trip
+from riverbus.core.observe.explain.witness import NEWEST, Witness, id_of
+from riverbus.limits import EXPLAINED_MAX
+from riverbus.messages import ID_MAX, Kind, MessageId
+
+if TYPE_CHECKING:
+    from riverbus._native import Log
+    from riverbus.core.consensus.clocks import Clocks
+    from riverbus.core.consensus.shard import Shard
+    from riverbus.core.sessions.registry import Registry
+
+
+_SHOWN_BYTES = 60
+
+
+class Explain(Witness):
+    def __init__(self, registry: Registry, shards: Sequence[Shard], clocks: Clocks, log: Log) -> None:
+        super().__init__(registry)
+        self._shards = shards
+        self._clocks = clocks
+        self._log = log
+
+    def tell(self, given: Given) -> Task[object]:
+        """Raises ValueError."""
+        if not self._journal.is_on:
+            raise ValueError("this node keeps no journal: journal.size is 0")
+        if not given.get("channel"):
+            raise ValueError("name a channel")
+        if given.get("subscriber") == "":
+            raise ValueError("name a subscriber: a client's name, or its id or address in CLIENT LIST")
+        channel = name_of_text(given["channel"])
+        if "id" in given:
+            return self._trip(channel, id_of(given["id"]))
+        if "cuts" in given:
+            return self._counts(channel, [id_of(text) for text in given["cuts"].split(",")])
+        return self._followed(channel, given["subscriber"]) if "subscriber" in given else self._newest(channel)
+
+    def _wall_ms(self, moment: int) -> int:
+        ahead_ms = self._clocks.ahead_ms(self._backend.topology().node)
+        return self._backend.wall_ms() - ahead_ms - int(self._backend.time() * 1000) + ms_of(moment)
+
+    def _trip(self, channel: bytes, id_: MessageId) -> Task[Trip]:
+        shard, journal = self._backend.shard_of(channel), self._journal
+        machine = self._shards[shard].replica.machine
+        kept_in = [each for each in (channel, machine.log_name(channel)) if machine.range(each, id_, id_)]
+        log, is_kept = kept_in[0] if kept_in else machine.shown_log(channel), bool(kept_in)
+        begins, leaver = self._wall_ms(journal.begun), self._wall_ms(journal.noted_since)
+        trip = Trip(begins, leaver, is_kept, str(machine.last_id(log)))
+        page, run = yield from self._find(shard, channel, id_)
+        asked = Asked(channel, channel if page is not None else log, id=id_)
+        if page is None and log != channel:
+            page, run = yield from self._find(shard, log, id_)
+        if page is not None and run is not None:
+            trip.entry = self._entry(shard, page, run)
+            trip.sent = self._sent(page, run, id_)
+            moment = page.entry_of(run.at).moment
+            yield from self._deliveries(trip, channel, Standing(id_, run, moment))
+            if not trip.entry.is_older:
+                asked.run, asked.index, asked.applied_ms = run, trip.entry.index, trip.entry.applied_ms
+                trip.forgetful = self._ended_since(moment)
+        elif run is None and id_ <= machine.last_id(log) and (found := in_log(self._log, shard, channel, id_)):
+            trip.entry = SeenEntry(shard, *found, id_.ms, id_.ms, is_older=True)
+        add_to_trip(trip, (yield from self._ask(asked)))
+        return trip
+
+    def _entry(self, shard: int, page: EntryPage, run: RunOf) -> SeenEntry:
+        index, moment, term, time_ms, is_early = page.entry_of(run.at)
+        now_ms = self._backend.wall_ms() - self._clocks.ahead_ms(self._backend.topology().node)
+        proposed_ms = time_ms + now_ms - self._backend.time_ms(shard)
+        leader = self._journal.leaders.get((shard, term), 0)
+        entry = SeenEntry(shard, index, term, proposed_ms, self._wall_ms(moment), name_of(leader) if leader else "")
+        entry.is_early = is_early
+        if index <= self._journal.replayed.get(shard, 0):
+            entry.is_older = True
+        elif (on_disk := self._journal.disk_moment(shard, index, moment)) is not None:
+            entry.on_disk_ms = self._wall_ms(on_disk)
+        return entry
+
+    # --- a channel, and one subscriber --------------------------------------------------------------------------------
+
+    def _newest(self, channel: bytes) -> Task[Newest]:
+        registry, volume = self._registry, self._registry.reads.volume
+        log = yield from fetching(volume, lambda: machine_of(registry, channel).shown_log(channel))
+        shard, name = self._backend.shard_of(channel), hash(log)
+        newest: list[Brief] = []
+        for page in reversed(list(self._journal.pages.get(shard, ()))):
+            yield 40
+            for run in reversed(list(page.runs_of(name))):
+                for place in range(run.length - 1, max(-1, run.length - 1 - NEWEST + len(newest)), -1):
+                    brief = partial(self._brief, channel, page, run, run.first.plus(place))
+                    newest.append((yield from fetching(volume, brief)))
+            if len(newest) >= NEWEST:
+                break
+        found = Newest(newest, self._refusals(channel))
+        add_to_newest(found, (yield from self._ask(Asked(channel, log, ids=[id_of(each.id) for each in newest]))))
+        return found
+
+    def _brief(self, channel: bytes, page: EntryPage, run: RunOf, id_: MessageId) -> Brief:
+        sent = self._sent(page, run, id_)
+        kept = machine_of(self._registry, channel).range(channel, id_, id_)
+        text = text_of(kept[0].body[:_SHOWN_BYTES]) if kept and kept[0].kind != Kind.XADD else ""
+        at_ms = self._wall_ms(page.entry_of(run.at).moment)
+        return Brief(str(id_), at_ms, run.bytes // run.length, None if sent is None else sent.who, text)
+
+    def _counts(self, channel: bytes, cuts: Sequence[MessageId]) -> Task[list[int]]:
+        """How many messages there are from each of these ids, which rise, up to the next one."""
+        counts = [0] * len(cuts)
+        for run, _ in self._journal.runs(self._backend.shard_of(channel), channel):
+            yield 5
+            first = run.first
+            while first <= run.last and (place := bisect_right(cuts, first)):
+                end = min(cuts[place] if place < len(cuts) else ID_MAX, run.last.plus(1))
+                counts[place - 1] += end.seq - first.seq if end.ms == first.ms else run.last.seq + 1 - first.seq
+                first = end if end.ms == first.ms else run.last.plus(1)
+        return counts
+
+    def _followed(self, channel: bytes, subscriber: str) -> Task[Followed]:
+        shares = yield from self._ask(Asked(channel, channel, subscriber=subscriber))
+        followed, subscriptions = yield from self._follow(channel, subscriber)
+        add_to_followed(followed, shares)
+        followed.portions = yield from self._portions(channel, subscriptions, Elsewhere(shares))
+        return followed
+
+    def _portions(self, channel: bytes, subscriptions: Subscriptions, elsewhere: Elsewhere) -> Task[list[Portion]]:
+        replayed = self._journal.replayed.get(self._backend.shard_of(channel), 0)
+        portions: list[Portion] = []
+        for run, entry in (yield from subscriptions.runs()):
+            yield subscriptions.take_cost()
+            found = [
+                it for here in subscriptions.outcomes(run, entry.moment) for it in elsewhere.best(*here, entry.number)
+            ]
+            for first, last, what in found:
+                if what in answers.AWAY and (entry.number <= replayed or self._ended_since(entry.moment)):
+                    what = answers.UNKNOWN
+                count = last.seq - first.seq + 1
+                if portions and portions[-1].what == what:
+                    portions[-1].last = str(last)
+                    portions[-1].count += count
+                else:
+                    portions.append(Portion(str(first), str(last), count, what))
+        return portions[-EXPLAINED_MAX:]
+
+    # --- gateways -----------------------------------------------------------------------------------------------------
+
+    def _ask(self, asked: Asked) -> Task[Shares]:
+        asked.now_ms = self._wall_ms(self._journal.moment)
+        return (yield from ask_gateways(TOPIC, as_given(asked), GatewayShare))
+
+    def _ended_since(self, moment: int) -> dict[int, str]:
+        """The names of the gateways, by origin, that were linked at that moment and are not now."""
+        at, gateways = ms_of(moment) / 1000, self._registry.gateways
+        return {
+            each.origin: each.title
+            for each in gateways.ended
+            if each.since - 0.001 <= at <= each.until and each.origin not in gateways.linked
+        }

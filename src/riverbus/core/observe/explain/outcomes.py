@@ -1,0 +1,287 @@
+"""What became of a message for each subscription on this node.
+
+A subscriber that keeps up is in no record of deliveries. So it got a message if it was subscribed when the message was
+applied, unless a note says that it lagged, or its connection ended with bytes that never arrived.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from riverbus.core.journal.notes import CaughtUp, GaveUp, Key, Party, WasSubscribed
+from riverbus.core.journal.pages import EntryOf, RunOf
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.glob import Glob
+from riverbus.core.observe.explain import answers
+from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, Push
+
+if TYPE_CHECKING:
+    from riverbus.core.delivery.subscriber import Subscriber
+    from riverbus.core.journal.journal import Journal
+    from riverbus.core.ports.interfaces import ReplyEncoder
+    from riverbus.core.sessions.registry import Registry
+
+SPACES: dict[int, tuple[str, ...]] = {
+    Kind.PUBLISH: ("channel", "pattern", "bus"),
+    Kind.SPUBLISH: ("shard", "bus"),
+    Kind.XADD: (),
+}
+
+
+_ORDER = {"channel": 0, "shard": 0, "pattern": 1, "bus": 2}  # the order of one client's copies of a message
+_WORDS = {"channel": b"", "shard": b"s", "pattern": b"p", "bus": b"bus."}
+_NEVER = 1 << 100  # the end of something that has not ended
+
+
+class Standing(NamedTuple):
+    """Where a message stands: its run, and when that was applied here."""
+
+    id: MessageId
+    run: RunOf
+    moment: int
+
+
+class OutcomeRange(NamedTuple):
+    """The messages from `first` up to, and without, `end` had the outcome `what`."""
+
+    first: MessageId
+    end: MessageId
+    what: str
+
+    def has(self, id_: MessageId) -> bool:
+        return self.first <= id_ < self.end
+
+
+class Subscription(NamedTuple):
+    """A subscription to a channel, or to a pattern that matches it. `session` is None once the connection has ended."""
+
+    party: Party
+    key: Key
+    since: int
+    until: int | None
+    session: Subscriber | None
+
+
+class Subscriptions:
+    """All subscriptions to one channel that this node knows, with the notes about them."""
+
+    def __init__(self, registry: Registry, channel: bytes) -> None:
+        self._registry = registry
+        self._journal: Journal = registry.journal
+        self._channel = channel
+        self.all: list[Subscription] = []
+        self._reads: defaultdict[tuple[int, Key], list[CaughtUp]] = defaultdict(list)
+        self._given_up: defaultdict[tuple[int, Key], list[tuple[MessageId, int]]] = defaultdict(list)
+        # By subscription: up to here everything arrived, and from there on nothing did.
+        self._bounds: dict[tuple[int, Key, int], tuple[MessageId, MessageId]] = {}
+        self._cost_us = 0
+        self._names: defaultdict[int, list[WasSubscribed]] = defaultdict(list)  # by party: what it had subscribed to
+
+    def gather(self) -> Task[None]:
+        """Gathers the subscriptions in steps. One that ends between two steps is in the notes, which are read last."""
+        for key, outboxes in self._registry.fanout.receiving([self._channel]):
+            for outbox in outboxes:
+                yield 5
+                session = outbox.session
+                since = session.subscribed[key[0]].get(key[1] if key[2] is None else key[2])
+                if since is None:
+                    continue
+                party = session.party
+                living = session if party.ended is None else None
+                self.all.append(Subscription(party, key, since, party.ended, living))
+        patterns: dict[bytes, bool] = {}
+        for note in list(self._journal.notes):
+            yield 1
+            if isinstance(note, CaughtUp) and note.key[1] == self._channel:
+                self._reads[id(note.party), note.key].append(note)
+            elif isinstance(note, GaveUp):
+                for key, after in note.cursors.items():
+                    if key[1] == self._channel:
+                        self._given_up[id(note.party), key].append((after, note.moment))
+            elif isinstance(note, WasSubscribed):
+                if note.party.unconfirmed or note.party.ended is None:
+                    self._names[id(note.party)].append(note)
+                pattern = note.name if note.space == "pattern" else None
+                if pattern is not None and pattern not in patterns:
+                    patterns[pattern] = Glob(pattern).matches(self._channel)
+                if patterns[pattern] if pattern is not None else note.name == self._channel:
+                    key = (note.space, self._channel, pattern)
+                    living = None if note.party.is_page else self._registry.by_id.get(note.party.id)
+                    self.all.append(Subscription(note.party, key, note.since, note.until, living))
+
+    def keep(self, is_wanted: Callable[[Party], bool]) -> None:
+        """Keeps only the subscriptions of some connections."""
+        self.all = [each for each in self.all if is_wanted(each.party)]
+
+    def take_cost(self) -> int:
+        """The work since the last call."""
+        cost, self._cost_us = self._cost_us, 0
+        return cost
+
+    def noted(self) -> Iterator[OutcomeRange]:
+        """What the notes and cursors alone say."""
+        for party, key, _, until, session in self.all:
+            for read in self._reads.get((id(party), key), ()):
+                kept = max(read.after, read.gap_until or ID_MIN)
+                if read.after < kept:
+                    yield OutcomeRange(read.after.next(), kept.next(), answers.GAP)
+                if kept < read.until:
+                    yield OutcomeRange(kept.next(), read.until.next(), answers.LATER)
+            catch_up = session.catch_up if until is None and session is not None else None
+            if catch_up is not None and (behind := catch_up.place_in(key)) is not None:
+                yield OutcomeRange(behind.next(), ID_MAX, answers.WAITING)
+
+    def runs(self) -> Task[list[tuple[RunOf, EntryOf]]]:
+        """All runs of the channel in the journal, ready to be judged."""
+        runs: list[tuple[RunOf, EntryOf]] = []
+        for run, entry in self._journal.runs(self._registry.backend.shard_of(self._channel), self._channel):
+            runs.append((run, entry))
+            yield 5
+        yield from self._narrow(runs)
+        return runs
+
+    def _narrow(self, runs: Sequence[tuple[RunOf, EntryOf]]) -> Task[None]:
+        """Finds where each connection was cut off."""
+        for subscription in self.all:
+            low, high = 0, len(runs) if _unconfirmed(subscription) else 0
+            while low < high:
+                middle = (low + high) // 2
+                run, entry = runs[middle]
+                what, _ = self.outcome(subscription, Standing(run.first, run, entry.moment))
+                if what in (answers.AT_ONCE, answers.LATER, answers.GAP, answers.NOT_YET):
+                    low = middle + 1
+                else:
+                    high = middle
+                yield self.take_cost()
+
+    def outcomes(self, run: RunOf, moment: int) -> Iterator[tuple[MessageId, MessageId, str]]:
+        """Splits a run into ranges of ids, each with the best outcome that any subscription had for it."""
+        first, end = run.first, run.last
+        while first <= end:
+            last, what = end, self._best(first, run, moment)
+            while self._best(last, run, moment) != what:  # halve the range until all of it had the same outcome
+                last = first.plus((last.seq - first.seq) // 2)
+            yield first, last, what
+            first = last.plus(1)
+
+    def _best(self, id_: MessageId, run: RunOf, moment: int) -> str:
+        standing = Standing(id_, run, moment)
+        found = [self.outcome(each, standing)[0] for each in self.all if each.key[0] in SPACES[run.kind]]
+        if all(what in answers.AWAY for what in found) and any(_was_there(each, moment) for each in self.all):
+            return answers.OTHER_KIND
+        return min(found, key=answers.OUTCOMES.index, default=answers.GONE)
+
+    def outcome(self, subscription: Subscription, place: Standing) -> tuple[str, int]:
+        """One of `answers.OUTCOMES`, and the moment that `Missed.at_ms` is about."""
+        if subscription.session is not None and subscription.session.is_closed:  # since they were gathered
+            ended = subscription.party.ended if subscription.until is None else subscription.until
+            subscription = subscription._replace(session=None, until=ended)
+        party, key, since, until, session = subscription
+        id_, _, moment = place
+        self._cost_us += 5
+        for read in self._reads.get((id(party), key), ()):
+            if read.after < id_ <= read.until:
+                if read.gap_until is not None and id_ <= read.gap_until:
+                    return answers.GAP, read.moment
+                return self._if_arrived(answers.LATER, subscription, place, read.moment), read.moment
+        if until is not None and moment > until:
+            return answers.GONE, until
+        for after, ended in self._given_up.get((id(party), key), ()):
+            if after < id_ and moment <= ended:
+                return answers.LEFT_BEHIND, ended
+        if until is None and session is not None and session.catch_up is not None:
+            behind = session.catch_up.place_in(key)
+            if behind is not None and behind < id_:
+                return answers.WAITING, since
+        if moment <= since:
+            return answers.NOT_YET, since
+        return self._if_arrived(answers.AT_ONCE, subscription, place, moment), until or moment
+
+    # --- what never arrived -------------------------------------------------------------------------------------------
+
+    def _if_arrived(self, outcome: str, subscription: Subscription, place: Standing, handed: int) -> str:
+        """The message went to the socket at the moment `handed`. Are fewer bytes unconfirmed than came after it?"""
+        left = _unconfirmed(subscription)
+        if not left:
+            return outcome
+        which = id(subscription.party), subscription.key, subscription.since
+        arrived, lost = self._bounds.get(which, (ID_MIN, ID_MAX))
+        if arrived < place.id < lost:
+            self._cost_us += 320
+            for size in self._handed_after(subscription, place, handed):
+                left -= size
+                if left <= 0:
+                    break
+            arrived, lost = (place.id, lost) if left <= 0 else (arrived, place.id)
+            self._bounds[which] = arrived, lost
+        if place.id <= arrived:
+            return outcome
+        return answers.CUT_OFF if subscription.session is None else answers.UNDER_WAY
+
+    def _handed_after(self, subscription: Subscription, place: Standing, handed: int) -> Iterator[int]:
+        """The sizes of the output that followed a message, as far as they can be known.
+
+        That output is the messages of the client's channels, and the answers to SUBSCRIBE and UNSUBSCRIBE. For a
+        pattern, only the messages of this channel count.
+        """
+        party, own, since, _, session = subscription
+        encoder = party.encoder if session is None else session.outbox.encoder
+        if encoder is None or party.is_page:
+            return
+        yield _size(encoder, own, place.run, place.run.last.seq - place.id.seq)
+        living = [] if session is None else _subscribed(session)
+        for name in (*self._names[id(party)], *living):
+            pattern = name.name if name.space == "pattern" else None
+            has_left = name not in living and (party.ended is None or name.until < party.ended)
+            if name.since >= handed:
+                yield len(encoder.encode(Push((_WORDS[name.space] + b"subscribe", name.name, 1))))
+            if has_left and name.until >= handed:
+                yield len(encoder.encode(Push((_WORDS[name.space] + b"unsubscribe", name.name, 1))))
+            if pattern is not None and not Glob(pattern).matches(self._channel):
+                continue
+            key = (name.space, self._channel if pattern is not None else name.name, pattern)
+            is_own = key == own and name.since == since
+            begin = place.moment if is_own else max(handed, name.since)
+            # Within one entry, this copy comes later.
+            is_behind = begin == handed and _ORDER[name.space] > _ORDER[own[0]]
+            upto = self._place_in(party, session, name, key)
+            for run, entry in self._journal.runs(self._registry.backend.shard_of(key[1]), key[1], begin):
+                is_later = run.first > place.id if is_own else entry.moment > begin or is_behind
+                if is_later and entry.moment <= name.until and (upto is None or run.last <= upto):
+                    yield _size(encoder, key, run, run.length)
+
+    def _place_in(self, party: Party, session: Subscriber | None, name: WasSubscribed, key: Key) -> MessageId | None:
+        """The last message that the client was handed, if it lagged at the end of this subscription, or lags now."""
+        for after, ended in self._given_up.get((id(party), key), ()):
+            if ended == name.until:
+                return after
+        if name.until < _NEVER or session is None or session.catch_up is None:
+            return None
+        return session.catch_up.place_in(key)
+
+
+def _was_there(subscription: Subscription, moment: int) -> bool:
+    until = subscription.party.ended if subscription.until is None else subscription.until
+    return subscription.since < moment <= (_NEVER if until is None else until)
+
+
+def _unconfirmed(subscription: Subscription) -> int:
+    """Bytes that its client's machine had not confirmed at the end, or has not now."""
+    session = subscription.session
+    return subscription.party.unconfirmed if session is None or session.is_closed else session.unconfirmed_bytes
+
+
+def _subscribed(session: Subscriber) -> list[WasSubscribed]:
+    return [
+        WasSubscribed(session.party, space, name, since, _NEVER)
+        for space, names in session.subscribed.items()
+        for name, since in names.items()
+    ]
+
+
+def _size(encoder: ReplyEncoder, key: Key, run: RunOf, count: int) -> int:
+    """The bytes that so many messages of a run take on the wire, if all have the same length."""
+    size = run.bytes // run.length
+    return count * (len(encoder.deliver(*key, run.first, [b""])) + len(str(size)) - 1 + size)

@@ -1,0 +1,183 @@
+"""Joins the nodes' answers about a message into its life: its steps in order, and the subscribers that missed it.
+
+This is what /api/explain answers. Each step and each missed delivery has a word for programs (`what`), and a sentence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from riverbus.core.observe.explain import answers
+from riverbus.core.observe.explain.answers import Absent, Life, Missed, SeenEntry, Step, Trip, described, digest_of
+from riverbus.core.observe.explain.witness import id_of
+
+_decode = msgspec.json.Decoder(Trip).decode
+
+
+def life_of(channel: str, id_: str, told: Mapping[str, Any]) -> Life:
+    """`told` is what `joined` in core/delivery/reports.py made of the nodes' answers."""
+    trips = {node: _decode(raw) for node, raw in told["nodes"].items()}
+    entries = {node: trip.entry for node, trip in trips.items() if trip.entry is not None}
+    leader = max([entry.leader for entry in entries.values()], default="")
+    steps = _steps(trips, entries, leader)
+    first_ms = steps[0].at_ms if steps else 0
+    entry = next(iter(entries.values()), None)
+    behind = [node for node, trip in trips.items() if trip.entry is None and id_of(trip.last_id) < id_of(id_)]
+    past = [node for node, trip in trips.items() if node not in behind and (trip.entry is None or trip.entry.is_older)]
+    heard = {origin for trip in trips.values() for origin in trip.heard}  # an edge may have another home now
+    past += [
+        f"{node}/{name}" for node, it in trips.items() for origin, name in it.forgetful.items() if origin not in heard
+    ]
+    unsure = [*behind, *past, *told["silent"]]
+    behind += [f"{node}/{name}" for node, trip in trips.items() for name in trip.lagging]
+    is_under_way = any(what in trip.delivered for trip in trips.values() for what in answers.PENDING)
+    missed = [] if entry is None else list(_absent(trips, first_ms, unsure))
+    return Life(
+        channel,
+        id_,
+        bool(entries),
+        any(trip.is_kept for trip in trips.values()),
+        not (told["silent"] or behind or is_under_way),
+        _summary(trips, entries, missed, unsure),
+        {} if entry is None else {"shard": entry.shard, "index": entry.index, "term": entry.term},
+        leader,
+        steps,
+        {node: trip.delivered for node, trip in trips.items() if trip.entry is not None},
+        missed,
+        sum(trip.left_out for trip in trips.values()),
+        list(_remarks(trips, behind, past)) if entries else [],
+        told["silent"],
+    )
+
+
+def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: str) -> list[Step]:
+    found: list[Step] = []
+    floor = 0  # no step comes before its cause, whatever the nodes' clocks say
+
+    def add(at_ms: int, node: str, what: str, text: str) -> int:
+        found.append(Step(0, max(at_ms, floor), node, what, text))
+        return found[-1].at_ms
+
+    origin = next((node for node, trip in trips.items() if trip.sent is not None), "")
+    if origin and (sent := trips[origin].sent) is not None:
+        floor = add(sent.received_ms, origin, "received", f"{described(sent.who)} published it")
+        if sent.why:
+            floor = add(sent.sent_ms, origin, "waited", f"waited {sent.sent_ms - sent.received_ms} ms: {sent.why}")
+        if sent.leader not in (origin, ""):
+            floor = add(sent.sent_ms, origin, "sent", f"sent to node {sent.leader}, the shard's leader")
+    if leader:
+        entry = next(entry for entry in entries.values() if entry.leader)
+        text = f"proposed as entry {entry.index} of shard {entry.shard}, in term {entry.term}"
+        floor = add(entry.proposed_ms, leader, "proposed", text)
+    for node, entry in entries.items():
+        if entry.is_older:
+            continue
+        if entry.on_disk_ms is not None:
+            add(entry.on_disk_ms, node, "on_disk", "on disk")
+        text = "in the memory of a majority, and applied" if entry.is_early else "committed and applied"
+        add(entry.applied_ms, node, "applied", f"{text}: the publisher is answered" if node == origin else text)
+    found.sort(key=lambda step: step.at_ms)
+    for step in found:
+        step.after_ms = step.at_ms - found[0].at_ms
+    return found
+
+
+def _absent(trips: Mapping[str, Trip], first_ms: int, unsure: Sequence[str]) -> Iterator[Absent]:
+    """`unsure` are the nodes that can't say which of their subscribers have the message."""
+    had = {digest for trip in trips.values() for digest in trip.had}
+    gone = [each for trip in trips.values() for each in trip.missed if each.what == answers.GONE]
+    left: dict[object, int] = {digest_of(each.who): each.at_ms for each in sorted(gone, key=lambda each: each.at_ms)}
+    told: set[object] = set()
+    away: dict[object, tuple[str, Missed]] = {}
+    for node, trip in trips.items():
+        for at, missed in enumerate(trip.missed):
+            digest = digest_of(missed.who) if missed.who.name else (node, at)
+            if missed.what == answers.REFUSED and missed.at_ms < left.get(digest, 0):
+                continue  # it was subscribed after this refusal, by another connection
+            if missed.what not in answers.AWAY:
+                text = text_of(missed, first_ms)
+                told.add(digest)
+                yield Absent(node, missed.who, missed.what, text, has_elsewhere=digest in had)
+            elif digest not in had:
+                away[digest] = _nearer(away.get(digest), (node, missed))
+    for node, missed in [away[digest] for digest in away if digest not in told]:
+        what, text = missed.what, text_of(missed, first_ms)
+        if unsure:
+            what, text = answers.UNKNOWN, f"{text}. Node {' or '.join(unsure)} may have served it then"
+        yield Absent(node, missed.who, what, text)
+
+
+def _nearer(known: tuple[str, Missed] | None, new: tuple[str, Missed]) -> tuple[str, Missed]:
+    """Joins two reports of a client that was away: when it left last, and when it came back."""
+    if known is None:
+        return new
+    gone = [each for each in (known, new) if each[1].what == answers.GONE]
+    if not gone:
+        return min(known, new, key=lambda each: each[1].at_ms)
+    backs = [each.back_ms if each.what == answers.GONE else each.at_ms for _, each in (known, new)]
+    node, last = max(gone, key=lambda each: each[1].at_ms)
+    last.back_ms = min([ms for ms in backs if ms is not None], default=None)
+    return node, last
+
+
+def text_of(missed: Missed, first_ms: int) -> str:
+    """Why it did not get the message."""
+    after, ended = _span(missed.at_ms - first_ms), f", which the node ended: {missed.why}" if missed.why else ""
+    match missed.what:
+        case answers.UNDER_WAY:
+            return "is on its way: the client's machine has not confirmed it yet"
+        case answers.WAITING:
+            return "reads slowly: the message waits for it in the history"
+        case answers.CUT_OFF:
+            return (
+                f"was cut off: its connection{ended} ended {after} later, and its machine had not confirmed the message"
+            )
+        case answers.LEFT_BEHIND:
+            return f"read slowly, and had not come so far when it left {after} later{ended}"
+        case answers.GAP:
+            return "read slowly: the history had dropped the message when it came so far. It was told of the gap"
+        case answers.REFUSED:
+            return f"was not allowed to subscribe: {missed.why}"
+        case answers.NOT_YET:
+            return f"was not subscribed: it subscribed {after} later"
+    back = "" if missed.back_ms is None else f", and came back {_span(missed.back_ms - first_ms)} later"
+    return f"was not subscribed: it had left {_span(first_ms - missed.at_ms)} before{ended}{back}"
+
+
+def _summary(
+    trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], missed: Sequence[Absent], unsure: Sequence[str]
+) -> str:
+    if entries and all(entry.is_older for entry in entries.values()):
+        return "the message is in the log, and older than all that the nodes remember of subscribers"
+    if entries:
+        delivered = sum(trip.delivered.get(what, 0) for trip in trips.values() for what in answers.DELIVERED)
+        count = len(
+            {(each.node, each.who) for each in missed if not each.has_elsewhere and each.what != answers.UNKNOWN}
+        )
+        subscribers = "1 subscriber" if delivered == 1 else f"{delivered} subscribers"
+        more = f", and perhaps to more at node {' and '.join(unsure)}" if unsure else ""
+        return f"delivered to {subscribers}{more}" + (f"; {count} did not get it" if count else "")
+    if any(trip.is_kept for trip in trips.values()):
+        return "the message is in the history, and older than all that the nodes remember"
+    last = max((trip.last_id for trip in trips.values()), key=id_of, default="")
+    return f"no message has this id, or it is older than all that the nodes remember. The channel's last id is {last}"
+
+
+def _remarks(trips: Mapping[str, Trip], behind: Sequence[str], past: Sequence[str]) -> Iterator[str]:
+    for node in behind:
+        yield f"node {node} has not applied the message yet"
+    for node in past:
+        yield f"node {node} has forgotten whom it gave the message: it has started since, or it is long ago"
+    if trips and not any(trip.sent for trip in trips.values()):
+        yield "no node that answers remembers who published it"
+
+
+def _span(ms: int) -> str:
+    """`350 ms`, `2.4 s`, `3 min`."""
+    ms = max(0, ms)
+    if ms < 1000:
+        return f"{ms} ms"
+    return f"{ms / 1000:.1f} s" if ms < 120_000 else f"{ms // 60_000} min"

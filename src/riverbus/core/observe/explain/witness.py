@@ -1,0 +1,160 @@
+"""What one process can tell from its journal about its own clients. A node and a gateway both have one."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from math import inf
+from typing import TYPE_CHECKING
+
+from riverbus.core.delivery.reports import shown, text_of
+from riverbus.core.journal.journal import WAITS
+from riverbus.core.journal.notes import Party, WasRefused
+from riverbus.core.journal.pages import EntryPage, RunOf
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.glob import Glob
+from riverbus.core.model.membership import name_of
+from riverbus.core.observe.explain import answers
+from riverbus.core.observe.explain.answers import Connection, Followed, Missed, RefusedTo, Sent, Trip, Who, digest_of
+from riverbus.core.observe.explain.outcomes import SPACES, Standing, Subscription, Subscriptions
+from riverbus.limits import EXPLAINED_MAX
+from riverbus.messages import MessageId
+
+if TYPE_CHECKING:
+    from riverbus.core.sessions.registry import Registry
+
+NEWEST = 20
+Judge = Callable[[Subscriptions, Subscription, Standing], tuple[str, int]]
+
+
+def id_of(text: str) -> MessageId:
+    """Raises ValueError."""
+    ms, _, seq = text.partition("-")
+    if not (ms.isdecimal() and ms.isascii() and (seq or "0").isdecimal() and len(text) <= 41):
+        raise ValueError(f"{text[:60]!r} is no id of a message: it looks like 1700000000000-0")
+    return MessageId(int(ms), int(seq or 0))
+
+
+class Witness(ABC):
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+        self._backend = registry.backend
+        self._journal = registry.journal
+
+    @abstractmethod
+    def _wall_ms(self, moment: int) -> int:
+        """A moment as Unix milliseconds, by the clocks of the majority of the nodes."""
+
+    # --- a message ----------------------------------------------------------------------------------------------------
+
+    def _find(self, shard: int, channel: bytes, id_: MessageId) -> Task[tuple[EntryPage | None, RunOf | None]]:
+        """Searches the newest pages first, because most people ask about new messages.
+
+        A run without a page is an earlier one: the journal reaches back beyond this id, and no message has it.
+        """
+        name = hash(channel)
+        earlier: RunOf | None = None
+        for page in reversed(list(self._journal.pages.get(shard, ()))):
+            yield 40
+            for run in page.runs_of(name):
+                if run.has(id_):
+                    return page, run
+                if run.first < id_:
+                    earlier = run
+        return None, earlier
+
+    def _sent(self, page: EntryPage, run: RunOf, id_: MessageId) -> Sent | None:
+        if (found := page.sent_of(run, id_)) is None:
+            return None
+        batch, by, waited_ms = found
+        sent_ms = self._wall_ms(batch.moment)
+        why = WAITS[batch.why] if waited_ms else ""
+        return Sent(self._who(by), sent_ms - waited_ms, sent_ms, name_of(batch.leader), why, run.length - 1)
+
+    def _deliveries(
+        self, trip: Trip, channel: bytes, standing: Standing, judge: Judge = Subscriptions.outcome
+    ) -> Task[None]:
+        subscriptions = Subscriptions(self._registry, channel)
+        yield from subscriptions.gather()
+        had: set[int] = set()
+        allowed: dict[int, float] = {}  # by session: it was subscribed until this moment, in spite of earlier refusals
+        for subscription in subscriptions.all:
+            yield subscriptions.take_cost()
+            if subscription.key[0] not in SPACES[standing.run.kind]:
+                continue
+            outcome, moment = judge(subscriptions, subscription, standing)
+            who, is_away = who_of(subscription.party), outcome in answers.AWAY
+            if outcome != answers.NOT_YET and not who.is_page:
+                allowed[who.id] = max(allowed.get(who.id, 0), moment if is_away else inf)
+            if is_away and moment == subscription.party.handed_over:
+                continue  # the other of the two processes knows
+            if not is_away:
+                trip.delivered[outcome] = trip.delivered.get(outcome, 0) + 1
+            if outcome not in answers.DELIVERED:
+                trip.missed.append(Missed(who, outcome, self._wall_ms(moment), why=subscription.party.why))
+            elif who.name:
+                had.add(digest_of(who))
+        for refusal in self._journal.refusals:
+            if _is_about(refusal, channel) and refusal.until >= allowed.get(refusal.by, 0):
+                at_ms = self._wall_ms(refusal.until)
+                trip.missed.append(Missed(self._who(refusal.by), answers.REFUSED, at_ms, why=shown(refusal.error)))
+        trip.had = sorted(had)
+        keep_nearest(trip, self._wall_ms(standing.moment))
+
+    # --- a channel, and one subscriber --------------------------------------------------------------------------------
+
+    def _refusals(self, channel: bytes) -> list[RefusedTo]:
+        return [self._refusal(each) for each in self._journal.refusals if channel in each.names][-NEWEST:]
+
+    def _refusal(self, refusal: WasRefused) -> RefusedTo:
+        at_ms = self._wall_ms(refusal.until)
+        return RefusedTo(self._who(refusal.by), refusal.command, shown(refusal.error), at_ms, refusal.count)
+
+    def _follow(self, channel: bytes, subscriber: str) -> Task[tuple[Followed, Subscriptions]]:
+        """All but the portions, and the subscriptions from which they follow."""
+        subscriptions = Subscriptions(self._registry, channel)
+        yield from subscriptions.gather()
+        subscriptions.keep(lambda party: subscriber in (party.name, party.shown_id, party.address))
+        followed = Followed(
+            [self._connection(each) for each in subscriptions.all],
+            refusals=[self._refusal(each) for each in self._journal.refusals if self._is_of(each, channel, subscriber)],
+        )
+        known = {each.party.id for each in subscriptions.all}
+        for session in list(self._registry.by_id.values()):
+            yield 1
+            names = (session.name.decode(errors="replace"), str(session.id), session.address)
+            if session.id not in known and subscriber in names and not session.is_proxy:
+                followed.others.append(who_of(session.party))
+        return followed, subscriptions
+
+    def _is_of(self, refusal: WasRefused, channel: bytes, subscriber: str) -> bool:
+        who = self._who(refusal.by)
+        return _is_about(refusal, channel) and subscriber in (who.name, str(who.id), who.address)
+
+    def _connection(self, subscription: Subscription) -> Connection:
+        party, (_, channel, pattern), since, until, _ = subscription
+        until_ms = None if until is None else self._wall_ms(until)
+        return Connection(who_of(party), text_of(pattern or channel), self._wall_ms(since), until_ms, party.why)
+
+    def _who(self, by: int) -> Who:
+        session = self._registry.by_id.get(by)
+        party = self._journal.parties.get(by) if session is None else session.party
+        return Who(by) if party is None else who_of(party)
+
+
+def keep_nearest(trip: Trip, at_ms: int) -> None:
+    """Of too many that missed a message, those are named who were there, or nearly so."""
+    trip.missed.sort(key=lambda each: abs(each.at_ms - at_ms) if each.what in answers.AWAY else -1)
+    trip.left_out += max(0, len(trip.missed) - EXPLAINED_MAX)
+    del trip.missed[EXPLAINED_MAX:]
+
+
+def _is_about(refusal: WasRefused, channel: bytes) -> bool:
+    """Was the refused command a subscription to the channel?"""
+    if refusal.command == "psubscribe":
+        return any(Glob(pattern).matches(channel) for pattern in refusal.names)
+    return refusal.command in ("subscribe", "ssubscribe", "bus.subscribe") and channel in refusal.names
+
+
+def who_of(party: Party) -> Who:
+    return Who(party.id, party.name, shown(party.user), party.address, party.is_page)

@@ -1,0 +1,252 @@
+"""Gathers a node's status (model/status.py), with the reasons that /readyz gives."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+from msgspec.structs import replace
+
+from riverbus._native import LEADER, Log
+from riverbus.core.cluster.maintenance import Upkeep
+from riverbus.core.consensus.clocks import Clocks
+from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.members import Members
+from riverbus.core.consensus.reach import missing_majority
+from riverbus.core.consensus.shard import Settings, Shard
+from riverbus.core.delivery.reports import Given, ask_gateways
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import PUBLISHES, Counters, Totals
+from riverbus.core.model.membership import name_of
+from riverbus.core.model.rules import Rules
+from riverbus.core.model.status import DataStatus, GatewaysStatus, SessionsStatus, ShardStatus, Status, summed
+from riverbus.core.ports.interfaces import Links
+from riverbus.core.pusher.service import Edge
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.streams.apart import MIXED
+
+_ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
+_LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready
+
+
+class Reporting(Protocol):
+    """The engine, as its status needs it."""
+
+    settings: Settings
+    members: Members
+    links: Links
+    log: Log
+    shards: list[Shard]
+    registry: Registry
+    edge: Edge
+    clocks: Clocks
+    upkeep: Upkeep
+    bad_messages: int
+    last_bad_message: str | None
+    disk: DiskWatch
+
+    def unready(self) -> list[str]: ...
+
+    def warnings(self) -> dict[str, str]: ...
+
+
+def node_status(engine: Reporting) -> Status:
+    """The runtime adds what only it knows, such as the process id."""
+    peers, reasons, warnings = engine.members.peers, engine.unready(), engine.warnings()
+    return Status(
+        node=engine.settings.node,
+        nodes=1 + len(peers),
+        voters=list(engine.members.voters),
+        peers_up=[peer for peer in peers if engine.links.is_up(peer)],
+        shards=[_shard_status(shard) for shard in engine.shards],
+        data=data_status([shard.replica.machine for shard in engine.shards]),
+        history=engine.upkeep.history.status(),
+        sessions=sessions_status(engine.registry),
+        apps=engine.registry.gateways.with_apps(engine.edge.status()),
+        gateways=gateways_status(engine.registry),
+        log=engine.log.statistics(),
+        log_stalled=engine.log.stalled(),
+        bad_messages=engine.bad_messages,
+        last_bad_message=engine.last_bad_message,
+        disk_full=engine.disk.is_full,
+        why_disk_full=engine.disk.why_full,
+        ready=not reasons,
+        reasons=reasons,
+        clock_ahead_ms=engine.clocks.ahead_ms(engine.settings.node),
+        time_ahead_ms=engine.clocks.time_ahead_ms(),
+        erased_on_disk=bool(engine.upkeep.cleaning.waiting) or engine.upkeep.history.is_erasing,
+        history_cut=dict(engine.upkeep.retention.cut),
+        writes_refused=dict(engine.upkeep.retention.refused),
+        warnings=alarming(warnings),
+        warnings_by_subject=warnings,
+    )
+
+
+def alarming(warnings: dict[str, str]) -> list[str]:
+    """The texts that monitoring sees. Valid use is only for the log and the doctor."""
+    return [text for subject, text in warnings.items() if subject != MIXED]
+
+
+def gateway_status(edge: Edge, home: int, reasons: list[str]) -> Status:
+    registry = edge.registry
+    shortage = registry.holdings.shortage(registry.backend.time())
+    warnings = ({} if shortage is None else {"clients' memory": shortage}) | registry.front_warnings
+    return Status(
+        is_gateway=True,
+        home=home,
+        ready=not reasons,
+        reasons=reasons,
+        warnings=alarming(warnings),
+        warnings_by_subject=warnings,
+        sessions=sessions_status(registry),
+        apps=edge.status(),
+    )
+
+
+def sessions_status(registry: Registry) -> SessionsStatus:
+    """With the sessions of workers. A proxy is counted at its gateway."""
+    gateways, connected = registry.gateways, len(registry.by_id)
+    own = replace(
+        _counted(registry.counters),
+        connected=connected - sum(each.is_proxy for each in registry.by_id.values()) if gateways.linked else connected,
+        browsers=len(registry.pages),
+        rejected=registry.rejected,
+        blocked_reads=registry.blocked.count,
+        durable=registry.durable.status(),
+        subscriptions=registry.fanout.sizes(),
+        memory_bytes=registry.holdings.bytes,
+        memory_bytes_max=registry.holdings.budget_bytes,
+        held_back=registry.holdings.held_back_count,
+    )
+    return own.plus(gateways.sessions(is_worker=True))
+
+
+def gateways_status(registry: Registry) -> GatewaysStatus:
+    gateways, status = registry.gateways, registry.gateways.status()
+    if gateways.at_edges is not None:
+        status.at_edges = _counted(gateways.at_edges).plus(gateways.sessions(is_worker=False))
+    return status
+
+
+def tell_apps(edge: Edge, _: Given) -> Task[Totals]:
+    """The topic `apps`: the traffic of each app here, and at all gateways that are linked now."""
+    total = edge.status()
+    for _origin, _name, apps in (yield from ask_gateways("apps", {}, Totals)):
+        total = {app: summed(traffic, apps.get(app, {})) for app, traffic in total.items()}
+    return total
+
+
+def _counted(counters: Counters) -> SessionsStatus:
+    publishes = counters.acknowledgements
+    return SessionsStatus(
+        opened=counters.connections_opened,
+        published_messages=counters.published_messages,
+        delivered_messages=counters.delivered_messages,
+        publish_replies=sum(publishes.counts),
+        publish_usec=publishes.usec,
+        publish_failures=counters.other_publish_failures + sum(counters.failed.get(name, 0) for name in PUBLISHES),
+        early_answers=counters.early_answers,
+        error_replies=counters.error_replies,
+        commands=dict(counters.commands),
+        api_answers=dict(counters.api_answers),
+        dropped=dict(counters.dropped),
+    )
+
+
+def data_status(machines: Sequence[StateMachine]) -> DataStatus:
+    data = DataStatus(sum(each.memory_bytes for each in machines), sum(each.rules.shard_bytes_max for each in machines))
+    for database in sorted({0}.union(*[each.keyspace.others for each in machines])):
+        keys, expiring = map(sum, zip(*[each.keyspace.sizes(database) for each in machines], strict=True))
+        if keys:
+            data.keys[database] = keys, expiring
+    return data
+
+
+def _shard_status(shard: Shard) -> ShardStatus:
+    replica = shard.replica
+    raft: dict[str, Any] = replica.raft.status()
+    return ShardStatus(
+        shard=shard.number,
+        role=_ROLES.get(replica.role, str(replica.role)),
+        leader=replica.leader,
+        term=replica.term,
+        commit=raft["commit"],
+        applied=replica.applied_index,
+        first=raft["first"],
+        last=raft["last"],
+        snapshot=shard.keeper.last_index,
+        snapshots_taken=shard.keeper.taken,
+        snapshots_failed=shard.keeper.failed + shard.install.failed,
+        snapshots_installed=shard.install.installed,
+        snapshot_failure=shard.keeper.last_failure or shard.install.last_failure,
+        hash=replica.running_hash.hex(),
+        channels=replica.machine.channel_count,
+        messages=replica.machine.retained_messages,
+        bytes=replica.machine.retained_bytes,
+        pending_bytes=shard.route.pending_bytes,
+        unknown_outcomes=shard.route.unknown_outcomes,
+    )
+
+
+def snapshot_warnings(shards: Sequence[Shard]) -> dict[str, str]:
+    """A warning, by subject, if this node can't write snapshots."""
+    failures = [shard.keeper.last_failure for shard in shards if shard.keeper.last_failure]
+    if not failures:
+        return {}
+    reason = failures[0].rpartition(": ")[2]  # before it stands the snapshot's number, which changes with each try
+    return {"snapshots": f"snapshots can't be written, so the log grows: {reason}"}
+
+
+def unready_reasons(
+    settings: Settings, shards: Sequence[Shard], links: Links, rules: Rules | None, is_budget_fitted: bool = False
+) -> list[str]:
+    """Why this node cannot serve writes now; empty when it can. `rules`: those that shards should have, if any."""
+    reasons: list[str] = []
+    if missing := missing_majority([s.replica for s in shards], settings.members, links):
+        reasons.append(f"no majority: nodes {_names(missing)} are out of reach")
+    leaderless = [s.number for s in shards if not s.replica.leader]
+    if leaderless:
+        reasons.append(f"no leader in contact for shards {leaderless}")
+    uncommitted = [s.number for s in shards if s.replica.leader and not s.replica.has_committed_in_term]
+    if uncommitted:
+        reasons.append(f"nothing committed yet in the current term of shards {uncommitted}")
+    unlinked = sorted(
+        {
+            s.replica.leader
+            for s in shards
+            if s.replica.leader not in (0, settings.node) and not links.is_up(s.replica.leader)
+        }
+    )
+    if unlinked:
+        reasons.append(f"no link to leading nodes {_names(unlinked)}")
+    leading = {shard.number: shard.replica.machine.rules for shard in shards if shard.replica.is_leader}
+    if rules is not None and is_budget_fitted:  # it may move at any time
+        leading = {number: held.with_memory(rules.shard_bytes_max) for number, held in leading.items()}
+    ruleless = [number for number, held in leading.items() if rules is not None and not held.is_configured_as(rules)]
+    if ruleless:
+        reasons.append(f"the channel rules of shards {ruleless} are not agreed yet")
+    installing = [s.number for s in shards if s.install.is_behind]
+    if installing:
+        reasons.append(f"receiving a snapshot of shards {installing}")
+    reasons += [f"shard {s.number} waits for a repair: {halt}" for s in shards if (halt := s.replica.prefetcher.halt)]
+    returning = [s.number for s in shards if s.recovery.is_under_way]
+    if returning:
+        reasons.append(f"may have forgotten what it had in memory, and asks the leaders of shards {returning}")
+    lagging = [s.number for s in shards if _lag(s) > _LAG_ENTRIES_MAX]
+    if lagging:
+        reasons.append(f"catching up in shards {lagging}")
+    return reasons
+
+
+def _names(peers: Sequence[int]) -> str:
+    return f"[{', '.join(map(name_of, peers))}]"
+
+
+def _lag(shard: Shard) -> int:
+    commit = shard.replica.raft.status()["commit"]
+    assert isinstance(commit, int)
+    return commit - shard.replica.applied_index
+
+
+assert LEADER == 2, "the names of roles above are in the order of raft-rs' StateRole"

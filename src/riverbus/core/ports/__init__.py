@@ -1,0 +1,1 @@
+"""What sessions need of a node or a gateway, and what those need of the world."""

@@ -1,0 +1,254 @@
+"""What a world (`runtime/` or `sim/`) and the parts of the core give each other: small protocols, no code.
+
+Each has two users, the real world and the simulated one, or is the seam between a session and the engine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, overload
+
+from riverbus.commands import Command
+from riverbus.core.model.status import Status
+from riverbus.core.ports.writes import Write
+from riverbus.messages import BusError, MessageId, Reply
+from riverbus.messages.peer import PeerMessage
+
+if TYPE_CHECKING:
+    from riverbus.core.access.users import Access
+    from riverbus.core.ports.history import History
+    from riverbus.core.ports.queries import Answer, Query
+    from riverbus.core.ports.view import ClusterView
+
+
+class ReplyEncoder(Protocol):
+    """One protocol version's way to write replies and deliveries (wire/redis/protocol.py has RESP2 and RESP3)."""
+
+    @property
+    def key(self) -> str:
+        """Names the protocol: sessions of equal key share the bytes of a delivery."""
+        ...
+
+    def encode(self, reply: Reply) -> bytes: ...
+
+    def deliver(
+        self, space: str, channel: bytes, pattern: bytes | None, first: MessageId, payloads: Sequence[bytes]
+    ) -> bytes:
+        """Bytes of consecutive messages (ids first, first+1, ...) for a subscription of `space`.
+
+        "channel", "pattern" and "shard" are Redis' message, pmessage and smessage; "bus" is BUS.SUBSCRIBE's, with ids.
+        """
+        ...
+
+    def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
+        """The bytes that tell a subscriber that some messages in (after, until] are gone for ever."""
+        ...
+
+
+class Output(Protocol):
+    """Where a session's bytes go: a socket of the runtime, or the simulator's."""
+
+    def write(self, data: bytes) -> None: ...
+
+    def close(self) -> None:
+        """Flush what was written, then close."""
+        ...
+
+    def abort(self) -> None: ...
+
+    def held_bytes(self) -> int:
+        """Received and not a command yet, or written here and not taken by the network."""
+        ...
+
+    def unsent_bytes(self) -> int:
+        """The bytes that were written here and that the client has not read."""
+        ...
+
+    def acknowledged_bytes(self) -> int:
+        """How many of all bytes written here the client's machine has confirmed, at least.
+
+        What was written and never sent is not among them, however the connection ended.
+        """
+        ...
+
+
+# The same as `write` of each `Output`: a world may have a quicker way to do it for many of its own.
+WriteEach = Callable[[Sequence[Any], Sequence[bytes]], None]
+
+
+class Links(Protocol):
+    """Ordered, authenticated channels to the peers. What is sent to a peer without a link is dropped.
+
+    Messages to one peer are gathered and written at `flush`, or at the end of the turn.
+    """
+
+    def send(self, peer: int, message: PeerMessage) -> None: ...
+
+    def is_up(self, peer: int) -> bool: ...
+
+    def flush(self) -> None:
+        """Write what has gathered now: the others need not wait for what else this turn has to do."""
+        ...
+
+    def backlog_bytes(self, peer: int) -> int:
+        """The bytes that were sent, but that the network has not taken yet. 0 if there is no link."""
+        ...
+
+
+class FeedLink(Protocol):
+    """An ordered, authenticated connection between a gateway and its home, which keeps frames apart."""
+
+    def send(self, frame: bytes) -> None: ...
+
+    def backlog_bytes(self) -> int:
+        """The bytes that were sent, but that the network has not taken yet."""
+        ...
+
+    def close(self, reason: str) -> None:
+        """The core has given the link up."""
+        ...
+
+
+class SnapshotFile(Protocol):
+    """A snapshot being written. Writes are queued to a thread; what is not committed does not exist."""
+
+    @property
+    def backlog_bytes(self) -> int:
+        """Queued and not yet written: the writer of slices waits while this is large."""
+        ...
+
+    def write(self, framed_slice: bytes) -> None: ...
+
+    def commit(self, done: Callable[[str | None], None]) -> None:
+        """Make it durable under its final name; then, on the loop, `done(None)` or `done(reason)`."""
+        ...
+
+    def abort(self) -> None: ...
+
+
+class Snapshots(Protocol):
+    """The node's snapshot files, one a (shard, index), as sequences of framed slices (benchmarks/snapshot.py frames them)."""
+
+    def create(self, shard: int, index: int) -> SnapshotFile: ...
+
+    def indexes(self, shard: int) -> list[int]:
+        """The indexes of the shard's committed snapshots, in rising order."""
+        ...
+
+    def read(self, shard: int, index: int) -> Iterator[bytes]:
+        """The framed slices of a committed snapshot, in order. Raises OSError."""
+        ...
+
+    def delete(self, shard: int, index: int) -> None: ...
+
+    def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> Iterator[bytes] | None:
+        """Copy a peer's snapshot with the trees that it names, resumed where a try ended; then `done` on the loop.
+
+        It may return the slices as they arrive: b"" while the next one is not there. They end only after `done`.
+        """
+        ...
+
+
+Done = Callable[[BusError | None], None]
+
+
+class NodeAddress(NamedTuple):
+    """Where clients reach a node."""
+
+    node: int  # its peer number
+    host: str
+    port: int
+
+    @classmethod
+    def of(cls, node: int, address: str) -> NodeAddress:
+        """Reads `host:port` or `[host]:port`. The port is 0 if there is none."""
+        host, _, port = address.rpartition(":")
+        return cls(node, host.strip("[]"), int(port) if port.isdecimal() else 0)
+
+
+class Topology(NamedTuple):
+    """The cluster as its clients need to know it.
+
+    `nodes` are those that serve now: at least one. All nodes have them in the same order, the longest up first.
+    """
+
+    node: int  # the peer number of this one
+    nodes: list[NodeAddress]
+    leaders: list[int]  # by shard: the node that leads it, as far as this one knows, or 0
+    is_majority: bool  # `nodes` has a majority of the voters
+    sentinels: Sequence[NodeAddress] = ()  # the Sentinel ports of those `nodes` that have one
+
+    @property
+    def is_led(self) -> bool:
+        """Each shard has a leader in reach."""
+        return {self.node, *(place.node for place in self.nodes)}.issuperset(self.leaders)
+
+
+class Cancellable(Protocol):
+    """A scheduled callback; `cancel` is idempotent."""
+
+    def cancel(self) -> None: ...
+
+
+class Clock(Protocol):
+    def time(self) -> float:
+        """Monotonic seconds, the same for the whole turn."""
+        ...
+
+    def wall_ms(self) -> int:
+        """This machine's clock, which may be wrong. Use it for display, or for values that must differ, and no more."""
+        ...
+
+    def time_ms(self, shard: int) -> int:
+        """The time by which the shard's ages and expiries are measured."""
+        ...
+
+    def schedule(self, at: float, callback: Callable[[], None]) -> Cancellable:
+        """Run `callback` in the first turn at or after `at`; when that is now, in the next turn."""
+        ...
+
+
+class Backend(Clock, Protocol):
+    """All that sessions, delivery and the edge see of their node. No state machine passes through it.
+
+    A callback may be called before the method returns.
+    """
+
+    def submit(self, write: Write) -> None:
+        """The one way into the log, and to the subscribers of a channel of durability none."""
+        ...
+
+    def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
+        """Waits for a read index: after `done(None)`, reads see all that any node acknowledged before this call."""
+        ...
+
+    @property
+    def wait_s(self) -> float:
+        """How long a write or a read index may take before it fails."""
+        ...
+
+    @overload
+    def query(self, shard: int, query: Query[Answer]) -> Answer: ...
+
+    @overload
+    def query(self, shard: int, query: Command) -> Reply: ...
+
+    @property
+    def history(self) -> History: ...
+
+    @property
+    def view(self) -> ClusterView: ...
+
+    def shard_of(self, channel: bytes, /) -> int: ...
+
+    def leads(self, shard: int) -> bool: ...
+
+    def topology(self) -> Topology: ...
+
+    def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
+        """The answers of the other nodes that are in reach, in any order."""
+        ...
+
+    def status(self) -> Status: ...
+
+    def access(self) -> Access: ...

@@ -1,0 +1,140 @@
+"""What sessions ask about a shard with `Backend.query`, besides commands that read. core/local/answers.py answers.
+
+Queries and answers are plain data. An answer is read-only, and valid until the shard applies its next entry.
+A query that names a key or channel may need the disk: see loop/cold_reads.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Generic, NamedTuple, TypeVar
+
+from msgspec import Struct
+
+from riverbus.commands import Command, Hook
+from riverbus.core.model.presence import PagePlace, Present
+from riverbus.core.model.rules import Rules
+from riverbus.core.model.slots import Position
+from riverbus.messages import MessageId, Reply
+
+Answer = TypeVar("Answer")
+
+
+class Query(Struct, Generic[Answer]):
+    """The parameter is the type of the answer."""
+
+
+class AppliedIndex(Query[int]):
+    """The index of the last entry that was applied."""
+
+
+class AppliedTime(Query[int]):
+    """The time of the last entry that was applied, in milliseconds."""
+
+
+class LongRead(Query[Reply]):
+    """A command whose reply may take several turns. The answer is then a task that returns it (loop/steps.py)."""
+
+    command: Command
+
+
+class LookUp(Query[None]):
+    """Brings all records that a name may stand for into memory."""
+
+    key: bytes
+
+
+class KeyVersion(Query[int]):
+    """A number that changes with the key, for WATCH."""
+
+    key: bytes
+
+
+class StoredKey(NamedTuple):
+    type: str
+    length: int  # 0 unless it is a collection
+    expire_ms: int | None
+
+
+class KeySummary(Query[StoredKey | None]):
+    """A key at the time of the last entry. The node's clock may be ahead, and hide a key that a write still finds."""
+
+    key: bytes
+    skips_disk: bool = False  # only streams can be on disk
+
+
+class KeyBytes(Query[int | None]):
+    key: bytes
+
+
+class StreamLastId(Query[MessageId]):
+    key: bytes
+
+
+class NodeEntries(Query[int]):
+    """How many entries are one node of a stream, for a trim with `~`."""
+
+    key: bytes
+    most: int
+    first_bytes: int  # the size of an entry, if the stream is empty
+
+
+class KeyCount(Query[int]):
+    database: int
+
+
+class LatestRules(Query[Rules]):
+    """These may still wait until all channels have moved to the rules in force."""
+
+
+class CursorCount(Query[int]):
+    """How many cursors a durable name has."""
+
+    owner: tuple[bytes, bytes]
+
+
+class ResumePosition(Query[PagePlace | None]):
+    name: bytes
+
+
+class PresenceMembers(Query[Mapping[bytes, Present]]):
+    """The members of a presence channel by id, in the order in which they joined."""
+
+    channel: bytes
+
+
+class IsPresenceFull(Query[bool]):
+    """Does the shard have as many members as it may?"""
+
+
+class LoggedCounts(Query[Mapping[bytes, int]]):
+    """The last logged count of each channel whose app has a webhook for it."""
+
+
+class QueuedHooks(Query[tuple[list[tuple[int, Hook]], int]]):
+    """The waiting webhook events with numbers above `after`, and how many the queue has ever dropped."""
+
+    after: int
+
+
+class SubscriberLag(Query[tuple[float, float | None] | None]):
+    """How many seconds a subscriber is behind, and in how many it loses messages, if ever. None: it is not behind."""
+
+    channel: bytes
+    after: MessageId
+
+
+class Changes(NamedTuple):
+    last_ids: list[tuple[bytes, MessageId]]
+    scanned: int  # about the work, as a number of channels in memory
+    end: Position
+    forgotten_until: MessageId  # channels whose names the shard has forgotten had no id above this
+
+
+class ChangedChannels(Query[Changes]):
+    """The channels with messages after an id, in one page of a scan. Some may not match the pattern."""
+
+    start: Position
+    after: MessageId
+    pattern: bytes
+    count: int  # about how many channels to look at

@@ -1,0 +1,192 @@
+"""The unit of the write path: a batch of commands, from `Backend.submit` until its results are handed out.
+
+A lone command is a batch of one. Pipelines, transactions, scripts, HTTP events and the node's own bookkeeping all
+submit a `Write`. It is not atomic: that takes a `Transaction`, which is one command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import accumulate, compress, repeat
+from typing import Any, Protocol, TypeAlias, TypeVar
+
+import msgspec
+
+from riverbus._native import size_of
+from riverbus.commands import FACTS, Command, Publish, PublishOnce, PublishRun, ShardOf, XAdd, count_of
+from riverbus.core.model.counters import Counters
+from riverbus.core.model.rules import MEMORY, NONE, QUORUM, ChannelRule
+from riverbus.messages import XADD, BusError, ErrorReply, Reply
+
+NO_KEYS = ErrorReply("NOKEYS this channel has durability none: it remembers no keys. Publish without one")
+
+Label = TypeVar("Label")
+Result: TypeAlias = Reply | BusError
+
+
+class Client(Protocol):
+    """The connection that waits for a write. Once it is closed, what is neither proposed nor answered is dropped."""
+
+    id: int
+    is_closed: bool
+    published: int
+    published_bytes: int
+    rights_changed_at: float
+
+    def refusal_of(self, command: Command) -> ErrorReply | None:
+        """Judges a command that was submitted before its user's rights changed."""
+        ...
+
+
+class Write(msgspec.Struct, eq=False):
+    """Commands of one shard keep their order. `done` is called when each has its result, perhaps within `submit`.
+
+    With the `ack` MEMORY, `done` may be called once before that, while `is_final` is false: a majority holds it then.
+    """
+
+    commands: Sequence[Command]
+    done: Callable[[Write], None]
+    client: Client | None = None
+    slot: Any = None  # where the submitter wants the results
+    ack: str = QUORUM  # NONE and MEMORY are only for `Publish`
+    plain_count: int = 0  # if all commands are known to be plain: their `count_of`; and `size` is their `size_of`
+    size: int = 0
+    shards: Sequence[int] | None = None  # of each command. None: that of its first key
+    grace_s: float = 0.0  # once it is sent, its outcome is awaited until it is so old, even if the node is cut off
+
+    results: Sequence[Result] = ()
+    may_have_errors: bool = False
+    is_held: bool = False
+    is_final: bool = False
+
+    # The route's bookkeeping.
+    submitted_at: float = 0.0
+    charge_bytes: int = 0
+    extra_work: int = 0  # beyond that of plain commands
+
+    def hold(self, results: Sequence[Result]) -> None:
+        self.results, self.is_held = results, True
+        self.done(self)
+
+    def fail(self, error: BusError | ErrorReply) -> None:
+        self.results, self.may_have_errors, self.is_final = [error] * len(self.commands), True, True
+        self.done(self)
+
+
+def hand_out(writes: Iterable[Write], results: Sequence[Result], messages: Sequence[int], counters: Counters) -> None:
+    """Ends the writes of a batch. Each of their commands has a result, and a number of messages that it published."""
+    has_errors = any(map(issubclass, set(map(type, results)), repeat((BusError, ErrorReply))))
+    totals, is_mixed = [0, *accumulate(messages)], 0 in messages
+    counters.published_messages += totals[-1]
+    end = 0
+    for write in writes:
+        start, end = end, end + len(write.commands)
+        write.results, write.may_have_errors, write.is_final = results[start:end], has_errors, True
+        if (client := write.client) is not None and (count := totals[end] - totals[start]):
+            client.published += count
+            client.published_bytes += (
+                sum(map(size_of, compress(write.commands, messages[start:end]))) if is_mixed else write.size
+            )
+        write.done(write)
+
+
+class Submitter(Protocol):
+    def submit(self, write: Write) -> None: ...
+
+
+def submit_one(
+    backend: Submitter,
+    shard: int | None,
+    command: Command,
+    done: Callable[[Result], None] = lambda _: None,
+    client: Client | None = None,
+    ack: str = QUORUM,
+) -> None:
+    """Submits a batch of one, for NONE or QUORUM. Without a `shard` it goes to that of its key."""
+    backend.submit(Write((command,), _pass_result, client, done, ack, shards=None if shard is None else (shard,)))
+
+
+def _pass_result(write: Write) -> None:
+    write.slot(write.results[0])
+
+
+def first_error(results: Sequence[Result]) -> BusError | ErrorReply | None:
+    """An error of the bus comes before that of a command, as it may mean that the outcome is unknown."""
+    errors = [result for result in results if isinstance(result, BusError | ErrorReply)]
+    return min(errors, key=lambda error: isinstance(error, ErrorReply), default=None)
+
+
+# --- channel rules ----------------------------------------------------------------------------------------------------
+
+
+def payloads_of(command: Command) -> Sequence[bytes]:
+    """The messages that a command appends to the name in its first field."""
+    if isinstance(command, (Publish, PublishRun)):
+        return command.payloads
+    if isinstance(command, XAdd):
+        return (command.body,)
+    return (command.payload,) if isinstance(command, PublishOnce) else ()
+
+
+def messages_in(commands: Iterable[Command]) -> int:
+    return sum(map(len, map(payloads_of, commands)))
+
+
+def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | ErrorReply:
+    """What a write waits for under the rule of its channel, or why that rule refuses it.
+
+    An id is told only after the commit, and a stream is always logged.
+    """
+    if not (payloads := payloads_of(command)):
+        return QUORUM
+    rule = rule_of(command[0])
+    if rule.durability == NONE and isinstance(command, (PublishOnce, PublishRun)):
+        return NO_KEYS
+    if (size := max(map(len, payloads))) > rule.payload:
+        return ErrorReply(f"ERR message of {size} bytes, the limit of this channel's rule is {rule.payload}")
+    if type(command) is not Publish or command.kind == XADD or (rule.durability == MEMORY and command.style == "id"):
+        return QUORUM
+    return rule.durability
+
+
+# --- a write in parts -------------------------------------------------------------------------------------------------
+
+
+def split_by_shard(write: Write, shard_of: ShardOf) -> dict[int, Write]:
+    return split(write, write.shards or [shard_of(FACTS[type(each)].keys_of(each)[0]) for each in write.commands])
+
+
+def split(write: Write, labels: Sequence[Label]) -> dict[Label, Write]:
+    """A write for each label, with the commands that have it. `write` is done when all of them are."""
+    if labels.count(labels[0]) == len(labels):
+        return {labels[0]: write}
+    positions: dict[Label, list[int]] = {}
+    for at, label in enumerate(labels):
+        positions.setdefault(label, []).append(at)
+    done = _Parts(write, [None] * len(labels), len(positions), len(positions)).on_part
+    parts = {}
+    for label, some in positions.items():
+        commands = [write.commands[at] for at in some]
+        count, size = write.plain_count and sum(map(count_of, commands)), sum(map(size_of, commands))
+        parts[label] = Write(commands, done, write.client, some, write.ack, count, size, is_held=write.is_held)
+    return parts
+
+
+class _Parts(msgspec.Struct):
+    whole: Write
+    results: list[Result]
+    unanswered: int
+    unfinished: int
+
+    def on_part(self, part: Write) -> None:
+        whole = self.whole
+        for at, result in zip(part.slot, part.results, strict=True):
+            self.results[at] = result
+        whole.may_have_errors |= part.may_have_errors
+        self.unanswered -= not (part.is_held and part.is_final)
+        self.unfinished -= part.is_final
+        if not self.unfinished:
+            whole.results, whole.is_final = self.results, True
+            whole.done(whole)
+        elif not self.unanswered and not whole.is_held:
+            whole.hold(self.results)

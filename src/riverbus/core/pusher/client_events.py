@@ -1,0 +1,91 @@
+"""Events that a page sends to the others in a channel, without a backend. No history has them.
+
+If a webhook wants to know of them, the others get them once the log has the hook (sightings.py).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from riverbus import limits
+from riverbus.commands import Hook, Publish
+from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE
+from riverbus.core.model.levels import AT_HOME
+from riverbus.core.model.rules import NONE
+from riverbus.core.ports.writes import Result, submit_one
+from riverbus.core.pusher.rates import spend
+from riverbus.core.pusher.wanted import wants
+from riverbus.messages import BusError, Kind, NotAccepted
+from riverbus.messages.pusher import ClientEvent, Event, Failure
+
+if TYPE_CHECKING:
+    from riverbus.core.pusher.members import Presence
+    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.core.pusher.sightings import Sightings
+
+_REFUSED = 4301
+
+
+def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said: ClientEvent) -> None:
+    if (reason := _refusal(session, said)) is not None:
+        _refuse(session, said, reason)
+        return
+    channel = session.app.prefix + said.channel.encode()
+    member = session.member_of.get(channel)  # the page's user, if this is a presence channel
+    user_id: int | str | None = member.decode() if member else None
+    if member and session.backend.view.level >= AT_HOME:  # nodes of the release before read only text
+        user_id = presence.signed_id(channel, member)
+    payload = msgspec.json.encode(Event(said.event, said.data, session.socket_id, user_id))
+    done = partial(_count, session, session.backend.time())
+    if not wants(session.app, "client_event", channel):
+        submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
+        return
+    text = bytes(said.data).decode(errors="replace")
+    data = msgspec.Raw(text.encode()) if text.startswith('"') else text  # a webhook gets text, as pages do
+    about: dict[str, object] = {"event": said.event, "data": data, "socket_id": session.socket_id}
+    if member:
+        about["user_id"] = member.decode()
+
+    def tell(is_known: bool) -> None:
+        if is_known:
+            submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
+        else:
+            done(NotAccepted("the log did not take its hook"))
+            _refuse(session, said, f"the log did not take {said.event} in time: nobody has it")
+
+    if not sightings.add(Hook("client_event", channel, msgspec.json.encode(about)), tell):
+        session.counters.drop(CLIENT_EVENTS_FAST, session.label)
+        _refuse(session, said, "clients of this node send more client events than webhooks can take")
+
+
+def _count(session: EdgeSession, began: float, result: Result) -> None:
+    session.counters.count_publishes(1, session.backend.time() - began, isinstance(result, BusError))
+
+
+def _refuse(session: EdgeSession, said: ClientEvent, reason: str) -> None:
+    session.fail(Failure(_REFUSED, reason, channel=said.channel))
+
+
+def _refusal(session: EdgeSession, said: ClientEvent) -> str | None:
+    name = said.channel
+    if not session.app.has_client_events:
+        return "this app has no client events"
+    if not name.startswith(("private-", "presence-")) or name.startswith("private-encrypted-"):
+        return "client events are for private and presence channels, and not for encrypted ones"
+    channel = session.app.prefix + name.encode()
+    if channel not in session.subscribed["bus"] and (channel not in session.joining or name.startswith("presence-")):
+        return f"this client is not subscribed to {name}"
+    if len(said.event) > limits.PAGE_EVENT_LENGTH_MAX:
+        return f"an event's name has at most {limits.PAGE_EVENT_LENGTH_MAX} characters"
+    app = session.app
+    if len(said.data) > app.data_max:
+        session.counters.drop(EVENT_LARGE, session.label)
+        return f"an event's data has at most {app.data_max} bytes"
+    if (second := spend(session.second, app.client_events_per_second, session.backend.time())) is None:
+        session.counters.drop(CLIENT_EVENTS_FAST, session.label)
+        return f"a client may send {app.client_events_per_second} client events a second"
+    session.second = second
+    return None

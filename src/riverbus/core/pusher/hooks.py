@@ -1,0 +1,299 @@
+"""Posts hooks to the apps' webhooks, on the node that leads their shard (core/state/hook_queue.py has what waits).
+
+A webhook gets the hooks of one channel one after the other, and those of several channels at the same time. One that is
+refused is tried again for as long as the app wants, and holds up only its own channel. Then the log is told what need
+not be posted any more. A new leader begins with what the log still has, so some hooks come twice, with one number.
+
+A request has one hook, or up to `batch` of those that are ready. A hook that was refused comes alone the next time. So
+a hook that its webhook always refuses blocks no others.
+
+A webhook may hang for some channels and serve all others. Once a channel's request has hung, its next ones wait for one
+of a few places of their own, and take none from the others. A webhook that refuses at once could be asked too often: so
+each such refusal takes a place away, down to the last one, and the next hook that is taken brings all back.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections import deque
+from collections.abc import Sequence
+from functools import partial
+from hashlib import sha256
+from itertools import islice
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from riverbus import limits
+from riverbus.commands import Hook, HooksSent
+from riverbus.core.model.counters import HOOK_REFUSED
+from riverbus.core.ports.queries import QueuedHooks
+from riverbus.core.pusher.wanted import is_for, webhooks_of
+from riverbus.core.pusher.writing import write
+
+if TYPE_CHECKING:
+    from riverbus.core.pusher.ports import Poster
+    from riverbus.core.sessions.registry import Registry
+    from riverbus.messages import BusError
+    from riverbus.messages.pusher import App, Webhook
+
+_LOOK_S = 1.0
+_NO_LIFE = -1  # the `life` of a hook that its webhook need not get any more
+_SENT_S = 0.25  # the time between two entries that say which hooks have arrived
+
+
+def place_of(url: str) -> str:
+    """A webhook's URL as a log may show it: without a password and parameters, which may be secret."""
+    scheme, _, rest = url.partition("?")[0].partition("://")
+    host, slash, path = rest.partition("/")
+    return f"{scheme}://{host.rpartition('@')[2]}{slash}{path}"
+
+
+class _Job(msgspec.Struct, eq=False):
+    """A hook for one webhook."""
+
+    channel: bytes
+    shard: int
+    number: int
+    life: int  # the life of this node as the shard's leader
+    event: bytes
+    began_at: float
+    tries: int = 0
+
+
+class _Queue:
+    """Channels whose next hooks can be posted, and how many requests for such channels there are now."""
+
+    def __init__(self, places: int) -> None:
+        self.places = places
+        self.channels: deque[bytes] = deque()
+        self.active = 0
+
+
+class _Receiver:
+    """A webhook, and what waits for it by channel.
+
+    A channel has a line while it has hooks. It is in a queue unless its first hooks are being posted, or wait to be.
+    """
+
+    def __init__(self, app: App, webhook: Webhook) -> None:
+        self.app = app
+        self.webhook = webhook
+        self.lines: dict[bytes, deque[_Job]] = {}
+        self.ready = _Queue(limits.HOOKS_AT_ONCE)
+        self.hung = _Queue(limits.HOOKS_HUNG_AT_ONCE)  # channels whose last request it refused late, or never answered
+        self.refusals = 0  # the refusals in a row, without the requests that hung
+
+    def is_for(self, hook: Hook) -> bool:
+        return is_for(self.app, self.webhook, hook.channel) and self.webhook in webhooks_of(self.app, hook.name)
+
+
+class Hooks:
+    """The world provides `poster`. If it is None, or if there are no webhooks, nothing is posted."""
+
+    def __init__(self, registry: Registry) -> None:
+        self.poster: Poster | None = None
+        self._backend = registry.backend
+        self._counters = registry.counters
+        self._receivers: list[_Receiver] = []
+        self._seen: dict[int, int] = {}  # by shard that this node leads: the last number that was looked at
+        self._lives: dict[int, int] = {}
+        self._open: dict[tuple[int, int], int] = {}  # by shard and number: how many webhooks still want it
+        self._sent: dict[int, list[int]] = {}  # by shard: the hooks that the log has to be told are done
+        self._dropped: dict[int, int] = {}  # by shard: how many hooks its log had no room for, as last counted
+        self._is_looking = self._is_telling = False
+
+    def configure(self, apps: Sequence[App]) -> None:
+        """Webhooks that stay as they are go on with what they have. New ones get what the others have not settled."""
+        known = {(each.app.prefix, each.webhook): each for each in self._receivers}
+        self._receivers, new = [], []
+        for app, webhook in [(each, webhook) for each in apps for webhook in each.webhooks]:
+            if (receiver := known.pop((app.prefix, webhook), None)) is None:
+                receiver = _Receiver(app, webhook)
+                new.append(receiver)
+            receiver.app = app
+            self._receivers.append(receiver)
+        if not self._receivers:
+            for shard in list(self._seen):
+                self._forget(shard)
+        elif new or known:
+            self._hand_over(list(known.values()), new)
+        if self._receivers and not self._is_looking:
+            self._look_again()
+
+    def _hand_over(self, gone: Sequence[_Receiver], new: Sequence[_Receiver]) -> None:
+        for job in [job for receiver in gone for line in receiver.lines.values() for job in line if self._is_ours(job)]:
+            self._open[job.shard, job.number] -= 1
+            job.life = _NO_LIFE
+        for shard, seen in self._seen.items():
+            for number, hook in self._backend.query(shard, QueuedHooks(0))[0]:
+                if number <= seen and (shard, number) in self._open:
+                    self._take(shard, number, hook, new)
+
+    # --- what is to be posted -----------------------------------------------------------------------------------------
+
+    def _look_again(self) -> None:
+        self._is_looking = bool(self._receivers)
+        if self._is_looking:
+            self.look()
+            self._backend.schedule(self._backend.time() + _LOOK_S, self._look_again)
+
+    def look(self) -> None:
+        """The log may have new hooks, and the shards other leaders."""
+        if not self._receivers or self.poster is None:
+            return
+        for shard in self._backend.view.shards:
+            if not self._backend.leads(shard):
+                self._forget(shard)
+                continue
+            hooks, dropped = self._backend.query(shard, QueuedHooks(self._seen.get(shard, 0)))
+            self._counters.dropped[HOOK_REFUSED] += max(dropped - self._dropped.get(shard, dropped), 0)
+            self._dropped[shard] = dropped
+            for number, hook in hooks:
+                self._seen[shard] = number
+                self._take(shard, number, hook)
+        for receiver in self._receivers:
+            self._pump(receiver)
+
+    def _forget(self, shard: int) -> None:
+        """Forgets a shard, because another node posts its hooks."""
+        if self._seen.pop(shard, None) is not None:
+            self._lives[shard] = self._lives.get(shard, 0) + 1
+            self._sent.pop(shard, None)
+            self._dropped.pop(shard, None)
+            for key in [key for key in self._open if key[0] == shard]:
+                del self._open[key]
+
+    def _is_ours(self, job: _Job) -> bool:
+        return job.life == self._lives.get(job.shard, 0)
+
+    def _take(self, shard: int, number: int, hook: Hook, some: Sequence[_Receiver] | None = None) -> None:
+        """Queues a hook for all webhooks that want it, or only for those in `some`."""
+        receivers = [receiver for receiver in (self._receivers if some is None else some) if receiver.is_for(hook)]
+        self._open[shard, number] = self._open.get((shard, number), 0) + len(receivers)
+        for receiver in receivers:
+            name = hook.channel[len(receiver.app.prefix) :].decode(errors="replace")
+            event = b'{"name":%b,"channel":%b' % (msgspec.json.encode(hook.name), msgspec.json.encode(name))
+            event += b"," * (len(hook.more) > 2) + hook.more[1:]
+            job = _Job(hook.channel, shard, number, self._lives.get(shard, 0), event, self._backend.time())
+            line = receiver.lines.setdefault(hook.channel, deque())
+            if not line:
+                receiver.ready.channels.append(hook.channel)
+            line.append(job)
+        if not self._open[shard, number]:
+            self._settle(shard, number)
+
+    # --- posting ------------------------------------------------------------------------------------------------------
+
+    def _pump(self, receiver: _Receiver) -> None:
+        for queue in (receiver.ready, receiver.hung):
+            while queue.channels and queue.active < max(queue.places - receiver.refusals, 1):
+                if jobs := self._gather(receiver, queue):
+                    queue.active += 1
+                    self._post(receiver, queue, jobs)
+
+    def _gather(self, receiver: _Receiver, queue: _Queue) -> list[_Job]:
+        """Gathers the hooks of one request, in order for each channel. Their channels wait until the request ends."""
+        jobs: list[_Job] = []
+        most = 1 if queue is receiver.hung else receiver.webhook.batch
+        size = 0
+        while queue.channels and len(jobs) < most and size < limits.HOOK_BODY_BYTES_MAX:
+            line = receiver.lines[queue.channels[0]]
+            while line and not self._is_ours(line[0]):
+                line.popleft()
+            if line and line[0].tries:  # it was refused: it comes alone
+                if jobs:
+                    break
+                most = 1
+            channel = queue.channels.popleft()
+            if not line:
+                del receiver.lines[channel]
+            for job in islice(line, most - len(jobs)):
+                jobs.append(job)
+                size += len(job.event)
+                if size >= limits.HOOK_BODY_BYTES_MAX:
+                    break
+        return jobs
+
+    def _post(self, receiver: _Receiver, queue: _Queue, jobs: Sequence[_Job]) -> None:
+        events = b",".join([job.event for job in jobs])
+        body = b'{"time_ms":%d,"events":[%b]}' % (self._backend.wall_ms(), events)
+        secrets = receiver.app.secrets  # while the secret changes, some backends know only one: each has its turn
+        secret = secrets[jobs[0].tries % len(secrets)]
+        headers = {
+            "Content-Type": "application/json",
+            "X-Pusher-Key": receiver.app.key,
+            "X-Pusher-Signature": hmac.new(secret.encode(), body, sha256).hexdigest(),
+            "X-Riverbus-Hook": ",".join([f"{job.shard}-{job.number}" for job in jobs]),
+        }
+        assert self.poster is not None
+        done = partial(self._on_answer, receiver, queue, jobs, self._backend.time())
+        self.poster.post(receiver.webhook.url, headers, body, done)
+
+    def _on_answer(
+        self, receiver: _Receiver, queue: _Queue, jobs: Sequence[_Job], posted_at: float, is_taken: bool
+    ) -> None:
+        """`Poster.post` has ended."""
+        now = self._backend.time()
+        queue.active -= 1
+        if is_taken:
+            receiver.refusals = 0
+            queue = receiver.ready
+        elif len(jobs) == 1 and now - posted_at >= limits.HOOK_HUNG_S:
+            queue = receiver.hung
+        else:
+            receiver.refusals += 1
+        waiting: dict[bytes, int] = {}  # channels whose first hook must be tried again, with its tries so far
+        for job in jobs:
+            job.tries += 1
+            is_late = now - job.began_at >= receiver.webhook.retry_s
+            if job.channel in waiting or not (is_taken or is_late or not self._is_ours(job)):
+                waiting.setdefault(job.channel, job.tries)
+                continue
+            receiver.lines[job.channel].popleft()
+            if self._is_ours(job):
+                self._settle(job.shard, job.number)
+                if not is_taken:
+                    self._counters.drop(HOOK_REFUSED, place_of(receiver.webhook.url))
+        for channel in dict.fromkeys([job.channel for job in jobs]):
+            if not receiver.lines[channel]:
+                del receiver.lines[channel]
+            elif (tries := waiting.get(channel)) is None:
+                queue.channels.append(channel)
+            else:
+                pause_s = min(2.0 ** (tries - 1), limits.HOOK_RETRY_S_MAX)
+                self._backend.schedule(now + pause_s, partial(self._retry, receiver, queue, channel))
+        self._pump(receiver)
+
+    def _retry(self, receiver: _Receiver, queue: _Queue, channel: bytes) -> None:
+        queue.channels.append(channel)
+        self._pump(receiver)
+
+    # --- what need not be posted any more -----------------------------------------------------------------------------
+
+    def _settle(self, shard: int, number: int) -> None:
+        left = self._open.pop((shard, number)) - 1
+        if left > 0:
+            self._open[shard, number] = left
+            return
+        self._sent.setdefault(shard, []).append(number)
+        self._tell_later()
+
+    def _tell_later(self) -> None:
+        if not self._is_telling:
+            self._is_telling = True
+            self._backend.schedule(self._backend.time() + _SENT_S, self._tell)
+
+    def _tell(self) -> None:
+        self._is_telling = False
+        for shard, numbers in self._sent.items():
+            some, self._sent[shard] = tuple(numbers[: limits.ATTEND_MAX]), numbers[limits.ATTEND_MAX :]
+            if some:
+                write(self._backend, shard, HooksSent(some), partial(self._on_told, shard, some))
+        if any(self._sent.values()):
+            self._tell_later()
+
+    def _on_told(self, shard: int, numbers: Sequence[int], error: BusError | None) -> None:
+        if error is not None and shard in self._seen:
+            self._sent.setdefault(shard, []).extend(numbers)
+            self._tell_later()

@@ -1,0 +1,400 @@
+"""Members of presence channels: which users have a page subscribed, on any node.
+
+The log has it (core/state/presence.py). This part keeps the log in line with this node's pages: it compares the two
+wherever they may differ, and writes all differences of a turn and a shard in one operation. So a lost write, or a
+leader that took this node for dead, is mended by the next comparison.
+
+A page is subscribed once the log has its member. It gets the list of that moment, and later changes in the log's order,
+which messages share. A member whose last page is gone stays for the app's grace, so that nobody notices a reload.
+
+Pages of one user may have different infos. The others see the info of the user's first page. A user who comes back
+within the grace with another info leaves and comes in one operation, so that all see it. That does not happen if
+another node has a page of the user.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import groupby, islice
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from riverbus import limits
+from riverbus.commands import COUNTS, OCCUPANCY, Attend, Attendee
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.levels import AT_HOME
+from riverbus.core.model.presence import Present, notified_count
+from riverbus.core.ports.queries import IsPresenceFull, PresenceMembers
+from riverbus.core.pusher import subscribing
+from riverbus.core.pusher.member_info import id_of, list_of, parts_of, read_member
+from riverbus.core.pusher.wanted import hooks_wanted
+from riverbus.core.pusher.writing import write
+from riverbus.messages import BusError, Message, MessageId, OutcomeUnknown
+from riverbus.messages.pusher import Failure, Join, Told
+
+if TYPE_CHECKING:
+    from riverbus.core.model.presence import MemberChange, Pair
+    from riverbus.core.ports.interfaces import Backend
+    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.core.sessions.registry import Registry
+
+ADDED, REMOVED = "pusher_internal:member_added", "pusher_internal:member_removed"
+_RETRY_S = 0.2
+
+
+def members_of(backend: Backend, channel: bytes) -> list[str]:
+    """The ids of a presence channel's members, as this node's replica has them. `channel` is the name on the bus."""
+    return [member.decode() for member in backend.query(backend.shard_of(channel), PresenceMembers(channel))]
+
+
+class _Wait(NamedTuple):
+    """A page's request, since when it waits to be subscribed, and what was signed for it."""
+
+    wanted: Join
+    since: float
+    info: bytes
+
+
+class _Local:
+    """A member that this node has, or had until `until`. `pages` have the infos that were signed for them.
+
+    `info` is that of the first page, and stays until all are gone and another one comes.
+    """
+
+    __slots__ = ("hooks", "info", "pages", "until")
+
+    def __init__(self, hooks: int) -> None:
+        self.info = b""
+        self.hooks = hooks
+        self.pages: dict[EdgeSession, _Wait | bytes] = {}
+        self.until = 0.0
+
+
+class Presence:
+    def __init__(self, registry: Registry, origin: int) -> None:
+        """`origin` names this life of the node in the log."""
+        self._registry = registry
+        self._backend = registry.backend
+        self._origin = origin
+        self._local: dict[Pair, _Local] = {}
+        self._audience: dict[bytes, dict[EdgeSession, bytes]] = {}  # by channel: subscribed pages, and their members
+        self._lists: dict[bytes, subscribing.Answer] = {}  # by channel: the answer for a page that subscribes now
+        self._unsure: defaultdict[int, dict[Pair, None]] = defaultdict(dict)  # by shard: to be compared with the log
+        self._writing: set[int] = set()  # shards that an operation is on its way to
+        self._unknown: set[int] = set()  # shards where an earlier operation may still come into force
+        self._is_turn_asked = False
+
+    # --- pages come and go --------------------------------------------------------------------------------------------
+
+    def join(self, session: EdgeSession, wanted: Join, channel: bytes) -> None:
+        """The page may subscribe. It is told so once the log has its member."""
+        if session in self._audience.get(channel, ()):
+            self._tell_list(session, channel)
+            return
+        if channel in session.member_of:
+            return  # it waits already
+        try:
+            signed_in = None if wanted.channel_data else session.signed_in
+            member, info = signed_in or read_member(wanted.channel_data or "")
+        except ValueError as error:
+            subscribing.refuse(session, wanted.channel, str(error), 401)
+            return
+        present = self._members(channel)
+        if member not in present and len(present) >= session.app.members_max:
+            self._refuse_full(session, wanted, channel)
+            return
+        if len(session.member_of) >= limits.PAGE_CHANNELS_MAX:
+            subscribing.refuse(session, wanted.channel, "this client is in too many channels", 413)
+            return
+        wait = _Wait(wanted, self._backend.time(), info)
+        self.hold(session, channel, member, wait, hooks_wanted(session.app) & ~COUNTS)
+
+    def hold(
+        self,
+        session: EdgeSession,
+        channel: bytes,
+        member: bytes,
+        page: _Wait | bytes = b"",
+        hooks: int = 0,
+    ) -> None:
+        """Keeps the member in the channel for this page.
+
+        A page that waits is subscribed once the log has the member.
+        """
+        local = self._local.setdefault((channel, member), _Local(hooks))
+        local.hooks |= hooks
+        if not local.pages:
+            local.info = page.info if isinstance(page, _Wait) else page
+        local.pages[session] = page
+        session.member_of[channel] = member
+        self._look_at((channel, member))
+
+    def occupy(self, session: EdgeSession, channel: bytes) -> None:
+        """The page has subscribed to a channel without members. Its app may want to know which ones are occupied."""
+        can_count = self._backend.view.levels[self._backend.shard_of(channel)] >= AT_HOME
+        if hooks := hooks_wanted(session.app) & (OCCUPANCY | COUNTS if can_count else OCCUPANCY):
+            self.hold(session, channel, b"", hooks=hooks)
+
+    def pages_of(self, pair: Pair) -> list[EdgeSession]:
+        """The pages of this member on this node."""
+        local = self._local.get(pair)
+        return [] if local is None else list(local.pages)
+
+    def signed_id(self, channel: bytes, member: bytes) -> int | str:
+        """The id of a member of one of this node's pages, as the app's backend has signed it."""
+        return id_of(self._local[channel, member].info)
+
+    def quit(self, session: EdgeSession, channel: bytes, grace_s: float = 0.0) -> None:
+        """The page has left the channel, or with `grace_s` its connection is gone: then it may come back."""
+        member = session.member_of.pop(channel, None)
+        if member is None:
+            return
+        audience = self._audience.get(channel, {})
+        audience.pop(session, None)
+        if not audience:
+            self._audience.pop(channel, None)
+            self._lists.pop(channel, None)
+        local = self._local[channel, member]
+        del local.pages[session]
+        local.until = max(local.until, self._backend.time() + grace_s)
+        if not local.pages:
+            self._backend.schedule(local.until, partial(self._look_at, (channel, member)))
+
+    def on_end(self, session: EdgeSession) -> None:
+        for channel in list(session.member_of):
+            self.quit(session, channel, session.app.grace_s)
+
+    def on_writable(self, session: EdgeSession) -> None:
+        """The page's socket was full, and it has missed changes. It gets the present lists, as after a reconnect."""
+        missed, session.missed_members = session.missed_members, {}
+        for channel in missed:
+            if session in self._audience.get(channel, ()):
+                self._tell_list(session, channel)
+
+    # --- the log is kept in line --------------------------------------------------------------------------------------
+
+    def _look_at(self, pair: Pair) -> None:
+        self._unsure[self._backend.shard_of(pair[0])][pair] = None
+        self._ask_for_turn()
+
+    def _ask_for_turn(self) -> None:
+        if not self._is_turn_asked:
+            self._is_turn_asked = True
+            self._backend.schedule(self._backend.time(), self._on_turn)
+
+    def _on_turn(self) -> None:
+        self._is_turn_asked = True  # until the task ends
+        if not self._registry.queue.advance(task := self._compare_all()):  # now, to be in this turn's batch
+            self._registry.spawn(task)
+
+    def _compare_all(self) -> Task[None]:
+        while shards := [shard for shard, pairs in self._unsure.items() if pairs and shard not in self._writing]:
+            for shard in shards:
+                if shard not in self._writing:
+                    self._compare(shard)
+                yield 5 + min(len(self._unsure[shard]), limits.ATTEND_MAX)
+        self._is_turn_asked = False
+
+    def _compare(self, shard: int) -> None:
+        """Subscribe the pages whose members the log has, and write what it lacks."""
+        if shard in self._unknown:  # this write follows the unknown one: then the outcome of that is known
+            self._write(shard, Attend(self._origin))
+            return
+        now = self._backend.time()
+        come: list[Attendee] = []
+        gone: list[Pair] = []
+        size = told = 0
+        pairs = self._unsure[shard]
+        for pair in list(islice(pairs, limits.ATTEND_MAX)):
+            local = self._local.get(pair)
+            is_here = local is not None and (bool(local.pages) or now < local.until)
+            members = self._members(pair[0])
+            present = members.get(pair[1])
+            is_old = local is not None and present is not None and self._is_old(present, local)
+            if is_here == self._is_held(present) and not is_old:
+                if self._registry.queue.left <= 0:
+                    continue
+                del pairs[pair]
+                if local is not None and is_here:
+                    self._registry.queue.spend(80 * self._subscribe(pair, local))  # each gets the list of members
+                else:
+                    self._local.pop(pair, None)
+                continue
+            if local is not None and is_here:
+                come.append(Attendee(*pair, local.info, local.hooks))
+                size += len(local.info)
+            if is_old or not is_here:
+                gone.append(pair)
+            told += notified_count(members, pair[1], self._origin) * (1 + is_old)
+            if size > limits.ENTRY_BYTES_TARGET or told > limits.ATTEND_TOLD_MAX:
+                break
+            if len(come) + len(gone) >= limits.ATTEND_MAX:
+                break
+        if come or gone:
+            self._write(shard, Attend(self._origin, tuple(come), tuple(gone)))
+
+    def _members(self, channel: bytes) -> Mapping[bytes, Present]:
+        return self._backend.query(self._backend.shard_of(channel), PresenceMembers(channel))
+
+    def _is_held(self, present: Present | None) -> bool:
+        return present is not None and self._origin in present.origins
+
+    def _is_old(self, present: Present, local: _Local) -> bool:
+        """Does the log have the user's info from before the user left, while only this node has pages of the user?"""
+        return present.origins == (self._origin,) and bool(local.pages) and present.info != local.info
+
+    def _write(self, shard: int, command: Attend) -> None:
+        self._writing.add(shard)
+        write(self._backend, shard, command, partial(self._on_written, shard))
+
+    def _on_written(self, shard: int, error: BusError | None) -> None:
+        """A write has ended, and may or may not be in the log. The shard is compared again."""
+        now, pause_s = self._backend.time(), 0.0
+        if error is not None:
+            if isinstance(error, OutcomeUnknown):
+                self._unknown.add(shard)
+            self._give_up(shard, now - limits.PAGE_JOIN_S)
+            pause_s = _RETRY_S
+        else:
+            self._unknown.discard(shard)
+            if self._backend.query(shard, IsPresenceFull()):
+                self._on_full(shard)
+        self._backend.schedule(now + pause_s, partial(self._go_on, shard))
+
+    def _go_on(self, shard: int) -> None:
+        self._writing.discard(shard)
+        if self._unsure[shard] and not self._is_turn_asked:
+            self._on_turn()
+
+    def _give_up(self, shard: int, since: float) -> None:
+        """pusher-js repeats no subscription that was refused, but comes back when its connection is closed."""
+        locals_ = [local for pair in self._unsure[shard] if (local := self._local.get(pair)) is not None]
+        for session, wait in [page for local in locals_ for page in local.pages.items()]:
+            if isinstance(wait, _Wait) and wait.since < since:
+                session.fail(Failure(4100, "the log can't be told of this member now"))
+
+    def _on_full(self, shard: int) -> None:
+        """The shard is full and left some members out. Pages that wait are refused; no other member is tried again."""
+        pairs = self._unsure[shard]
+        for pair in [pair for pair in pairs if pair in self._local]:
+            if self._is_held(self._members(pair[0]).get(pair[1])):
+                continue
+            for session, wait in list(self._local[pair].pages.items()):
+                if isinstance(wait, _Wait):
+                    self.quit(session, pair[0])
+                    subscribing.refuse(session, wait.wanted.channel, "the cluster has as many members as it may", 413)
+            if self._local[pair].pages:
+                del pairs[pair]
+
+    # --- pages are told -----------------------------------------------------------------------------------------------
+
+    def _subscribe(self, pair: Pair, local: _Local) -> int:
+        """Returns how many pages have waited for it."""
+        channel, member = pair
+        members = self._members(channel)
+        subscribed = 0
+        for session, wait in list(local.pages.items()):
+            if not isinstance(wait, _Wait):
+                continue
+            most = session.app.members_max
+            if len(members) > most and member not in islice(members, most):  # many have come at the same time
+                self._refuse_full(session, wait.wanted, channel)
+                continue
+            subscribing.with_history(session, wait.wanted, channel, partial(self._confirm, session, pair, local, wait))
+            subscribed += 1
+        return subscribed
+
+    def _confirm(self, session: EdgeSession, pair: Pair, local: _Local, wait: _Wait, recent: list[Message]) -> None:
+        channel, member = pair
+        if local.pages.get(session) is wait:
+            local.pages[session] = local.info if wait.info == local.info else wait.info  # one copy for all
+            self._audience.setdefault(channel, {})[session] = member
+            subscribing.confirm(session, wait.wanted, channel, recent, self._list_for(session, channel))
+
+    def _refuse_full(self, session: EdgeSession, wanted: Join, channel: bytes) -> None:
+        self.quit(session, channel)
+        subscribing.refuse(session, wanted.channel, "this channel has as many members as it may", 413)
+
+    def _list_for(self, session: EdgeSession, channel: bytes) -> subscribing.Answer:
+        """The list for one page, with the info that was signed for it.
+
+        Others may see an older info of the same user.
+        """
+        members, member = self._members(channel), session.member_of[channel]
+        info = self._local[channel, member].pages[session]
+        if member in members and isinstance(info, bytes) and members[member].info != info:
+            return subscribing.Answer(list_of({**members, member: Present(info, ())}))
+        return self._list(channel)
+
+    def _list(self, channel: bytes) -> subscribing.Answer:
+        """The list of a channel. It is made once for all pages that get it before the next change."""
+        if (known := self._lists.get(channel)) is None:
+            members = self._members(channel)
+            known = self._lists[channel] = subscribing.Answer(list_of(members))
+        return known
+
+    def _tell_list(self, session: EdgeSession, channel: bytes) -> None:
+        if session.is_blocked:
+            session.missed_members[channel] = None
+            return
+
+        def tell(last_id: MessageId) -> None:
+            self._registry.fanout.spill()
+            if session in self._audience.get(channel, ()):
+                self._list_for(session, channel).give(session, channel[len(session.app.prefix) :].decode(), last_id)
+
+        self._registry.reads.call(
+            partial(self._backend.history.last_id, channel), tell, session.on_unreadable, is_patient=True
+        )
+
+    def on_attend(self, command: Attend, changes: Sequence[MemberChange]) -> None:
+        """Some node's pages have come or gone, as the log says now."""
+        # Perhaps a leader took this node for dead, or pages have moved on since; or another node has no page of a user
+        # any more, and what was signed for that one is old.
+        came = [each[:2] for each in command.come] if command.origin == self._origin else []
+        for pair in [pair for pair in command.gone if pair in self._local] + [p for p in came if p not in self._local]:
+            self._look_at(pair)
+        for channel, some in groupby(changes, lambda change: change.channel):
+            self._lists.pop(channel, None)
+            if (pages := self._audience.get(channel)) is not None:
+                self._tell_changes(channel, pages, list(some))
+
+    def _tell_changes(self, channel: bytes, pages: dict[EdgeSession, bytes], changes: list[MemberChange]) -> None:
+        """Tells pages about changes. No page is told about its own member."""
+        self._registry.fanout.spill()
+        concerned = {change.member for change in changes}
+        joined: dict[str, bytes] = {}  # by the encoder's key: one append for each page
+        for session, member in pages.items():
+            if session.is_blocked:
+                session.missed_members[channel] = None
+                continue
+            key = session.encoder.key
+            if member in concerned:
+                session.send(_frames(session, channel, [change for change in changes if change.member != member]))
+                continue
+            if key not in joined:
+                joined[key] = _frames(session, channel, changes)
+            session.send(joined[key])
+
+    def on_state_replaced(self, shard: int) -> None:
+        """A snapshot took the place of the shard's state: nobody was told what it has changed."""
+        self._lists.clear()
+        for pair in self._local:
+            if self._backend.shard_of(pair[0]) == shard:
+                self._look_at(pair)
+        for channel, pages in self._audience.items():
+            if self._backend.shard_of(channel) == shard:
+                for session in pages:
+                    self._tell_list(session, channel)
+
+
+def _frames(session: EdgeSession, channel: bytes, changes: Sequence[MemberChange]) -> bytes:
+    name = channel[len(session.app.prefix) :].decode()
+    frames = []
+    for change in changes:
+        data = msgspec.Raw(change.info) if change.has_come else {"user_id": parts_of(change.info)[0]}
+        frames.append(session.encoder.tell(Told(ADDED if change.has_come else REMOVED, data, name)))
+    return b"".join(frames)

@@ -1,0 +1,58 @@
+"""The edge's ports beside core/ports/interfaces.py, such as an encoder that also writes what only one page is told.
+
+This file also says what a session needs from the edge that it belongs to.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+
+from riverbus.core.ports.interfaces import ReplyEncoder
+from riverbus.core.pusher.traffic import AppTraffic
+from riverbus.messages.pusher import Failure, Said, Told
+
+if TYPE_CHECKING:
+    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.core.sessions.registry import Registry
+
+Handlers: TypeAlias = Mapping[type[Said], Callable[["EdgeSession", Any], None]]
+
+
+class EdgeEncoder(ReplyEncoder, Protocol):
+    """wire/pusher/encoder.py has the one for WebSocket."""
+
+    def tell(self, told: Told) -> bytes: ...
+
+    def keepalive(self) -> bytes:
+        """The transport's own keepalive: a WebSocket ping frame, or a comment in an event stream."""
+        ...
+
+    def fail(self, failure: Failure) -> bytes:
+        """The error, and the end of the connection if the code asks for it."""
+        ...
+
+
+class Poster(Protocol):
+    """Sends requests to webhooks."""
+
+    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
+        """`done` is called once, in a turn and within HOOK_ANSWER_S: was the answer one of 200 to 299?"""
+        ...
+
+
+class EdgeSessions(Protocol):
+    """core/pusher/service.py implements this."""
+
+    registry: Registry
+    handlers: Handlers
+    traffic: defaultdict[str, AppTraffic]
+
+    def forget(self, session: EdgeSession) -> None: ...
+
+    def on_writable(self, session: EdgeSession) -> None: ...
+
+    def on_subscribed(self, session: EdgeSession, channel: bytes) -> None: ...
+
+    def on_cache_miss(self, session: EdgeSession, channel: bytes) -> None: ...

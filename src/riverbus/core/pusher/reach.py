@@ -1,0 +1,31 @@
+"""Notices that this node reaches no majority of its cluster any more. Then its pages are better off at another node.
+
+It asks shard 0 for a read barrier once a second: that takes the answers of a majority, and no entry in the log.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from riverbus.limits import PAGE_ALONE_S
+
+if TYPE_CHECKING:
+    from riverbus.core.ports.interfaces import Backend
+    from riverbus.messages import BusError
+
+
+class Reach:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._failures = 0  # failures in a row. They are counted, not timed: a stopped process has asked nobody.
+
+    @property
+    def is_alone(self) -> bool:
+        return self._failures >= PAGE_ALONE_S
+
+    def look(self) -> None:
+        """Call it once a second."""
+        self._backend.await_read_index((0,), self._on_answer)
+
+    def _on_answer(self, error: BusError | None) -> None:
+        self._failures = 0 if error is None else self._failures + 1

@@ -1,0 +1,224 @@
+"""The edge of a node: its apps, and all sessions of their pages.
+
+The world that runs the node calls `open` for a connection, and then the session's methods. The sessions share the
+fan-out, the turns and the memory budget of the node's Redis clients (core/sessions/registry.py).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, cast
+
+from msgspec.structs import asdict
+
+from riverbus import limits
+from riverbus.commands import Attend, Command, Dismiss, PagesLost
+from riverbus.core.access.logins import host_of
+from riverbus.core.model.counters import PAGES_FAST, PAGES_FULL
+from riverbus.core.pusher import client_events, subscribing
+from riverbus.core.pusher.counts import SubscriberCounts
+from riverbus.core.pusher.hooks import Hooks
+from riverbus.core.pusher.members import Presence
+from riverbus.core.pusher.rates import Rates
+from riverbus.core.pusher.reach import Reach
+from riverbus.core.pusher.resuming import NamedSession, Returns
+from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.sightings import Sightings
+from riverbus.core.pusher.tally import APP_PAGES, ARRIVALS, PAGES, Tally
+from riverbus.core.pusher.traffic import AppTraffic
+from riverbus.core.pusher.users import SignedIn
+from riverbus.core.pusher.wanted import hooks_wanted
+from riverbus.messages.pusher import USER_CHANNEL, App, ClientEvent, Failure, Join, Malformed, Ping, Pong, Quit, SignIn
+
+if TYPE_CHECKING:
+    from riverbus.core.model.presence import MemberChange
+    from riverbus.core.ports.interfaces import Output
+    from riverbus.core.pusher.ports import EdgeEncoder, Handlers
+    from riverbus.core.sessions.registry import Registry
+
+_LOOK_S = 1.0
+_MALFORMED = 4302  # the page may go on
+
+
+class Edge:
+    def __init__(self, registry: Registry, origin: int) -> None:
+        """`origin` is a random number of 64 bits: no two starts of nodes have the same."""
+        self.registry = registry
+        self.hooks = Hooks(registry)
+        self.sightings = Sightings(registry.backend, origin)
+        self.presence = Presence(registry, origin)
+        self.users = SignedIn(self.presence, registry.backend)
+        self.reach = Reach(registry.backend)
+        self.counts = SubscriberCounts(registry)
+        self.returns = Returns(registry, origin)
+        registry.applied.pages = self
+        self.apps: dict[str, App] = {}  # by key
+        self.traffic = defaultdict[str, AppTraffic](AppTraffic)  # by app id
+        self.sessions: dict[str, EdgeSession] = {}  # by socket id
+        registry.pages = self.sessions
+        self.handlers: Handlers = {
+            Join: partial(subscribing.join, self.presence),
+            Quit: partial(subscribing.quit_, self.presence),
+            SignIn: self.users.sign_in,
+            ClientEvent: partial(client_events.pass_on, self.sightings, self.presence),
+            Ping: lambda session, _: session.tell("pusher:pong", {}),
+            Pong: lambda session, _: session.on_pong(),
+            Malformed: lambda session, said: session.fail(Failure(_MALFORMED, said.reason)),
+        }
+        self._origin = origin
+        self._opened = 0
+        self.tally = Tally()
+        self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
+        self._line: deque[EdgeSession] = deque()  # the pages in the order in which they are looked at
+        self._is_looking = False
+
+    def configure(self, apps: Sequence[App]) -> None:
+        """Pages whose app is gone, disabled, or has other channels now, are sent away."""
+        self.apps = {app.key: app for app in apps}
+        self.hooks.configure(apps)
+        self.counts.configure(apps)
+        for session in list(self.sessions.values()):
+            if (refusal := self.refusal(session.app.key)) is not None:
+                session.fail(refusal)
+                continue
+            before, session.app = session.app, self.apps[session.app.key]
+            if (before.id, before.prefix) != (session.app.id, session.app.prefix):
+                session.app = before
+                session.fail(Failure(4200, "this app has other channels now"))
+            else:
+                self._catch_up(session, before)
+
+    def _catch_up(self, session: EdgeSession, before: App) -> None:
+        """The app may want to know now what it did not when the page subscribed."""
+        has_counts = session.app.has_counts and not before.has_counts
+        has_hooks = bool(hooks_wanted(session.app) & ~hooks_wanted(before)) and not session.is_mute
+        if not has_counts and not has_hooks:
+            return
+        own = session.app.prefix + USER_CHANNEL.encode()
+        for channel in session.subscribed["bus"]:
+            if session.member_of.get(channel) or channel.startswith(own):
+                continue
+            if has_counts:
+                self.counts.on_subscribed(session, channel)
+            if has_hooks:
+                self.presence.occupy(session, channel)
+
+    def status(self) -> dict[str, dict[str, int]]:
+        """The traffic of each configured app, by id."""
+        return {app.id: asdict(self.traffic[app.id]) for app in self.apps.values()}
+
+    def refusal(self, key: str) -> Failure | None:
+        """Why nobody can connect by this key, or None."""
+        if (app := self.apps.get(key)) is None:
+            return Failure(4001, "there is no app with this key")
+        if not app.is_enabled:
+            return Failure(4003, "this app is disabled")
+        return Failure(4100, "this node reaches no majority of its cluster") if self.reach.is_alone else None
+
+    def crowd(self, app: App, address: str, pages_max: int) -> Failure | None:
+        """Why there is no place for one more page now, or None. pusher-js comes back, perhaps to another node."""
+        others = self.tally.of_others
+        if len(self.sessions) + others(PAGES) >= pages_max:
+            return self._no_place(PAGES_FULL, address, "this node is at its connection limit")
+        if app.pages_max and self.traffic[app.id].connected + others(APP_PAGES, app.id) >= app.pages_max:
+            return self._no_place(PAGES_FULL, address, "this app is at its connection limit on this node")
+        who = f"{app.key} {host_of(address)}"
+        if self._arrivals.is_over(who, app.pages_per_second, self.registry.backend.time()):
+            return self._no_place(PAGES_FAST, address, "too many new connections from this address")
+        return None
+
+    def _no_place(self, reason: str, address: str, text: str) -> Failure:
+        self.registry.counters.drop(reason, address)
+        return Failure(4100, text)
+
+    def open(
+        self,
+        output: Output,
+        encoders: tuple[EdgeEncoder, EdgeEncoder],
+        app: App,
+        address: str,
+        *,
+        page: str = "",
+        is_mute: bool = False,
+    ) -> EdgeSession:
+        """A page has connected. See `EdgeSession` for the arguments. One that has a name resumes by it."""
+        self._opened += 1
+        socket_id = f"{self._origin}.{self._opened}"
+        known = self, self._opened, output, encoders, app, socket_id, address, is_mute
+        session = NamedSession(self.returns, app.prefix + page.encode(), *known) if page else EdgeSession(*known)
+        self.sessions[socket_id] = session
+        self._count(session, 1)
+        session.traffic.opened += 1
+        self._line.append(session)
+        if not self._is_looking:
+            self._look()
+        return session
+
+    def forget(self, session: EdgeSession) -> None:
+        """EdgeSession.on_end calls this."""
+        del self.sessions[session.socket_id]
+        self._count(session, -1)
+        self.presence.on_end(session)
+        self.users.on_end(session)
+
+    def _count(self, session: EdgeSession, more: int) -> None:
+        session.traffic.connected += more
+        self.tally.note(PAGES, "", more)
+        self.tally.note(APP_PAGES, session.app.id, more)
+
+    def on_writable(self, session: EdgeSession) -> None:
+        """EdgeSession.on_writable calls this."""
+        if session.missed_members:
+            self.users.on_writable(session)
+            self.presence.on_writable(session)
+
+    def on_subscribed(self, session: EdgeSession, channel: bytes) -> None:
+        """A page has subscribed to a channel without members."""
+        self.presence.occupy(session, channel)
+        self.counts.on_subscribed(session, channel)
+
+    def on_cache_miss(self, session: EdgeSession, channel: bytes) -> None:
+        """A page has subscribed to a cache channel that has no event. Its app may want to send one."""
+        self.sightings.on_cache_miss(session, channel)
+
+    # --- the log has something for pages (PagesOfNode) ----------------------------------------------------------------
+
+    def on_write(self, command: Command, outcome: object) -> None:
+        if isinstance(command, Attend):
+            changes = cast("list[MemberChange]", outcome)
+            self.presence.on_attend(command, changes)
+            self.users.on_changes(changes)
+        elif isinstance(command, Dismiss):
+            self.users.on_dismiss(command)
+        elif isinstance(command, PagesLost):
+            self.returns.on_lost(command)
+        self.hooks.look()
+
+    def on_state_replaced(self, shard: int) -> None:
+        self.presence.on_state_replaced(shard)
+        self.users.on_state_replaced(shard)
+
+    # --- silent pages -------------------------------------------------------------------------------------------------
+
+    def _look(self) -> None:
+        """Once a second, look at some of the pages, so that each has its turn every PAGE_LOOK_S."""
+        backend, line = self.registry.backend, self._line
+        now = backend.time()
+        self._is_looking = bool(self.sessions) or self.reach.is_alone or self.returns.is_busy
+        if self._is_looking:
+            backend.schedule(now + _LOOK_S, self._look)
+            self.reach.look()
+            self.counts.look()
+            self.returns.look(now)
+        if self.reach.is_alone:
+            staying = [session for session in self.sessions.values() if not session.is_closing]
+            for session in staying[: len(self.sessions) // limits.PAGE_LEAVE_S + 1]:
+                session.fail(Failure(4200, "this node reaches no majority of its cluster"))
+        for _ in range(len(line) // limits.PAGE_LOOK_S + 1 if line else 0):
+            session = line.popleft()
+            if session.is_closed or session.is_closing:
+                continue
+            line.append(session)
+            session.look(now)

@@ -1,0 +1,203 @@
+"""A browser's connection, or that of another client of the Pusher protocol or of an event stream.
+
+It is a subscriber like a Redis client (core/delivery/subscriber.py): events reach it by the same fan-out, and one that
+reads too slowly reads on from the channels' windows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from riverbus import limits
+from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.journal.notes import Party
+from riverbus.core.model.counters import PAGE_SILENT
+from riverbus.core.pusher.rates import NOTHING
+from riverbus.messages import Message
+from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Said, SparingFrames, Told
+
+if TYPE_CHECKING:
+    from riverbus.core.ports.interfaces import Output
+    from riverbus.core.pusher.ports import EdgeEncoder, EdgeSessions
+    from riverbus.messages import MessageId
+
+_POSTPONED_MAX = 4  # further client events don't wait for a subscription
+
+
+class EdgeSession(Subscriber):
+    """Made by `Edge.open`. The front calls `handle`, and the methods that it calls of any subscriber."""
+
+    __slots__ = (
+        "app",
+        "edge",
+        "encoder",
+        "encoders",
+        "heard_at",
+        "is_joining",
+        "is_let_in",
+        "is_mute",
+        "is_pinged",
+        "joining",
+        "member_of",
+        "missed_members",
+        "postponed",
+        "second",
+        "signed_in",
+        "socket_id",
+        "sockets",
+        "traffic",
+        "watched",
+    )
+
+    def __init__(
+        self,
+        edge: EdgeSessions,
+        id_: int,
+        output: Output,
+        encoders: tuple[EdgeEncoder, EdgeEncoder],
+        app: App,
+        socket_id: str,
+        address: str,
+        is_mute: bool = False,
+    ) -> None:
+        """`encoders`: without events' ids, and with them for a page that resumes. `is_mute`: it only listens."""
+        super().__init__(edge.registry, id_, output, encoders[0], address)
+        self.edge = edge
+        self.encoders = encoders
+        self.encoder = encoders[0]
+        self.app = app
+        self.traffic = edge.traffic[app.id]
+        self.socket_id = socket_id
+        self.sockets = {socket_id}  # also the page's earlier sockets: an event may be for all but one socket
+        self.heard_at = self.backend.time()
+        self.is_let_in = False  # it was let into a channel for which its app's backend has signed
+        self.joining: dict[
+            bytes, tuple[Join, Callable[[list[Message]], None]]
+        ] = {}  # these wait for the disk, in order
+        self.is_joining = False  # a task works on them
+        self.postponed: tuple[ClientEvent, ...] = ()  # these wait for that task
+        self.is_mute = is_mute
+        self.is_pinged = False  # it was pinged, and has not answered yet
+        self.signed_in: tuple[bytes, bytes] | None = None  # the id and info of its user, as a member has them
+        self.watched: tuple[str, ...] = ()  # the page is told when these users come and go
+        self.member_of: dict[bytes, bytes] = {}  # its user in each presence channel, also in one that it waits for
+        # Channels in which the page missed a change of members, as its socket was full. An empty name stands for the
+        # watchlist.
+        self.missed_members: dict[bytes, None] = {}
+        self.second = NOTHING  # counts its client events
+
+    @property
+    def party(self) -> Party:
+        party = super().party
+        party.is_page, party.name, party.user = True, self.socket_id, self.app.id
+        return party
+
+    @property
+    def manner(self) -> tuple[str, float]:
+        return "", self.backend.time() - self.heard_at
+
+    @property
+    def message_bytes_max(self) -> int:
+        """The largest message that the page may send. Only a page that a backend has signed for may send events."""
+        return limits.PAGE_MESSAGE_BYTES_MAX + (self.app.data_max if self.is_let_in else 0)
+
+    def greet(self, more: Mapping[str, object]) -> None:
+        """`more` is for pages that know what it means."""
+        about = {"socket_id": self.socket_id, "activity_timeout": limits.PAGE_ACTIVITY_S}
+        self.tell("pusher:connection_established", {**about, **more})
+
+    def handle(self, messages: Sequence[Said]) -> None:
+        """Handles the client's messages in order. A control frame has none, but shows that the client is alive."""
+        self.traffic.received_messages += len(messages)
+        self.heard_at = self.backend.time()
+        self.is_pinged = False
+        for message in messages:
+            if self.is_closed or self.is_closing:
+                return
+            if self.is_joining and type(message) is ClientEvent and len(self.postponed) < _POSTPONED_MAX:
+                self.postponed += (message,)
+                continue
+            if self.postponed:
+                self.handle_postponed()
+            self.edge.handlers[type(message)](self, message)
+
+    def handle_postponed(self) -> None:
+        """Client events follow the subscriptions that were sent before them."""
+        events, self.postponed = self.postponed, ()
+        for event in events:
+            if not self.is_closed and not self.is_closing:
+                self.edge.handlers[ClientEvent](self, event)
+
+    def give_ids(self) -> None:
+        """From now on events carry their ids."""
+        if self.encoder is not self.encoders[1]:
+            self.encoder = self.encoders[1]
+            self.write_with(self.encoder)
+
+    def look(self, now: float) -> None:
+        """Called every PAGE_LOOK_S. Ask a silent page whether it still lives; without an answer, let it go."""
+        silent_s = now - self.heard_at
+        if self.is_mute:
+            if silent_s >= limits.PAGE_LOOK_S:
+                self.heard_at = now
+                self.send(self.encoder.keepalive())
+        elif silent_s >= limits.PAGE_SILENT_S and not self.is_pinged:
+            self.is_pinged = True
+            self.ping()
+        elif silent_s >= limits.PAGE_SILENT_S + limits.PAGE_ANSWER_S:
+            self.count_drop(PAGE_SILENT)
+            self.fail(Failure(4201, "there was no answer to a ping"))
+
+    # --- for pages that resume by a name (resuming.py) -----------------------------------------------------------------
+
+    def on_pong(self) -> None:
+        """The page has answered a ping."""
+
+    def missed_since(self, channel: bytes) -> MessageId | None:
+        """Where a page that subscribes goes on, if it had the channel before."""
+        return None
+
+    # --- what the page gets -------------------------------------------------------------------------------------------
+
+    def tell(self, event: str, data: object, channel: str | None = None, id_: MessageId | None = None) -> None:
+        self.send(self.encoder.tell(Told(event, data, channel, id_)))
+
+    def ping(self) -> None:
+        """A silent client also gets a ping frame: some libraries, such as Pusher's for iOS, answer nothing else."""
+        if self.is_pinged:
+            self.send(self.encoder.keepalive())
+        self.tell("pusher:ping", {})
+
+    def fail(self, failure: Failure) -> None:
+        """Tells the page about a failure. Some codes end the connection."""
+        self.send(self.encoder.fail(failure))
+        self.is_closing = self.is_closing or failure.is_final
+
+    def send(self, frame: bytes) -> None:
+        if not self.is_closed and not self.is_closing:
+            self.outbox.add(frame)
+            self.mark_dirty()
+
+    def take_output(self) -> bytes:
+        outbox = self.outbox
+        unsent = outbox.unsent
+        if len(unsent) == 1 and type(unsent[0]) is bytes and not self.is_blocked and not self.wants_room:
+            output = unsent.pop()  # the usual case without further calls, which are a twentieth of a delivery
+            outbox.is_dirty, outbox.unsent_bytes, size = False, 0, len(output)
+            self.taken_bytes += size
+            self.traffic.sent_bytes += size
+            return output
+        for at, data in enumerate(unsent):
+            if type(data) is SparingFrames:
+                unsent[at] = data.without(self.sockets)
+        output = super().take_output()
+        self.traffic.sent_bytes += len(output)
+        return output
+
+    def on_writable(self) -> None:
+        super().on_writable()
+        self.edge.on_writable(self)
+
+    def on_end(self) -> None:
+        self.edge.forget(self)

@@ -1,0 +1,129 @@
+"""Writes hooks for what this node's pages do: they send events to each other, or find a cache channel empty.
+
+The log has it first, then pages are told. So the app's webhook hears of every event that a page got, even if a node
+dies. A shard gets one operation at a time, with all that has gathered meanwhile. If nobody knows how it ended, it is
+written again with the same number, which the log takes once. What the log does not take in time is given up, and so is
+what is more than webhooks could take: then no page hears of it either.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from riverbus import limits
+from riverbus.commands import Hook, HooksSeen, QueueHooks
+from riverbus.core.model.levels import AT_HOME
+from riverbus.core.pusher.rates import NOTHING, spend
+from riverbus.core.pusher.subscribing import CACHE_MISS
+from riverbus.core.pusher.wanted import wants
+from riverbus.core.pusher.writing import write
+from riverbus.messages import MessageId, NotAccepted
+
+if TYPE_CHECKING:
+    from riverbus.core.ports.interfaces import Backend
+    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.messages import BusError
+
+_RETRY_S = 0.2
+
+
+class _Sighting(NamedTuple):
+    hook: Hook
+    told: Callable[[bool], None]
+    at: float
+
+
+class Sightings:
+    def __init__(self, backend: Backend, origin: int) -> None:
+        """`origin` names this life of the node in the log."""
+        self._backend = backend
+        self._origin = origin
+        self._gathered: defaultdict[int, deque[_Sighting]] = defaultdict(deque)  # by shard
+        self._writing: dict[int, tuple[int, list[_Sighting]]] = {}  # by shard: the write's number and its hooks
+        self._sequence = 0
+        self._second = NOTHING  # counts the KiB of hooks in the present second
+        self._missed: dict[bytes, float] = {}  # by channel: no other hook for a miss until then
+        # By channel: the calls to make once the log has the hook.
+        self._missing: dict[bytes, list[Callable[[], None]]] = {}
+
+    def add(self, hook: Hook, told: Callable[[bool], None]) -> bool:
+        """Adds a hook. `told` is called once, in a later turn, with whether the log has it.
+
+        Returns False if there are too many hooks. Then `told` is not called.
+        """
+        now = self._backend.time()
+        second = spend(self._second, limits.HOOKS_SEEN_PER_SECOND, now, 1 + len(hook.more) // limits.KIB)
+        if second is None:
+            return False
+        self._second = second
+        shard = self._backend.shard_of(hook.channel)
+        self._gathered[shard].append(_Sighting(hook, told, now))
+        if shard not in self._writing:
+            self._begin(shard)
+        return True
+
+    def on_cache_miss(self, session: EdgeSession, channel: bytes) -> None:
+        """The page has subscribed to a cache channel that has no event. Many may do so at once: one hook tells it."""
+        now, name = self._backend.time(), channel[len(session.app.prefix) :].decode()
+        if now < self._missed.get(channel, 0.0) or not wants(session.app, "cache_miss", channel):
+            session.tell(CACHE_MISS, {}, name)
+            return
+        read = partial(self._backend.history.last_id, channel)
+        last = read()  # the subscription has just made the channel resident
+
+        def tell(latest: MessageId) -> None:
+            if channel in session.subscribed["bus"] and latest == last:
+                session.tell(CACHE_MISS, {}, name)
+
+        waiting = self._missing.setdefault(channel, [])
+        waiting.append(partial(session.registry.reads.call, read, tell, session.on_unreadable, is_patient=True))
+        if len(waiting) == 1 and not self.add(Hook("cache_miss", channel), partial(self._on_miss_told, channel)):
+            self._on_miss_told(channel, is_known=False)
+
+    def _on_miss_told(self, channel: bytes, is_known: bool) -> None:
+        now = self._backend.time()
+        if is_known:
+            self._missed = {name: until for name, until in self._missed.items() if until > now}
+            self._missed[channel] = now + limits.CACHE_MISS_S
+        for tell in self._missing.pop(channel):
+            tell()
+
+    # --- to the log ---------------------------------------------------------------------------------------------------
+
+    def _begin(self, shard: int) -> None:
+        gathered, size = self._gathered[shard], 0
+        some: list[_Sighting] = []
+        while gathered and len(some) < limits.ATTEND_MAX and size < limits.ENTRY_BYTES_TARGET // 2:
+            some.append(gathered.popleft())
+            size += len(some[-1].hook.more)
+        if some:
+            self._sequence += 1
+            self._writing[shard] = self._sequence, some
+            self._write(shard)
+
+    def _write(self, shard: int) -> None:
+        sequence, some = self._writing[shard]
+        hooks = tuple([each.hook for each in some])
+        is_known = self._backend.view.levels[shard] >= AT_HOME
+        command = HooksSeen(self._origin, sequence, hooks) if is_known else QueueHooks(hooks)
+        write(self._backend, shard, command, partial(self._on_written, shard))
+
+    def _on_written(self, shard: int, error: BusError | None) -> None:
+        """A write has ended. The next step waits for a later turn, because an entry may be applied just now."""
+        now, oldest = self._backend.time(), self._writing[shard][1][0].at
+        counts_once = self._backend.view.levels[shard] >= AT_HOME
+        can_repeat = isinstance(error, NotAccepted) or (error is not None and counts_once)
+        if can_repeat and now - oldest < limits.PAGE_JOIN_S:
+            self._backend.schedule(now + _RETRY_S, partial(self._write, shard))
+        else:
+            self._backend.schedule(now, partial(self._settle, shard, error is None))
+
+    def _settle(self, shard: int, is_known: bool) -> None:
+        _, some = self._writing.pop(shard)
+        for each in some:
+            each.told(is_known)
+        if shard not in self._writing:
+            self._begin(shard)

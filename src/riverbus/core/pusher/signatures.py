@@ -1,0 +1,71 @@
+"""Checks that a sender knows an app's secret: HMAC-SHA256 in hex, compared in constant time.
+
+https://pusher.com/docs/channels/library_auth_reference/auth-signatures/
+https://pusher.com/docs/channels/library_auth_reference/rest-api/#authentication
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from hashlib import md5
+
+from riverbus.messages.pusher import App
+
+TIMESTAMP_APART_S = 600
+
+
+def sign(secret: str, text: str) -> str:
+    mac = _keyed(secret).copy()
+    mac.update(text.encode())
+    return mac.hexdigest()
+
+
+@lru_cache(maxsize=1024)
+def _keyed(secret: str) -> hmac.HMAC:
+    """Setting up a key takes OpenSSL longer than signing a request."""
+    return hmac.new(secret.encode(), digestmod="sha256")
+
+
+def is_signed(app: App, signature: str, text: str) -> bool:
+    """Is the text signed with the present secret, or with the old one while the secret is being changed?"""
+    given = signature.encode()
+    matches = [hmac.compare_digest(sign(secret, text).encode(), given) for secret in app.secrets]
+    return True in matches
+
+
+def is_authorized(app: App, auth: str, text: str) -> bool:
+    """`auth` is `KEY:signature`, as an app's backend gives it to a page."""
+    key, _, signature = auth.partition(":")
+    return key == app.key and is_signed(app, signature, text)
+
+
+def request_refusal(app: App, method: str, paths: Sequence[str], query: Mapping[str, str], now_s: float) -> str | None:
+    """Why a request of a backend is not believed, or None. `query` has names in lower case, and unescaped values.
+
+    The body's digest is one of the signed values. So a stranger is refused before his body is read.
+
+    `paths` are the spellings of the request's path that a library may have signed, the usual one first.
+    """
+    for name in ("auth_key", "auth_timestamp", "auth_signature"):
+        if name not in query:
+            return f"the query has no {name}"
+    if query["auth_key"] != app.key:
+        return "auth_key is not this app's key"
+    timestamp = query["auth_timestamp"]
+    if not timestamp.isdecimal() or abs(int(timestamp[:20]) - now_s) > TIMESTAMP_APART_S:
+        return f"auth_timestamp is more than {TIMESTAMP_APART_S} s apart from this node's clock"
+    signed = "&".join([f"{name}={query[name]}" for name in sorted(query) if name != "auth_signature"])
+    for path in paths:
+        if is_signed(app, query["auth_signature"], f"{method}\n{path}\n{signed}"):
+            return None
+    text = f"{method}\n{paths[0]}\n{signed}"
+    return f"auth_signature is not that of {text!r}"
+
+
+def is_signed_body(query: Mapping[str, str], body: bytes | bytearray) -> bool:
+    """Does the body match the digest of a request whose signature is right? An empty body needs no digest."""
+    if not body and "body_md5" not in query:
+        return True
+    return query.get("body_md5", "").lower() == md5(body, usedforsecurity=False).hexdigest()

@@ -1,0 +1,228 @@
+"""Which channels a page may subscribe to, and how a subscription begins.
+
+The first frames come in this order: `subscription_succeeded`; in a cache channel its newest event, or `cache_miss`;
+a gap if the client asks for more history than it may get; what it has missed; then live events.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING
+
+from riverbus import limits
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import MEMBERS_FULL, PAGE_UNSIGNED
+from riverbus.core.model.rules import NONE
+from riverbus.core.ports.queries import PresenceMembers
+from riverbus.core.pusher.signatures import is_authorized
+from riverbus.messages import ID_MIN, Kind, Message, MessageId
+from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Quit, Told
+
+if TYPE_CHECKING:
+    from riverbus.core.pusher.members import Presence
+    from riverbus.core.pusher.session import EdgeSession
+
+SUCCEEDED, FAILED, CACHE_MISS = (
+    "pusher_internal:subscription_succeeded",
+    "pusher:subscription_error",
+    "pusher:cache_miss",
+)
+NO_NAME = f"a channel's name has 1 to {limits.PAGE_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
+HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
+_PRESENCE = "presence-"
+_PRIVATE = ("private-", _PRESENCE)
+_CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
+
+
+def join(presence: Presence, session: EdgeSession, wanted: Join) -> None:
+    name = wanted.channel
+    channel = session.app.prefix + name.encode()
+    if (refusal := _refusal(session, wanted, channel)) is not None:
+        refuse(session, name, *refusal)
+        return
+    session.registry.fanout.spill()
+    if name.startswith(_PRESENCE):
+        enter = partial(presence.join, session, wanted, channel)
+        enter() if channel in session.member_of else with_history(session, wanted, channel, lambda _: enter())
+    elif channel in session.subscribed["bus"]:
+        session.tell(SUCCEEDED, {}, name)
+    elif name.startswith(USER_CHANNEL):
+        begin(session, wanted, channel)
+    else:
+        begin(session, wanted, channel, partial(session.edge.on_subscribed, session, channel))
+
+
+def refuse(session: EdgeSession, name: str, error: str, status: int) -> None:
+    kind = "AuthError" if status == 401 else "LimitReached"
+    if status != 400:
+        session.counters.drop(PAGE_UNSIGNED if status == 401 else MEMBERS_FULL, session.label)
+    session.tell(FAILED, {"type": kind, "error": error, "status": status}, name)
+
+
+class Answer:
+    """The answer to a subscription. It is encoded once for all pages that get the same answer."""
+
+    __slots__ = ("_frames", "_said")
+
+    def __init__(self, said: object) -> None:
+        self._said = said
+        self._frames: dict[str, tuple[MessageId, bytes]] = {}  # by encoder: the last place, and the frame with it
+
+    def give(self, session: EdgeSession, name: str, place: MessageId) -> None:
+        """Sends the answer. `place` is for pages that resume."""
+        known, frame = self._frames.get(session.encoder.key, (None, b""))
+        if known != place:
+            frame = session.encoder.tell(Told(SUCCEEDED, self._said, name, place))
+            self._frames[session.encoder.key] = place, frame
+        session.send(frame)
+
+
+def begin(session: EdgeSession, wanted: Join, channel: bytes, then: Callable[[], None] = lambda: None) -> None:
+    """Subscribes a client that is allowed to, as soon as the history that it needs is available."""
+
+    def start(recent: list[Message]) -> None:
+        confirm(session, wanted, channel, recent, Answer({}))
+        then()
+
+    with_history(session, wanted, channel, start)
+
+
+def with_history(session: EdgeSession, wanted: Join, channel: bytes, start: Callable[[list[Message]], None]) -> None:
+    """Calls `start` with the recent events, once `confirm` needs no disk. A page has one read under way at most."""
+    session.joining[channel] = wanted, start
+    if not session.is_joining:
+        session.is_joining = True
+        session.registry.reads.drive(_join_all(session))
+
+
+def _join_all(session: EdgeSession) -> Task[None]:
+    reads, joining = session.registry.reads, session.joining
+    try:
+        while joining and not session.is_closed:
+            channel, waiting = next(iter(joining.items()))
+            wanted, start = waiting
+            recent = yield from fetching(
+                reads.volume, partial(_recent_events, session, wanted, channel), is_patient=True
+            )
+            if joining.get(channel) is waiting and not session.is_closed:
+                del joining[channel]
+                start(recent)
+    except OSError as error:
+        session.on_unreadable(reads.report(error))
+    joining.clear()
+    session.is_joining = False
+    session.handle_postponed()
+
+
+def _recent_events(session: EdgeSession, wanted: Join, channel: bytes) -> list[Message]:
+    """The events that decide where a subscription starts, newest first."""
+    session.backend.history.last_id(channel)  # makes the channel resident
+    if wanted.channel.startswith(_PRESENCE):  # ... and at a gateway its members
+        session.backend.query(session.backend.shard_of(channel), PresenceMembers(channel))
+    if wanted.since and isinstance(wanted.since, int):
+        return session.backend.history.newest(channel, min(wanted.since, HISTORY_EVENTS_MAX + 1))
+    return session.backend.history.newest(channel, 1) if not wanted.since and _CACHE.match(wanted.channel) else []
+
+
+def confirm(session: EdgeSession, wanted: Join, channel: bytes, recent: list[Message], answer: Answer) -> None:
+    """Sends the answer, and starts the subscription."""
+    name, since = wanted.channel, wanted.since
+    session.registry.fanout.spill()
+    if since is not None:
+        session.give_ids()
+    if len(session.sockets) <= 2 * limits.PAGE_SOCKETS_MAX:  # an honest page names the same ones each time
+        was = wanted.was[-limits.PAGE_SOCKETS_MAX :]
+        session.sockets.update([socket for socket in was if len(socket) <= limits.PAGE_SOCKET_LENGTH_MAX])
+    last = start = session.backend.history.last_id(channel)
+    cached: Message | None = None
+    if session.backend.view.rule_of(channel).durability != NONE:
+        if since:
+            start = _start(recent, last, since)
+        elif recent:
+            cached = recent[0]
+            start = cached.id.previous()
+        if since is None and (missed := session.missed_since(channel)) is not None:
+            start = min(start, missed)
+    # If the connection ends before what was missed has arrived, the page comes back with this id.
+    answer.give(session, name, start)
+    if len(recent) > HISTORY_EVENTS_MAX:
+        session.send(session.encoder.gap("bus", channel, None, ID_MIN, start))
+    session.subscribe("bus", channel)
+    session.is_let_in = session.is_let_in or name.startswith(_PRIVATE)
+    if cached is not None and start == cached.id.previous() and _may_spare(session, cached):
+        # The page spared itself an event that it knew. It has left the channel since, and may not know it any more.
+        session.send(bytes(session.encoder.deliver("bus", channel, None, cached.id, [cached.body])))
+    elif start != last:
+        session.need_catch_up().restart(("bus", channel, None), start)
+        session.want_turn()
+    elif not since and _CACHE.match(name):
+        session.edge.on_cache_miss(session, channel)
+
+
+def _may_spare(session: EdgeSession, message: Message) -> bool:
+    """False: the page gets it also by reading the history."""
+    is_event = message.kind in (Kind.PUBLISH, Kind.SPUBLISH)
+    return is_event and any(socket.encode() in message.body for socket in session.sockets)
+
+
+def _refusal(session: EdgeSession, wanted: Join, channel: bytes) -> tuple[str, int] | None:
+    """The reason and its HTTP status."""
+    name, app = wanted.channel, session.app
+    if name.startswith(USER_CHANNEL):
+        is_own = session.signed_in is not None and name == USER_CHANNEL + session.signed_in[0].decode()
+        return None if is_own else (f"only clients that are signed in as this user may subscribe to {name}", 401)
+    if CHANNEL_NAME.fullmatch(name) is None:
+        return NO_NAME, 400
+    if name.startswith(_PRIVATE):
+        texts = _signed_texts(session.socket_id, wanted)
+        if not any(is_authorized(app, wanted.auth, text) for text in texts):
+            return f"auth is not the signature of {texts[0]} by this app's secret", 401
+    held = session.subscribed["bus"]
+    if len(held) + len(session.joining) >= limits.PAGE_CHANNELS_MAX and channel not in held:
+        return f"a client may subscribe to {limits.PAGE_CHANNELS_MAX} channels", 413
+    return None
+
+
+def _signed_texts(socket_id: str, wanted: Join) -> list[str]:
+    """What the backend may have signed. Mobile clients send an empty `channel_data` where it has signed none."""
+    bare = f"{socket_id}:{wanted.channel}"
+    if wanted.channel_data:
+        return [f"{bare}:{wanted.channel_data}"]
+    return [bare] if wanted.channel_data is None else [bare, f"{bare}:"]
+
+
+def stream_refusal(app: App, name: str, query: Mapping[str, str], now_s: float) -> tuple[str, int] | None:
+    """Why an event stream can't begin, and the HTTP status. For a private channel, the URL has a signature."""
+    if CHANNEL_NAME.fullmatch(name) is None:
+        return NO_NAME, 400
+    if name.startswith(_PRIVATE):
+        expires = query.get("expires", "")
+        if not is_authorized(app, query.get("auth", ""), f"sse:{expires}:{name}"):
+            return f"auth is not the signature of sse:{expires}:{name} by this app's secret", 401
+        if not expires.isdecimal() or int(expires[:20]) < now_s:
+            return "auth has expired: ask for a new one", 401
+    return None
+
+
+def _start(recent: list[Message], last: MessageId, since: MessageId | int) -> MessageId:
+    """The id behind which the subscription begins.
+
+    One that this node doesn't know yet stays as it is: the page had it from a node that is ahead.
+    """
+    if isinstance(since, MessageId):
+        return since
+    return recent[:HISTORY_EVENTS_MAX][-1].id.previous() if recent else last
+
+
+def quit_(presence: Presence, session: EdgeSession, wanted: Quit) -> None:
+    channel = session.app.prefix + wanted.channel.encode()
+    session.registry.fanout.spill()
+    session.joining.pop(channel, None)
+    session.unsubscribe("bus", channel)
+    if not wanted.channel.startswith(USER_CHANNEL):  # a page that leaves its user's channel is still online
+        presence.quit(session, channel)
+    if session.catch_up is not None:
+        session.catch_up.forget("bus", {channel})

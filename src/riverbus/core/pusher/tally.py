@@ -1,0 +1,108 @@
+"""Makes a limit hold for all workers of a node together.
+
+Each worker notes in its `Tally` what its clients take and give back, and tells the node before it answers them. The
+node's `Pool` passes that on to the other workers, at the latest ahead of their next connection. So a limit is exact
+for clients that come one after the other, and those that come at the same moment may pass it.
+
+What is held, such as a connection, counts until it is given back or its worker ends. What is spent goes into the other
+workers' rates, as if their own clients had spent it. In a process that serves alone, a tally notes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TypeAlias
+
+# What is counted, and by whom. These are held:
+CLIENTS = 0  # Redis connections
+HOST_CLIENTS = 1  # by host
+PAGES = 2
+APP_PAGES = 3  # by the app's id
+MEMORY = 4  # bytes (core/sessions/client_memory.py)
+# These are spent:
+ARRIVALS = 5  # pages, by the app's key and the host
+EVENTS = 6  # by the app's id
+USER_COMMANDS = 7  # by user
+USER_BYTES = 8
+
+Row: TypeAlias = tuple[int, str, int]  # what, by whom, and how much more
+
+
+class Amounts(dict[tuple[int, str], int]):
+    """It has no zeros."""
+
+    def add(self, what: int, who: str, more: int) -> None:
+        if count := self.pop((what, who), 0) + more:
+            self[what, who] = count
+
+    def take(self) -> list[Row]:
+        rows = [(what, who, count) for (what, who), count in self.items()]
+        self.clear()
+        return rows
+
+
+class Tally:
+    def __init__(self) -> None:
+        self.is_shared = False
+        self.news = Amounts()  # what the others don't know yet
+        self.spenders: dict[int, Callable[[str, int, float], object]] = {}  # they get who, how much, and the time
+        self._others = Amounts()
+        self._memory_bytes = 0
+
+    def note(self, what: int, who: str, more: int) -> None:
+        if self.is_shared:
+            self.news.add(what, who, more)
+
+    def of_others(self, what: int, who: str = "") -> int:
+        return self._others.get((what, who), 0)
+
+    def learn(self, rows: Iterable[Row], now: float) -> None:
+        for what, who, more in rows:
+            if what <= MEMORY:
+                self._others.add(what, who, more)
+            elif (spend := self.spenders.get(what)) is not None:
+                spend(who, more, now)
+
+    def share_memory(self, held_bytes: int, budget_bytes: int, processes: int) -> int:
+        """Notes how much this process holds, and returns its budget: what the others leave, or else an equal part."""
+        self.note(MEMORY, "", held_bytes - self._memory_bytes)
+        self._memory_bytes = held_bytes
+        return max(budget_bytes - self.of_others(MEMORY), budget_bytes // processes)
+
+
+class Account:
+    """What the node keeps for one tally."""
+
+    def __init__(self) -> None:
+        self.held = Amounts()
+        self.news = Amounts()  # what it doesn't know yet
+
+    def forget_spent(self) -> None:
+        """For a worker that does not listen: old rates are of no use, and would pile up."""
+        self.news = Amounts({key: count for key, count in self.news.items() if key[0] <= MEMORY})
+
+
+class Pool:
+    def __init__(self) -> None:
+        self._accounts: list[Account] = []
+
+    def join(self) -> Account:
+        account = Account()
+        for other in self._accounts:
+            for (what, who), count in other.held.items():
+                account.news.add(what, who, count)
+        self._accounts.append(account)
+        return account
+
+    def leave(self, account: Account) -> None:
+        self.tell(account, [(what, who, -count) for (what, who), count in account.held.items()])
+        self._accounts.remove(account)
+
+    def tell(self, account: Account, rows: Iterable[Row]) -> None:
+        """The news of this account's tally."""
+        for what, who, more in rows:
+            if what <= MEMORY:
+                account.held.add(what, who, more)
+            for other in self._accounts:
+                if other is not account:
+                    other.news.add(what, who, more)

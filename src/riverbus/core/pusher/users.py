@@ -1,0 +1,165 @@
+"""Users who sign in: their backend reaches them on whatever page they are, and they see which others are online.
+
+A user is online while the log has one of the user's pages in the user's own channel, `#server-to-user-ID`. members.py
+does that work: so the user stays for the app's grace, and a dead node's users go as its members do. Only the user's own
+pages may subscribe to it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from riverbus import limits
+from riverbus.commands import Dismiss
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import PAGE_UNSIGNED
+from riverbus.core.ports.queries import PresenceMembers
+from riverbus.core.pusher.member_info import member_of
+from riverbus.core.pusher.signatures import is_authorized
+from riverbus.core.pusher.writing import write
+from riverbus.messages.pusher import USER_CHANNEL, Failure, SignIn, decode_json
+
+if TYPE_CHECKING:
+    from riverbus.core.model.presence import MemberChange
+    from riverbus.core.ports.interfaces import Backend, Done
+    from riverbus.core.pusher.members import Presence
+    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.messages.pusher import App
+
+_REFUSED, _TOO_MANY = 4009, 4302
+_USER = b""  # the only member of a user's channel
+WATCHLIST = "pusher_internal:watchlist_events"
+
+
+class _SignedUser(msgspec.Struct):
+    """`user_data`, as an app's backend signs it."""
+
+    id: int | str
+    user_info: msgspec.Raw = msgspec.Raw(b"null")
+    watchlist: tuple[int | str, ...] | None = None
+
+
+_signed = msgspec.json.Decoder(_SignedUser)
+
+
+def channel_of(app: App, user: str) -> bytes:
+    return app.prefix + USER_CHANNEL.encode() + user.encode()
+
+
+class SignedIn:
+    def __init__(self, presence: Presence, backend: Backend) -> None:
+        self._presence = presence
+        self._backend = backend
+        self._watchers: defaultdict[bytes, dict[EdgeSession, str]] = defaultdict(dict)  # by the watched user's channel
+
+    def sign_in(self, session: EdgeSession, said: SignIn) -> None:
+        """A refused page goes on without a user."""
+        if not is_authorized(session.app, said.auth, f"{session.socket_id}::user::{said.user_data}"):
+            session.counters.drop(PAGE_UNSIGNED, session.label)
+            session.fail(Failure(_REFUSED, "auth is not the signature of user_data by this app's secret", stays=True))
+            return
+        try:
+            signed = decode_json(_signed, said.user_data)
+            member = member_of(signed.id, signed.user_info)
+        except (ValueError, RecursionError) as error:
+            session.fail(Failure(_REFUSED, f"user_data: {error}", stays=True))
+            return
+        user = member[0].decode()
+        if session.signed_in is not None and session.signed_in[0] != member[0]:
+            session.fail(Failure(_REFUSED, "this client is signed in as another user", stays=True))
+            return
+        session.tell("pusher:signin_success", {"user_data": said.user_data})
+        if session.signed_in is None:
+            session.signed_in = member
+            self._presence.hold(session, channel_of(session.app, user), _USER)
+            self._watch(session, list(map(str, signed.watchlist or ())))
+
+    # --- who is online ------------------------------------------------------------------------------------------------
+
+    def _watch(self, session: EdgeSession, users: Sequence[str]) -> None:
+        if len(users) > limits.PAGE_WATCHED_MAX:
+            session.fail(Failure(_TOO_MANY, f"a watchlist has at most {limits.PAGE_WATCHED_MAX} users"))
+            return
+        for user in users:
+            self._watchers[channel_of(session.app, user)][session] = user
+        session.watched = tuple(dict.fromkeys(users))
+        self.tell_all(session)
+
+    def on_writable(self, session: EdgeSession) -> None:
+        """Its socket was full: see `EdgeSession.missed_members`."""
+        if _USER in session.missed_members:
+            self.tell_all(session)
+
+    def tell_all(self, session: EdgeSession) -> None:
+        """Tells a page which users of its watchlist are online now, and which are not."""
+        reads = session.registry.reads
+        looks = [partial(self._is_online, session.app, user) for user in session.watched]
+
+        def tell() -> Task[None]:
+            try:
+                found = yield from fetching(reads.volume, lambda: [look() for look in looks], looks, is_patient=True)
+            except OSError as error:
+                session.on_unreadable(reads.report(error))
+                return
+            by_event: dict[str, list[str]] = {"online": [], "offline": []}
+            for user, is_online in zip(session.watched, found, strict=True):
+                by_event["online" if is_online else "offline"].append(user)
+            _tell(session, by_event)
+
+        reads.drive(tell())
+
+    def _is_online(self, app: App, user: str) -> bool:
+        channel = channel_of(app, user)
+        return bool(self._backend.query(self._backend.shard_of(channel), PresenceMembers(channel)))
+
+    def is_watched(self, channel: bytes) -> bool:
+        return channel in self._watchers
+
+    def on_changes(self, changes: Iterable[MemberChange]) -> None:
+        told: dict[EdgeSession, dict[str, list[str]]] = {}
+        for change in changes:
+            for session, user in self._watchers.get(change.channel, {}).items():
+                by_event = told.setdefault(session, {})
+                by_event.setdefault("online" if change.has_come else "offline", []).append(user)
+        for session, by_event in told.items():
+            if session.is_blocked:
+                session.missed_members[_USER] = None
+            else:
+                _tell(session, by_event)
+
+    def on_state_replaced(self, shard: int) -> None:
+        """Nobody was told what a snapshot has changed."""
+        concerned = [pages for channel, pages in self._watchers.items() if self._backend.shard_of(channel) == shard]
+        for session in dict.fromkeys([page for pages in concerned for page in pages]):
+            self.tell_all(session)
+
+    def on_end(self, session: EdgeSession) -> None:
+        for user in session.watched:
+            channel = channel_of(session.app, user)
+            del self._watchers[channel][session]
+            if not self._watchers[channel]:
+                del self._watchers[channel]
+
+    # --- all pages of a user are to go --------------------------------------------------------------------------------
+
+    def on_dismiss(self, command: Dismiss) -> None:
+        """pusher-js does not come back by itself."""
+        for session in self._presence.pages_of((command.user, _USER)):
+            session.fail(Failure(_REFUSED, "the app has ended all connections of this user"))
+
+
+def _tell(session: EdgeSession, by_event: dict[str, list[str]]) -> None:
+    if events := [{"name": name, "user_ids": users} for name, users in by_event.items() if users]:
+        session.tell(WATCHLIST, {"events": events})
+
+
+def terminate(backend: Backend, app: App, user: str, done: Done = lambda error: None) -> None:
+    """End all connections of a user, on every node. `done` is told once the log has it."""
+    channel = channel_of(app, user)
+    write(backend, backend.shard_of(channel), Dismiss(channel), done)

@@ -1,0 +1,198 @@
+"""The members that are present in each channel. This is replicated, so all nodes tell their pages the same.
+
+A member is held by *origins*: the lives of nodes that have a page of the member connected. A page that moves to another
+node is held by both for a moment, so nobody notices. Two things are told: the first origin came, the last one went.
+
+A life that is over can't say that its members are gone. The shard's leader says it (core/cluster/departed.py).
+
+A channel's members are copied before their first change after a snapshot began. So a snapshot copies only references.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, Attend, Attendee, CountSubscribers
+from riverbus.core.model.presence import MemberChange, Pair, Present
+from riverbus.limits import ATTENDEES_MAX
+
+ATTENDEE_COST = 600  # the memory of an origin that holds a member, without names and info
+ROOM_COST = 400
+
+
+class Room(msgspec.Struct):
+    """The members of one channel, by id, in the order in which they came. `hooks`: see `Attendee`."""
+
+    epoch: int
+    members: dict[bytes, Present]
+    hooks: int = 0
+
+
+class FrozenRoom(NamedTuple):
+    """A part of a channel's members, as a snapshot has it."""
+
+    channel: bytes
+    members: tuple[tuple[bytes, bytes, tuple[int, ...]], ...]  # id, info, origins
+    hooks: int = 0
+
+
+class Attendance:
+    def __init__(self) -> None:
+        self.rooms: dict[bytes, Room] = {}
+        self.origins: dict[int, dict[Pair, None]] = {}  # the members that each origin holds
+        self.count = 0  # the number of pairs in `origins`
+        self.counted: dict[bytes, int] = {}  # the last subscriber count of each channel whose app wants to know it
+        self.memory = 0
+
+    @property
+    def is_full(self) -> bool:
+        return self.count >= ATTENDEES_MAX
+
+    def members(self, channel: bytes) -> dict[bytes, Present]:
+        """The members of a channel, in the order in which they came."""
+        room = self.rooms.get(channel)
+        return {} if room is None else room.members
+
+    def is_held(self, origin: int, pair: Pair) -> bool:
+        return pair in self.origins.get(origin, ())
+
+    def change(self, command: Attend, epoch: int) -> list[MemberChange]:
+        """Applies who has gone and who has come. A member that comes while the shard is full is left out."""
+        changes: list[MemberChange] = []
+        for channel, member in command.gone:
+            if self.is_held(command.origin, (channel, member)):
+                changes += self._leave(command.origin, channel, member, epoch)
+        for attendee in command.come:
+            if not self.is_full and not self.is_held(command.origin, attendee[:2]):
+                changes += self._come(command.origin, attendee, epoch)
+        return changes
+
+    def recount(self, command: CountSubscribers) -> list[tuple[bytes, int]]:
+        """Stores the counts, and returns those that have changed."""
+        new = [(channel, count) for channel, count in command.counts if self.counted.get(channel, count) != count]
+        self.counted.update(new)
+        return new
+
+    def _come(self, origin: int, attendee: Attendee, epoch: int) -> list[MemberChange]:
+        channel, member, info, hooks = attendee
+        members = self._changeable(channel, epoch)
+        self.rooms[channel].hooks |= hooks
+        if hooks & COUNTS:
+            self.counted.setdefault(channel, 0)
+        present = members.get(member)
+        if present is None:
+            members[member] = Present(info, (origin,))
+        else:
+            members[member] = Present(present.info, (*present.origins, origin))
+        self._hold(origin, channel, member, members[member].info)
+        if present is not None:
+            return []
+        return [MemberChange(channel, member, info, True, self._wanted(channel, member, "channel_occupied"))]
+
+    def _leave(self, origin: int, channel: bytes, member: bytes, epoch: int) -> list[MemberChange]:
+        members = self._changeable(channel, epoch)
+        info, origins = members[member].info, tuple(other for other in members[member].origins if other != origin)
+        del self.origins[origin][channel, member]
+        if not self.origins[origin]:
+            del self.origins[origin]
+        self.count -= 1
+        self.memory -= ATTENDEE_COST + len(member) + len(info)
+        if origins:
+            members[member] = Present(info, origins)
+            return []
+        wanted = self._wanted(channel, member, "channel_vacated")
+        del members[member]
+        if not members:
+            del self.rooms[channel]
+            self.counted.pop(channel, None)
+            self.memory -= ROOM_COST + len(channel)
+        return [MemberChange(channel, member, info, False, wanted)]
+
+    def _wanted(self, channel: bytes, member: bytes, occupancy: str) -> tuple[str, ...]:
+        """The hooks of a member who is the channel's first or last one, or one of several."""
+        room = self.rooms[channel]
+        is_alone, has_come = len(room.members) == 1, occupancy == "channel_occupied"
+        names = [occupancy] if is_alone and room.hooks & OCCUPANCY else []
+        if member and room.hooks & MEMBERS:
+            names.insert(len(names) if has_come else 0, "member_added" if has_come else "member_removed")
+        if is_alone and not has_come and self.counted.get(channel):
+            names.append("subscription_count")
+        return tuple(names)
+
+    def _changeable(self, channel: bytes, epoch: int) -> dict[bytes, Present]:
+        room = self.rooms.get(channel)
+        if room is None:
+            room = self.rooms[channel] = Room(epoch, {})
+            self.memory += ROOM_COST + len(channel)
+        elif room.epoch != epoch:
+            room.epoch, room.members = epoch, dict(room.members)
+        return room.members
+
+    def _hold(self, origin: int, channel: bytes, member: bytes, info: bytes) -> None:
+        self.origins.setdefault(origin, {})[channel, member] = None
+        self.count += 1
+        self.memory += ATTENDEE_COST + len(member) + len(info)
+
+    # --- snapshots ----------------------------------------------------------------------------------------------------
+
+    def frozen(self) -> list[tuple[bytes, dict[bytes, Present], int]]:
+        return [(channel, room.members, room.hooks) for channel, room in self.rooms.items()]
+
+    def restore(self, rooms: Iterable[FrozenRoom]) -> None:
+        """Takes parts of channels from a snapshot, in their order. Raises ValueError."""
+        for channel, some, hooks in rooms:
+            members = self._changeable(channel, 0)
+            self.rooms[channel].hooks = hooks
+            if hooks & COUNTS:
+                self.counted.setdefault(channel, 0)
+            for member, info, origins in some:
+                if member in members or not origins or len(set(origins)) < len(origins):
+                    raise ValueError(f"the member {member!r} of {channel!r} is there twice, or nobody holds it")
+                members[member] = Present(info, origins)
+                for origin in origins:
+                    self._hold(origin, channel, member, info)
+
+    def restore_counted(self, counted: Iterable[tuple[bytes, int]]) -> None:
+        """Takes counts from a snapshot, after their channels. Raises ValueError."""
+        for channel, count in counted:
+            if channel not in self.counted:
+                raise ValueError(f"nobody counts the subscribers of {channel!r}")
+            self.counted[channel] = count
+
+    def invariants(self) -> None:
+        held = {
+            (origin, channel, member): len(member) + len(present.info)
+            for channel, room in self.rooms.items()
+            for member, present in room.members.items()
+            for origin in present.origins
+        }
+        assert held.keys() == {(origin, *pair) for origin, pairs in self.origins.items() for pair in pairs}
+        assert self.count == len(held) <= ATTENDEES_MAX
+        assert all(self.origins.values())
+        assert self.counted.keys() == {channel for channel, room in self.rooms.items() if room.hooks & COUNTS}
+        assert all(room.members for room in self.rooms.values())
+        names = sum(map(len, self.rooms))
+        assert self.memory == ATTENDEE_COST * self.count + sum(held.values()) + ROOM_COST * len(self.rooms) + names
+
+
+def frozen_rooms(rooms: Iterable[tuple[bytes, dict[bytes, Present], int]], most: int) -> Iterator[list[FrozenRoom]]:
+    """Splits the result of `Attendance.frozen` into parts of `most` members.
+
+    A part may have twice as many. Small channels share a part, and a large one has several.
+    """
+    part: list[FrozenRoom] = []
+    count = 0
+    for channel, members, hooks in rooms:
+        every = [(member, present.info, present.origins) for member, present in members.items()]
+        for at in range(0, len(every), most):
+            some = tuple(every[at : at + most])
+            part.append(FrozenRoom(channel, some, hooks))
+            count += len(some)
+            if count >= most:
+                yield part
+                part, count = [], 0
+    if part:
+        yield part

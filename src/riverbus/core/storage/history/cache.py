@@ -1,0 +1,144 @@
+"""Keeps the resident disk channels of all shards within `limits.cache`, by flushes, eviction and backpressure.
+
+Only what is flushed can be evicted. When the rest nearly fills the cache, a leader delays writes, and then refuses them
+(consensus/disk_watch.py). A replica that follows or replays can't refuse, so it stalls: committed entries wait in the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from riverbus import limits
+from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.replica import Replica
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.loop.timers import Timers
+from riverbus.core.state.channels.catalog import Catalog
+from riverbus.core.storage.history.flusher import Flusher
+
+_PAGES_SHARE = 1 / 8  # of the cache, for what was read from trees. The engine's blocks take as much
+_RESIDENT_SHARE = 3 / 4
+# Shares of the resident part:
+_FLUSH_AT = 1 / 3
+_LAGGING_AT = 5 / 6
+_EVICT_TO = 2 / 3  # Python and libc have a heap each, and neither can use what the other one has freed
+_CHECK_EVERY = 1 / 256
+
+# Both kinds of steps grow with the work that was applied, so that no load outruns them.
+_EVICT_STEPS_MIN = 512
+_EVICT_STEPS_PER_WORK = 4
+_WORK_PER_FLUSH_STEP = 128
+
+
+class Cache:
+    def __init__(
+        self, shards: Sequence[Shard], storage: Storage, timers: Timers, disk: DiskWatch, mark: Callable[[int], None]
+    ) -> None:
+        self.flushers = [Flusher(shard, storage, timers, self.wake) for shard in shards]
+        self.has_turn = False
+        self._shards = shards
+        self._storage = storage
+        self._timers = timers
+        self._disk = disk
+        self._mark = mark
+        self._check_at = [0.0] * len(shards)  # resident bytes
+        self._work = 0  # applied since the last `on_turn`
+        self._limit_pages()
+
+    @property
+    def resident_bytes(self) -> int:
+        return sum(each.catalog.resident_bytes for each in self.flushers)
+
+    @property
+    def unwritten_bytes(self) -> int:
+        return sum(each.catalog.unwritten_bytes for each in self.flushers)
+
+    @property
+    def _resident_bytes_max(self) -> float:
+        return _RESIDENT_SHARE * self._storage.cache_bytes
+
+    @property
+    def _pressure(self) -> float:
+        """At 1, what can't be evicted fills the cache."""
+        return self.unwritten_bytes / max(self._resident_bytes_max, limits.UNFLUSHED_BYTES_MIN)
+
+    def wake(self) -> None:
+        self.has_turn = True
+        self._mark(0)
+
+    def on_tick(self) -> None:
+        for flusher in self.flushers:
+            if flusher.catalog.resident_bytes:
+                self.has_turn = True
+                if flusher.catalog.failure is not None:
+                    flusher.begin()
+
+    def on_replaced(self, shard: int, old: Catalog) -> None:
+        self.flushers[shard].on_replaced(old)
+        self._limit_pages()
+
+    def _limit_pages(self) -> None:
+        for each in self.flushers:
+            each.catalog.archive.limit_cache(int(_PAGES_SHARE * self._storage.cache_bytes / len(self._shards)))
+
+    def on_applied(self, replica: Replica, work: int) -> None:
+        """A replay applies much within one turn, so this can't wait for its end."""
+        self._work += work
+        if replica.machine.keyspace.store.resident_bytes > self._check_at[replica.shard]:
+            self._evict(_EVICT_STEPS_MIN + _EVICT_STEPS_PER_WORK * work)
+            if self._pressure >= 1 and not (replica.is_leader and replica.has_committed_in_term):
+                replica.stall()
+            self.wake()
+
+    def on_turn(self) -> None:
+        work, self._work, self.has_turn = self._work, 0, False
+        for flusher in self.flushers:
+            for _ in range(1 + work // _WORK_PER_FLUSH_STEP):
+                if not flusher.step():
+                    break
+                self.wake()
+        self._maybe_flush()
+        if self._evict(_EVICT_STEPS_MIN):
+            self.wake()
+        self._push_back()
+
+    def _maybe_flush(self) -> None:
+        total = sum(each.catalog.unflushed_bytes for each in self.flushers)
+        if total < max(_FLUSH_AT * self._resident_bytes_max, limits.FLUSH_BYTES_MIN):
+            return
+        flusher = max(self.flushers, key=lambda each: each.catalog.unflushed_bytes)
+        if not flusher.may_begin:
+            return
+        keeper = flusher.shard.keeper
+        may_snapshot = flusher.catalog.failure is None and all(each.keeper.writer is None for each in self._shards)
+        if may_snapshot and (keeper.is_worthwhile or self._disk.is_log_too_large) and keeper.begin(self._timers.now):
+            self.wake()
+        else:
+            flusher.begin()
+        self._mark(flusher.shard.number)
+
+    def _evict(self, steps: int) -> bool:
+        """True if it has freed something."""
+        catalogs, before = [each.catalog for each in self.flushers], self.resident_bytes
+        if (excess := before - int(_EVICT_TO * self._resident_bytes_max)) > 0:
+            fullest = max((each for each in catalogs if each.resident_bytes), key=lambda each: each.evictable_bytes)
+            fullest.evict(max(0, fullest.resident_bytes - excess), steps)
+        growth = _CHECK_EVERY * self._resident_bytes_max
+        self._check_at = [each.resident_bytes + growth for each in catalogs]
+        return self.resident_bytes < before
+
+    def _push_back(self) -> None:
+        pressure, could_propose = self._pressure, self._disk.may_propose
+        self._disk.on_flushes(self._timers.now, pressure >= _LAGGING_AT, self.failure)
+        for shard in self._shards:
+            if shard.replica.is_stalled and pressure < 1:
+                shard.replica.resume()
+            if self._disk.may_propose and not could_propose:
+                self._mark(shard.number)
+        # The job of a snapshot's flush wakes only its keeper.
+        self.has_turn |= pressure >= _LAGGING_AT
+
+    @property
+    def failure(self) -> str | None:
+        return next(filter(None, (each.catalog.failure for each in self.flushers)), None)

@@ -1,0 +1,148 @@
+"""Compacts the trees of one shard, as policy.py chooses, and has the replaced ones let go.
+
+Space comes back in four steps: a flush records what is dead, a sample finds it, a compaction leaves it out, and a
+snapshot names the new trees. Under load the first and the last happen anyway. On an idle node they are started here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Literal
+
+from riverbus import limits
+from riverbus._native import Archive, Tree
+from riverbus.commands import Sweep
+from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.loop.timers import Timers
+from riverbus.core.ports.writes import Write
+from riverbus.core.storage.history import policy
+from riverbus.core.storage.history.flusher import Flusher
+from riverbus.core.storage.history.worker import Worker
+
+Kind = Literal["layers", "segments"]
+KINDS: tuple[Kind, ...] = ("layers", "segments")
+
+_PERIOD_S = 5.0  # between samples, and before a snapshot that only lets go of trees
+_MERGED_SHARE = 1 / 8  # of a shard's segments may become one. The disk has to keep room for a copy of it
+_MERGED_ROOM_SHARE = 1 / 16  # ... or so much of the room for history, up to SEGMENT_BYTES_TARGET
+
+
+def trees_of(*archives: Archive) -> dict[int, Tree]:
+    return {tree.id: tree for archive in archives for tree in (*archive.layers, *archive.segments)}
+
+
+class Compactor:
+    def __init__(self, flusher: Flusher, storage: Storage, timers: Timers, mark: Callable[[int], None]) -> None:
+        self.workers = {kind: Worker(storage, kind, timers) for kind in KINDS}
+        self.compactions = 0
+        self.compacted_bytes = 0
+        self._flusher = flusher
+        self._shard = flusher.shard
+        self._storage = storage
+        self._timers = timers
+        self._mark = mark
+        self._expected_bytes = dict.fromkeys(KINDS, 0)  # of each worker's output
+        self._sampler = Worker(storage, "layers", timers)
+        self._live_shares: dict[int, float] = {}
+        self._sampled: tuple[int, list[int]] = (0, [])  # see `_basis`
+        self._sample_at = 0.0
+        self._stored_peak = self._stored_bytes  # since the last flush that was started here
+        self._retired_since: float | None = None
+
+    @property
+    def archive(self) -> Archive:
+        return self._flusher.catalog.archive
+
+    @property
+    def _stored_bytes(self) -> int:
+        return self._shard.replica.machine.keyspace.store.stored_bytes
+
+    @property
+    def retired_bytes(self) -> int:
+        """Of the trees that only snapshots still name."""
+        live, named = trees_of(self.archive), trees_of(*self._shard.keeper.archives.values())
+        return sum(tree.bytes for tree in named.values() if tree.id not in live)
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """About how many bytes the running compactions have written, and will have written."""
+        jobs = [(each.job, self._expected_bytes[kind]) for kind, each in self.workers.items() if each.job is not None]
+        return sum(min(job.bytes_done, size) for job, size in jobs), sum(size for _, size in jobs)
+
+    @property
+    def _basis(self) -> tuple[int, list[int]]:
+        """A sample holds until this changes."""
+        return self.archive.manifest[0], [tree.id for tree in self.archive.layers]
+
+    @property
+    def is_settled(self) -> bool:
+        is_working = any(each.job is not None for each in (self._sampler, *self.workers.values()))
+        return not is_working and self._sampled == self._basis and not self.retired_bytes
+
+    def find_dead(self, is_urgent: bool) -> None:
+        now, stored = self._timers.now, self._stored_bytes
+        self._stored_peak = max(self._stored_peak, stored)
+        if now < self._sample_at and not is_urgent:
+            return
+        if self._sampled != self._basis and self._sampler.is_free:
+            self._sampled, self._sample_at = self._basis, now + _PERIOD_S
+            self._sampler.run(self.archive.live_shares(), self._on_sampled)
+        has_shrunk = stored < self._stored_peak * (1 - _dead_share_max(is_urgent) / 2)
+        if has_shrunk and self.archive.segments and self._flusher.may_begin:
+            self._stored_peak = stored
+            self._flusher.begin()
+
+    def _on_sampled(self, live_shares: dict[int, float]) -> None:
+        self._live_shares = live_shares
+
+    def size_of(self, tree: Tree) -> policy.Size:
+        return policy.Size(tree.bytes, inf if tree.damage else self._live_shares.get(tree.id, 1.0) * tree.bytes)
+
+    def choose(self, kind: Kind, room: float, is_urgent: bool) -> list[Tree]:
+        trees = self.archive.layers if kind == "layers" else self.archive.segments
+        sizes = list(map(self.size_of, trees))
+        total = sum(each.bytes for each in sizes)
+        room = min(room, 2 * total)  # finite, so that no damaged tree fits
+        if kind == "layers":
+            chosen = policy.layers_to_merge(sizes, room)
+        else:
+            target = min(_MERGED_ROOM_SHARE * self._storage.stored_bytes, limits.SEGMENT_BYTES_TARGET)
+            chosen = policy.segment_to_shrink(sizes, room, _dead_share_max(is_urgent))
+            if (chosen is None and not is_urgent) or len(sizes) > 2 * limits.SEGMENTS_MAX:
+                chosen = policy.segments_to_merge(sizes, min(room, max(_MERGED_SHARE * total, target))) or chosen
+        return [] if chosen is None else trees[chosen]
+
+    def compact(self, kind: Kind, trees: list[Tree], done: Callable[[], None] = lambda: None) -> None:
+        job, ids = self.archive.compact(trees), [tree.id for tree in trees]
+
+        def on_done(_: object) -> None:
+            self.compactions += 1
+            self.compacted_bytes += job.bytes_done
+            for each in ids:
+                self._live_shares.pop(each, None)
+            done()
+
+        self._expected_bytes[kind] = int(sum(self.size_of(tree).live for tree in trees))
+        self.workers[kind].run(job, on_done)
+
+    def release(self, is_urgent: bool) -> None:
+        """Asks for a snapshot, if the space that it frees is worth one."""
+        now, shard, retired = self._timers.now, self._shard, self.retired_bytes
+        if not retired or shard.keeper.is_wanted:
+            self._retired_since = None
+            return
+        if self._retired_since is None:
+            self._retired_since = now
+        wait_s = _PERIOD_S if retired >= shard.replica.machine.memory_bytes else limits.LOG_TRAILING_S
+        if now - self._retired_since < wait_s and not is_urgent:
+            return
+        if shard.replica.applied_index > shard.keeper.last_index:
+            shard.keeper.take(lambda _: None)
+        else:  # a snapshot is named by its index, so it needs a new entry
+            shard.route.submit(Write([Sweep()], lambda _: None), now)
+        self._mark(shard.number)
+
+
+def _dead_share_max(is_urgent: bool) -> float:
+    return limits.DEAD_SHARE_FULL_MAX if is_urgent else limits.DEAD_SHARE_MAX

@@ -1,0 +1,110 @@
+"""A replica whose history is damaged gets a copy of the shard's state from a peer. It keeps its log and its vote.
+
+It asks one peer after the other. A sound one takes a new snapshot and offers it, and consensus/snapshot_install.py fetches that.
+Meanwhile the replica serves what it can. Only an entry that needs the damaged part halts it (consensus/prefetch.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from riverbus.commands import Sweep
+from riverbus.core.consensus.members import Members
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.loop.timers import Timers
+from riverbus.core.model.levels import REPAIRS
+from riverbus.core.ports.interfaces import Links
+from riverbus.core.ports.writes import Write
+from riverbus.core.storage.history.compactor import trees_of
+from riverbus.messages.peer import StateCopy
+
+_PERIOD_S = 1.0  # between two looks at the trees. A halted replica does not wait for that
+_PAUSE_S_MIN, _PAUSE_S_MAX = 2.0, 60.0  # between two requests: each costs the peer a snapshot
+_WARNING_S = 600.0  # after a repair, which may be too quick for anyone to see the damage
+
+
+def damage_of(shard: Shard) -> str:
+    """Names a file. Empty if none is known to be damaged, and the state is that of the other replicas."""
+    catalog = shard.store.catalog
+    known = shard.replica.prefetcher.halt or ("" if catalog.quarantine is None else catalog.quarantine.damage)
+    return known or next(filter(None, (tree.damage for tree in trees_of(catalog.archive).values())), "")
+
+
+class Repair:
+    def __init__(
+        self, shards: Sequence[Shard], members: Members, links: Links, timers: Timers, mark: Callable[[int], None]
+    ) -> None:
+        self._shards = shards
+        self._members = members
+        self._links = links
+        self._timers = timers
+        self._mark = mark
+        self._asked: dict[int, tuple[int, float]] = {}  # by shard: how often, and when it may ask again
+        self._look_at = 0.0
+        self._last_damage, self._warn_until = "", 0.0
+
+    @property
+    def is_halted(self) -> bool:
+        return any(shard.replica.prefetcher.halt for shard in self._shards)
+
+    def on_tick(self) -> None:
+        if is_due := self._timers.now >= self._look_at:
+            self._look_at = self._timers.now + _PERIOD_S
+        for shard in self._shards:
+            if not (is_due or shard.replica.prefetcher.halt):
+                continue
+            if not (damage := damage_of(shard)):
+                self._asked.pop(shard.number, None)
+                continue
+            self._last_damage, self._warn_until = damage, self._timers.now + _WARNING_S
+            if shard.replica.is_alone:
+                shard.replica.apply_rest()  # its last peer may have left while it was halted
+            elif self._members.roster.level >= REPAIRS and not shard.install.is_under_way:
+                self._maybe_ask(shard)
+
+    def _maybe_ask(self, shard: Shard) -> None:
+        peers = sorted(filter(self._links.is_up, shard.replica.electorate.peers - {self._members.node}))
+        count, due_at = self._asked.get(shard.number, (0, 0.0))
+        if peers and self._timers.now >= due_at:
+            self._links.send(peers[count % len(peers)], StateCopy(shard.number, 0))
+            pause_s = min(_PAUSE_S_MIN * (1 + count // len(peers)), _PAUSE_S_MAX)
+            self._asked[shard.number] = count + 1, self._timers.now + pause_s
+
+    def on_message(self, peer: int, shard: Shard, index: int) -> None:
+        if not index:
+            self._on_request(peer, shard)
+        elif index > shard.keeper.last_index and not shard.keeper.is_replacing and damage_of(shard):
+            shard.install.on_copy_offered(peer, index)
+        self._mark(shard.number)
+
+    def _on_request(self, peer: int, shard: Shard) -> None:
+        """A snapshot is named by its index. After a new entry, that is above the index of the peer's own snapshot."""
+
+        def offer(failure: str | None) -> None:
+            if failure is None:
+                self._links.send(peer, StateCopy(shard.number, shard.keeper.last_index))
+
+        def take(_: object) -> None:
+            shard.keeper.take(offer)
+            self._mark(shard.number)
+
+        if not damage_of(shard):
+            shard.route.submit(Write([Sweep()], take), self._timers.now)
+
+    def warnings(self) -> dict[str, str]:
+        for shard in self._shards:
+            if damage := damage_of(shard):
+                return {"damaged history": f"history on this node's disk is damaged: {damage}. {self._advice(shard)}"}
+        if self._timers.now < self._warn_until:
+            return {"repaired history": f"history was damaged, and is whole again. Check the disk: {self._last_damage}"}
+        return {}
+
+    def _advice(self, shard: Shard) -> str:
+        if shard.replica.is_alone:
+            return (
+                "Commands that need it are refused. Stop the node, and put the file back from a copy, "
+                "restore a backup, or run `riverbus salvage`"
+            )
+        if self._members.roster.level < REPAIRS:
+            return "Run `riverbus upgrade finalize`, so that the node can repair itself, or `riverbus member replace`"
+        return "The node copies the shard from another node that has no damage. Check its disk"

@@ -1,0 +1,102 @@
+"""Gives the log's disk space back before the disk is full, whatever `limits.snapshot_log` says.
+
+A pass begins when the log is half as large as the spare space (consensus/disk_watch.py). It snapshots the shards, cuts their logs
+without a tail, and deletes the files that this empties. It waits for no follower: one that is behind gets a snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.shard import Shard
+from riverbus.limits import KIB, MIB
+
+_GAIN_BYTES_MIN = 256 * KIB  # less is not worth snapshots
+_REWRITTEN_BYTES_MAX = 16 * MIB  # a longer log is not copied to new files just to make room
+_SNAPSHOTS_MAX = 8  # at once: each adds a slice to every turn
+_RETRY_S = 2.0  # after a snapshot has failed
+
+
+class Reclaiming:
+    def __init__(self, shards: Sequence[Shard], disk: DiskWatch, mark: Callable[[int], None]) -> None:
+        """`mark`: the end of the turn has something to do for this shard."""
+        self._shards = shards
+        self._disk = disk
+        self._mark = mark
+        self._log = shards[0].keeper.log
+        self._due: list[Shard] = []  # the present pass has yet to begin their snapshots
+        self._begun: list[Shard] = []
+        self._retry_at = 0.0
+        self._is_cut = False  # since files were last deleted
+        self._has_garbage = True  # the log's files may have entries that were cut
+        self._is_busy = False
+
+    @property
+    def can_rewrite(self) -> bool:
+        """`Log.clean` fits. It copies the live entries twice before it deletes a file, and the log grows meanwhile."""
+        return 4 * self._log.statistics()["live_bytes"] < self._disk.free_bytes
+
+    def on_tick(self, now: float, is_wanted: bool) -> None:
+        """`is_wanted`: the log should be shortened even if the disk has room for it."""
+        is_due = is_wanted or self._disk.is_log_too_large
+        if is_due or self._is_busy:
+            self._is_busy = self._go_on(now) or (is_due and self._begin(now))
+        self._disk.on_reclaiming(now, self._is_busy)
+
+    def _begin(self, now: float) -> bool:
+        shrunk_bytes = sum(max(0, -self._growth_bytes(shard)) for shard in self._shards)
+        if now >= self._retry_at and self._log.statistics()["live_bytes"] + shrunk_bytes >= _GAIN_BYTES_MIN:
+            self._due = sorted(self._shards, key=self._growth_bytes)  # those that shrank make room for the others
+        return self._snapshot(now)
+
+    def _growth_bytes(self, shard: Shard) -> int:
+        return shard.replica.machine.memory_bytes - self._disk.snapshot_bytes(shard.number)
+
+    def _go_on(self, now: float) -> bool:
+        """False if no pass is under way."""
+        if [shard for shard in self._shards if shard.keeper.cut()]:
+            self._is_cut = self._has_garbage = True
+            return True  # the cuts have to reach the disk first
+        return self._snapshot(now) or self._delete_files()
+
+    def _snapshot(self, now: float) -> bool:
+        """Begins as many of the due snapshots as fit. False when all are done."""
+        if any(shard.keeper.is_replacing for shard in self._shards):
+            return True
+        if any(shard.keeper.last_failure for shard in self._begun):
+            self._retry_at = now + _RETRY_S
+        self._begun = []
+        room_bytes = self._disk.spare_bytes / 2
+        while self._due and len(self._begun) < _SNAPSHOTS_MAX:
+            shard = self._due[0]
+            machine = shard.replica.machine
+            room_bytes -= machine.memory_bytes
+            if self._begun and room_bytes < 0:
+                break
+            if shard.keeper.payload_bytes < self._disk.free_bytes and shard.keeper.begin(now):
+                self._begun.append(shard)
+                self._mark(shard.number)
+            elif shard.replica.is_early_paused:
+                self._mark(shard.number)
+                break
+            del self._due[0]
+        return bool(self._begun or self._due)
+
+    def _delete_files(self) -> bool:
+        """False when there is nothing more to delete."""
+        statistics = self._log.statistics()
+        if statistics.get("purges_pending"):
+            return True
+        is_cut, self._is_cut = self._is_cut, False
+        live_bytes = statistics["live_bytes"]
+        # The copies must not be what makes the disk full.
+        is_short = live_bytes <= _REWRITTEN_BYTES_MAX and not 0 <= self._disk.spare_bytes < 4 * live_bytes
+        if self._has_garbage and is_short and self.can_rewrite:
+            self._has_garbage = False
+            self._log.clean()
+            return True
+        if is_cut and live_bytes < self._disk.free_bytes:
+            self._log.purge()
+            return True
+        return False

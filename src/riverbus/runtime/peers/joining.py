@@ -1,0 +1,168 @@
+"""How a node gets into a running cluster, and how one that has moved is found again: it knocks at the members it knows.
+
+    the node                     a member
+    HELLO of role KNOCK, PROOF   the secret proves that it belongs to these people
+    KNOCK addresses  --------->  enters them into the roster, if the node is invited
+                     <---------  KNOWN roster, or WAITS reason: then it tries again, and the next member
+
+The member's part is `Door`. What it enters, core/cluster/changes.py carries out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+import structlog
+
+from riverbus import limits
+from riverbus.core.model.membership import Roster, from_bytes
+from riverbus.runtime.config.units import Address
+from riverbus.runtime.peers.handshake import FATAL
+from riverbus.wire.peers.frame_types import Frame, Hello, Knock, Known, Refusal, Waits
+
+if TYPE_CHECKING:
+    from riverbus.runtime.peers.connection import PeerConnection
+    from riverbus.runtime.peers.link import PeerHandler
+    from riverbus.runtime.peers.links import PeerLinks
+
+log = structlog.get_logger("riverbus.members")
+
+
+class Door:
+    """A member's end of a connection that knocks (`Owner`)."""
+
+    def __init__(self, handler: PeerHandler, theirs: Hello) -> None:
+        self._handler = handler
+        self._theirs = theirs
+
+    def on_handshake(self, connection: PeerConnection) -> None:
+        raise AssertionError("the handshake is over")
+
+    def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
+        if len(frames) != 1 or not isinstance(frames[0], Knock):
+            connection.drop("it knocked, and said something else")
+            return
+
+        def answer(frame: Known | Waits) -> None:
+            connection.send(frame)
+            connection.close("its knocking was answered")
+
+        self._handler.on_knock(self._theirs, frames[0], answer)
+
+    def on_lost(self, connection: PeerConnection) -> None: ...
+
+
+class _Visit:
+    """The node's end (`Owner`)."""
+
+    def __init__(self, links: PeerLinks, address: Address, knock: Knock) -> None:
+        self._links = links
+        self._address = address
+        self._knock = knock
+        self.answer: Known | Waits | None = None
+
+    def on_handshake(self, connection: PeerConnection) -> None:
+        if (theirs := connection.handshake.theirs) is not None:
+            self._links.addresses.found_at(theirs.peer, self._address)
+        connection.send(self._knock)
+
+    def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
+        if isinstance(frames[0], Known | Waits):
+            self.answer = frames[0]
+        connection.close("it has answered")
+
+    def on_lost(self, connection: PeerConnection) -> None: ...
+
+
+class Removed(Exception):
+    """The node does not belong to its cluster any more, and never will again."""
+
+
+class _Trouble(NamedTuple):
+    """Why a visit was in vain. Of several, the one with the highest rank says most."""
+
+    rank: int
+    text: str
+
+
+_NOBODY, _NO_MEMBER, _REFUSAL, _ANSWER = range(4)  # the ranks: whom the node has met, or what a member has said
+
+
+class Knocking:
+    """`trouble` says why nobody has let the node in yet, for /readyz.
+
+    A node that `founds` the cluster unless there is one has no trouble while it meets no member.
+    With `learns_shards`, `shards` becomes the number that a member has. It is stored only when the node is let in.
+    """
+
+    def __init__(
+        self,
+        links: PeerLinks,
+        knock: Knock,
+        members: Callable[[], Sequence[Address]],
+        founds: bool = False,
+        learns_shards: bool = False,
+    ) -> None:
+        self._is_member = links.identity.is_bootstrapped
+        self._links = links
+        self._knock = knock
+        self._members = members
+        self._said: set[str] = set()
+        self._founds = founds
+        self._learns_shards = learns_shards
+        self.shards = links.identity.shards
+        self.trouble: str | None = None if founds else "no member has answered yet"
+
+    async def run(self) -> Roster:
+        """Returns the roster that has this node, with these addresses. Raises Removed."""
+        while True:
+            troubles = []
+            for address in self._members():
+                outcome = await self._visit(address, self._learns_shards)
+                if isinstance(outcome, Roster):
+                    return outcome
+                troubles.append(outcome)
+            if troubles:
+                self._tell(max(troubles))
+            await asyncio.sleep(limits.KNOCK_S)
+
+    def _tell(self, worst: _Trouble) -> None:
+        if self._founds and worst.rank < _REFUSAL:
+            return
+        self.trouble = worst.text
+        is_cut_off = self._is_member and worst.rank == _NOBODY  # the links have said so, and nobody keeps it out
+        if worst.text not in self._said and not is_cut_off:
+            self._said.add(worst.text)
+            log.warning("this node is not let into the cluster", reason=worst.text)
+
+    async def _visit(self, address: Address, may_learn: bool) -> Roster | _Trouble:
+        visit = _Visit(self._links, address, self._knock)
+        try:
+            connection = await self._links.knock(address, visit, self._founds, self.shards)
+        except OSError as error:
+            return _Trouble(_NOBODY, f"cannot reach {address}: {self._links.reason_of(error)}")
+        try:
+            await asyncio.wait([connection.lost], timeout=limits.CHANGE_DEADLINE_S + limits.HANDSHAKE_DEADLINE_S)
+        finally:  # also if the cluster was founded meanwhile: its founders must not knock
+            connection.drop("it does not answer")
+        if isinstance(visit.answer, Known):
+            try:
+                return from_bytes(visit.answer.table)
+            except ValueError as error:
+                return _Trouble(_REFUSAL, f"{address} answered with a roster that is none: {error}")
+        verdict = connection.handshake.verdict
+        if visit.answer is not None:
+            return _Trouble(_ANSWER, f"{address} answers: {visit.answer.reason}")
+        if verdict is None:
+            return _Trouble(_NOBODY, f"{address} did not answer: {connection.reason}")
+        if verdict.code in FATAL and verdict.is_proven:
+            raise Removed(verdict.reason)
+        if verdict.code == Refusal.SHARDS and verdict.is_proven and may_learn:
+            theirs = connection.handshake.theirs
+            if theirs is not None and 1 <= theirs.shards <= limits.SHARDS_MAX:
+                self.shards = theirs.shards
+                return await self._visit(address, may_learn=False)
+        rank = _NO_MEMBER if verdict.code == Refusal.NOT_READY else _REFUSAL
+        return _Trouble(rank, f"{address} {'is refused' if verdict.by_us else 'answers'}: {verdict.reason}")

@@ -1,0 +1,278 @@
+"""The HTTP API for backends, as Pusher's server libraries speak it.
+
+https://pusher.com/docs/channels/library_auth_reference/rest-api/
+
+An event is answered when a majority of the nodes has it on disk. 503 says that it is surely not published, 504 that
+this is not known. A request that has arrived is answered within a second. The signature is checked before the body is
+read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable, Sequence
+from functools import partial
+from typing import TypeVar
+from urllib.parse import parse_qsl
+
+import msgspec
+
+from riverbus import limits
+from riverbus.core.model.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST
+from riverbus.core.pusher import publishing, users
+from riverbus.core.pusher.publishing import BadRequest, NewEvent
+from riverbus.core.pusher.rates import Rates
+from riverbus.core.pusher.signatures import is_signed_body, request_refusal
+from riverbus.core.pusher.tally import EVENTS
+from riverbus.messages import BusError, MessageId
+from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json
+from riverbus.runtime.pusher.channel_info import PRESENCE, Attributes, ChannelInfo
+from riverbus.runtime.pusher.dispatch import Exchange
+from riverbus.runtime.pusher.origins import is_foreign
+from riverbus.runtime.pusher.responses import Response, failure, json, text
+from riverbus.runtime.pusher.routing import GET, POST, Handler, Route
+from riverbus.runtime.turn import Turn
+from riverbus.runtime.turning import Core
+
+ATTRIBUTES = ("user_count", "subscription_count", "cache")
+_COUNTED = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
+_PLAIN_QUERY = re.compile(r"[a-z0-9_]++=[^&=%+]*+(?:&[a-z0-9_]++=[^&=%+]*+)*+")
+_CHANNELS = "channels[]"  # a list in a query; its values stay joined as they are signed
+_EVENT_FIELDS = frozenset((*NewEvent.__struct_fields__, _CHANNELS))
+_ACCEPTED = text(202, "202 ACCEPTED")  # early libraries compare the body
+Body = TypeVar("Body")
+
+
+class Batch(msgspec.Struct):
+    batch: list[NewEvent]
+
+
+_events = msgspec.json.Decoder(NewEvent)
+_batches = msgspec.json.Decoder(Batch)
+_objects = msgspec.json.Decoder(dict[str, object])
+
+
+class Api:
+    def __init__(self, core: Core, turn: Turn) -> None:
+        self._core = core
+        self._turn = turn
+        self._info = ChannelInfo(core, turn)
+        self._rates = Rates(core.edge.tally, EVENTS)  # the rates of messages, by the app's id
+        rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
+            (POST, "/apps/{app}/events", self._event),
+            (POST, "/apps/{app}/batch_events", self._batch),
+            (GET, "/apps/{app}/connections", self._connections),  # Reverb's
+            (GET, "/apps/{app}/channels", self._channels),
+            (GET, "/apps/{app}/channels/{channel}", self._channel),
+            (GET, "/apps/{app}/channels/{channel}/users", self._users),
+            (POST, "/apps/{app}/channels/{channel}/events", self._channel_event),
+            (POST, "/apps/{app}/users/{user:path}/terminate_connections", self._terminate),
+            (POST, "/users/{user:path}/terminate_connections", self._terminate),  # as Python's library has it
+        )
+        self.routes = [
+            Route(path, methods, partial(_verified, handle), limits.EDGE_BODY_BYTES_MAX, self._authorize, self._count)
+            for methods, path, handle in rows
+        ]
+
+    def _count(self, exchange: Exchange, response: Response) -> None:
+        counters = self._core.registry.counters
+        counters.api_answers[str(response.status)] += 1
+        if (reason := _COUNTED.get(response.status)) is not None:
+            counters.drop(reason, exchange.connection.port.address_of(exchange.request).host)
+
+    def _authorize(self, exchange: Exchange) -> None:
+        """Finds the app, and checks the signature. Raises BadRequest."""
+        request, query = exchange.request, query_of(exchange.raw_query)
+        app = self._app(exchange.params.get("app"), query.get("auth_key"))
+        if is_foreign(app, request.headers):
+            raise BadRequest(403, "the built-in app is for this machine: add an [[app]] to the configuration")
+        if not app.is_enabled:
+            raise BadRequest(403, "this app is disabled")
+        now_s = self._core.wall_ms() / 1000
+        if refusal := request_refusal(app, request.method, _spellings(exchange), query, now_s):
+            raise BadRequest(401, refusal)
+        self._core.edge.traffic[app.id].api_requests += 1
+        exchange.app, exchange.query = app, query
+
+    def _app(self, id_: str | None, key: str | None) -> App:
+        """By its id, or by its key if the path has no id. The built-in app takes any id. Raises BadRequest."""
+        for app in self._core.edge.apps.values():
+            if (app.key == key) if id_ is None else (app.is_local or app.id == id_):
+                return app
+        raise BadRequest(404, "there is no such app")
+
+    # --- events -------------------------------------------------------------------------------------------------------
+
+    def _event(self, exchange: Exchange) -> Awaitable[Response] | None:
+        is_in_body = _EVENT_FIELDS.isdisjoint(exchange.query)
+        event = decode(exchange, _events) if is_in_body else _event_of_query(exchange)
+        return self._publish(exchange, [event], is_batch=False)
+
+    async def _channel_event(self, exchange: Exchange) -> Response:
+        """The route that Pusher has deprecated, and still serves: the body is the event's data."""
+        try:
+            data = exchange.request.body.decode()
+        except UnicodeDecodeError:
+            raise BadRequest(400, "an event's data must be UTF-8") from None
+        name, socket_id = exchange.query.get("name", ""), exchange.query.get("socket_id")
+        events = [NewEvent(name, data, channel=exchange.params["channel"], socket_id=socket_id)]
+        self._admit(exchange, events)
+        ids = await self._turn.told(publishing.publish, self._core.registry, exchange.app, events)
+        return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(exchange.app, ids, {}).headers)
+
+    def _batch(self, exchange: Exchange) -> Awaitable[Response] | None:
+        events = decode(exchange, _batches).batch
+        if not 0 < len(events) <= limits.EVENTS_PER_REQUEST_MAX:
+            raise BadRequest(400, f"a batch has 1 to {limits.EVENTS_PER_REQUEST_MAX} events")
+        return self._publish(exchange, events, is_batch=True)
+
+    def _publish(self, exchange: Exchange, events: Sequence[NewEvent], is_batch: bool) -> Awaitable[Response] | None:
+        if self._admit(exchange, events):
+            return self._publish_with_info(exchange.app, events, is_batch)
+        publishing.publish(self._core.registry, exchange.app, events, partial(self._on_published, exchange))
+        return None
+
+    def _admit(self, exchange: Exchange, events: Sequence[NewEvent]) -> bool:
+        """Applies the request's headers and the app's rate. True if an event asks for `info`. Raises BadRequest."""
+        key, traceparent = exchange.request.header(b"idempotency-key"), exchange.request.header(b"traceparent")
+        wants_info = False
+        for at, event in enumerate(events):
+            if key and not event.idempotency_key:
+                event.idempotency_key = f"{key}/{at}" if at else key
+            event.traceparent = event.traceparent or traceparent
+            wants_info |= bool(event.info)
+        self._turn.enter()
+        self._spend(exchange.app, events)
+        return wants_info
+
+    def _on_published(self, exchange: Exchange, outcome: list[MessageId] | BusError) -> None:
+        exchange.respond(
+            failure(outcome) if isinstance(outcome, BusError) else self._receipt(exchange.app, outcome, {})
+        )
+
+    async def _publish_with_info(self, app: App, events: Sequence[NewEvent], is_batch: bool) -> Response:
+        """Asks the nodes for the attributes of each event's channels meanwhile. If that fails, the events stand."""
+        wanted = [(event.targets(), _attributes(event.info or "")) for event in events]
+        queries = asyncio.gather(*[self._info.look_at(app, *each) for each in wanted], return_exceptions=True)
+        ids = await self._turn.told(publishing.publish, self._core.registry, app, events)
+        found = [{} if isinstance(each, BaseException) else each for each in await queries]
+        if is_batch:
+            return self._receipt(app, ids, {"batch": [next(iter(each.values()), {}) for each in found]})
+        return self._receipt(app, ids, {"channels": found[0]})
+
+    def _receipt(self, app: App, ids: Sequence[MessageId], info: Attributes) -> Response:
+        if (traffic := self._core.edge.traffic.get(app.id)) is not None:  # a reload may have removed the app
+            traffic.published_events += len(ids)
+        return json(info, f"riverbus-ids: {', '.join(map(str, ids))}")
+
+    def _spend(self, app: App, events: Sequence[NewEvent]) -> None:
+        """Raises BadRequest if the app has published too much in this second."""
+        if app.events_per_second:
+            count = sum(len(event.targets()) for event in events)
+            if self._rates.is_over(app.id, app.events_per_second, self._core.time(), count):
+                raise BadRequest(429, f"this app may publish {app.events_per_second} events a second at each node")
+
+    # --- channels and users -------------------------------------------------------------------------------------------
+
+    async def _connections(self, exchange: Exchange) -> Response:
+        return json(await self._info.connections(exchange.app))
+
+    async def _channels(self, exchange: Exchange) -> Response:
+        prefix, attributes = exchange.query.get("filter_by_prefix", ""), _attributes(exchange.query.get("info", ""))
+        if "user_count" in attributes and not prefix.startswith(PRESENCE):
+            raise BadRequest(400, f"user_count is of presence channels: set filter_by_prefix to {PRESENCE}")
+        found = await self._info.occupied(exchange.app, prefix, attributes)
+        if found is None:
+            raise BadRequest(400, "these are too many channels for one answer: set filter_by_prefix")
+        return json({"channels": found})
+
+    async def _channel(self, exchange: Exchange) -> Response:
+        name, attributes = _channel_of(exchange), _attributes(exchange.query.get("info", ""))
+        if "user_count" in attributes and not name.startswith(PRESENCE):
+            raise BadRequest(400, f"{name} is no presence channel: it has no user_count")
+        found = (await self._info.look_at(exchange.app, [name], {*attributes, "subscription_count"}))[name]
+        occupied = {"occupied": bool(found["subscription_count"])}
+        return json(occupied | {attribute: found[attribute] for attribute in attributes})
+
+    async def _users(self, exchange: Exchange) -> Response:
+        name = _channel_of(exchange)
+        if not name.startswith(PRESENCE):
+            raise BadRequest(400, f"{name} is no presence channel: it has no users")
+        return json({"users": [{"id": user} for user in await self._info.users(exchange.app, name)]})
+
+    def _terminate(self, exchange: Exchange) -> None:
+        self._turn.enter()
+        users.terminate(self._core, exchange.app, exchange.params["user"], partial(acknowledge, exchange))
+
+
+def acknowledge(exchange: Exchange, outcome: object) -> None:
+    """Responds to a write that has no result to report."""
+    exchange.respond(failure(outcome) if isinstance(outcome, BusError) else json({}))
+
+
+def _spellings(exchange: Exchange) -> list[str]:
+    """Libraries sign the path with or without a proxy's prefix, and with or without its percent escapes."""
+    paths = [exchange.path.removeprefix(exchange.prefix)]
+    if paths[0] != exchange.raw_path:
+        paths += [exchange.path, exchange.raw_path.removeprefix(exchange.prefix), exchange.raw_path]
+    return paths
+
+
+def query_of(raw: str) -> dict[str, str]:
+    """The parameters, with names in lower case. Those of an event need no decoding, so a split reads them."""
+    if _PLAIN_QUERY.fullmatch(raw):
+        words = raw.replace("&", "=").split("=")
+        return dict(zip(words[::2], words[1::2], strict=True))
+    pairs = [(name.lower(), value) for name, value in parse_qsl(raw, keep_blank_values=True)]
+    channels = [value for name, value in pairs if name == _CHANNELS]
+    return dict(pairs) | ({_CHANNELS: f"&{_CHANNELS}=".join(channels)} if channels else {})
+
+
+def _event_of_query(exchange: Exchange) -> NewEvent:
+    """Pusher takes an event's fields from the query too. Those of the body come first. Raises BadRequest."""
+    fields: dict[str, object] = dict(exchange.query)
+    if _CHANNELS in exchange.query:
+        fields["channels"] = exchange.query[_CHANNELS].split(f"&{_CHANNELS}=")
+    if exchange.request.body:
+        body = decode(exchange, _objects)
+        fields |= body
+    try:
+        return msgspec.convert(fields, NewEvent)
+    except msgspec.ValidationError as error:
+        raise BadRequest(400, str(error)) from None
+
+
+def _verified(handle: Handler, exchange: Exchange) -> Response | Awaitable[Response] | None:
+    request = exchange.request
+    if is_signed_body(exchange.query, request.body):
+        return handle(exchange)
+    if request.method in POST and request.headers.keys().isdisjoint((b"content-length", b"transfer-encoding")):
+        raise BadRequest(411, "a request with a body needs Content-Length, or Transfer-Encoding: chunked")
+    raise BadRequest(
+        401, "body_md5 is not that of the body" if "body_md5" in exchange.query else "the query has no body_md5"
+    )
+
+
+def decode(exchange: Exchange, decoder: msgspec.json.Decoder[Body]) -> Body:
+    """The JSON body. Raises BadRequest."""
+    try:
+        return decode_json(decoder, exchange.request.body)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        if exchange.request.header(b"content-encoding") not in ("", "identity"):
+            raise BadRequest(415, "the body must be plain JSON, without a Content-Encoding") from None
+        raise BadRequest(400, str(error)) from None
+
+
+def _attributes(info: str) -> list[str]:
+    attributes = [attribute.strip() for attribute in info.split(",") if attribute.strip()]
+    if unknown := set(attributes).difference(ATTRIBUTES):
+        raise BadRequest(400, f"info has {', '.join(ATTRIBUTES)}, and not {min(unknown)[:50]!r}")
+    return attributes
+
+
+def _channel_of(exchange: Exchange) -> str:
+    name = exchange.params["channel"]
+    if CHANNEL_NAME.fullmatch(name) is None:
+        raise BadRequest(400, f"{name!r} is no name of a channel")
+    return name

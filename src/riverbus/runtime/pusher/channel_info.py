@@ -1,0 +1,141 @@
+"""The answers of the HTTP API about an app's channels and connections. They are counted on all nodes.
+
+Redis clients that are subscribed to a channel of the app count as well as pages. Long answers are made in parts, so
+that they hold up nobody.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+import msgspec
+
+from riverbus.core.delivery import cluster_query
+from riverbus.core.delivery.reports import Told
+from riverbus.core.loop.steps import Task, slices
+from riverbus.core.model.glob import literal
+from riverbus.core.model.membership import name_of
+from riverbus.core.observe.health import tell_apps
+from riverbus.core.pusher.members import members_of
+from riverbus.core.pusher.traffic import AppTraffic
+from riverbus.messages import Kind, Unavailable
+from riverbus.messages.pusher import CHANNEL_NAME, App
+from riverbus.runtime.turn import Turn
+from riverbus.runtime.turning import Core
+from riverbus.wire.pusher.encoder import read_event, text_of
+
+PRESENCE = "presence-"
+TTL_S_MAX = 2**31 - 1  # the TTL of an event that is kept for ever
+Attributes = dict[str, object]
+Made = TypeVar("Made")
+_TOPIC = "apps"
+_traffic = msgspec.json.Decoder(dict[str, AppTraffic])
+
+
+class ChannelInfo:
+    def __init__(self, core: Core, turn: Turn) -> None:
+        self._core = core
+        self._turn = turn
+        core.registry.topics.add(_TOPIC, partial(tell_apps, core.edge))
+
+    async def connections(self, app: App) -> Attributes:
+        """The app's connections in the cluster. `uncounted_nodes` names nodes and gateways that gave no count."""
+        core = self._core
+        told: list[Told] = await self._turn.told(core.registry.ask_all, _TOPIC, {})
+        counts = {}
+        for each in told:
+            with suppress(msgspec.DecodeError):  # a refusal has no JSON
+                counts[each.node] = _traffic.decode(each.json).get(app.id, AppTraffic()).connected
+        found: Attributes = {"connections": sum(counts.values())}
+        uncounted = [name_of(peer) for peer in core.peer_nodes() if peer not in counts]
+        uncounted += [f"{name_of(each.node)}/{gateway}" for each in told for gateway in each.unheard]
+        if uncounted:
+            found["uncounted_nodes"] = uncounted
+        return found
+
+    async def occupied(self, app: App, prefix: str, attributes: Collection[str]) -> dict[str, Attributes] | None:
+        """The channels with a subscriber whose names begin so. None if they are too many for an answer."""
+        pattern = literal(app.prefix + prefix.encode()) + b"*"
+        names = await _in_turns(
+            cluster_query.joined(await self._ask(cluster_query.Channels(pattern, shard=False), cluster_query.Names))
+        )
+        if names is None:
+            return None
+        found: dict[str, Attributes] = {}
+        for part in slices(names):
+            some = [name[len(app.prefix) :].decode(errors="replace") for name in part]
+            found |= await self.look_at(app, list(filter(CHANNEL_NAME.fullmatch, some)), attributes)
+            await asyncio.sleep(0)
+        return found
+
+    async def look_at(self, app: App, names: Sequence[str], attributes: Collection[str]) -> dict[str, Attributes]:
+        """These attributes of each channel. Only presence channels have a `user_count`."""
+        core = self._core
+        found: dict[str, Attributes] = {name: {} for name in names}
+        channels = [app.prefix + name.encode() for name in names]
+        counts, _ = await asyncio.gather(  # either may take most of the time that there is for an answer
+            self._subscribers(channels if "subscription_count" in attributes else []),
+            self._catch_up(channels if "user_count" in attributes or "cache" in attributes else []),
+        )
+        for name, count in zip(names, counts, strict=False):
+            found[name]["subscription_count"] = count
+        for name, channel in zip(names, channels, strict=True):
+            if "user_count" in attributes and name.startswith(PRESENCE):
+                found[name]["user_count"] = len(await self._turn.told(self._read, partial(members_of, core, channel)))
+            if "cache" in attributes:
+                found[name]["cache"] = await self._turn.told(self._read, partial(self._newest, channel))
+        return found
+
+    def _read(self, read: Callable[[], object], tell: Callable[[object], None]) -> None:
+        """It may have to wait for the disk, or for a gateway's home."""
+        self._core.registry.reads.call(read, tell, lambda error: tell(Unavailable(error.text.removeprefix("ERR "))))
+
+    async def users(self, app: App, name: str) -> list[str]:
+        channel = app.prefix + name.encode()
+        await self._catch_up([channel])
+        users: list[str] = await self._turn.told(self._read, partial(members_of, self._core, channel))
+        return users
+
+    async def _catch_up(self, channels: list[bytes]) -> None:
+        """Waits until this node knows all about these channels that was true when it was asked."""
+        if channels:
+            await self._turn.told(self._core.await_read_index, map(self._core.shard_of, channels))
+
+    async def _subscribers(self, channels: list[bytes]) -> list[int]:
+        """How many each channel has."""
+        if not channels:
+            return []
+        answers = await self._ask(cluster_query.Numsub(channels, shard=False), cluster_query.Counts)
+        fit = [answer.counts for answer in answers if len(answer.counts) == len(channels)]
+        return [sum(counts) for counts in zip(*fit, strict=True)]
+
+    def _newest(self, channel: bytes) -> Attributes | None:
+        """The event that the next subscriber of a cache channel begins with."""
+        core = self._core
+        messages = core.history.newest(channel, 1)
+        if not messages or messages[0].kind == Kind.XADD:
+            return None
+        age_ms = core.time_ms(core.shard_of(channel)) - messages[0].id.ms
+        ttl_s = (core.view.rule_of(channel).age_ms - age_ms) // 1000
+        return {"data": text_of(read_event(messages[0].body)), "ttl": max(0, min(ttl_s, TTL_S_MAX))}
+
+    async def _ask(
+        self, question: cluster_query.Question, kind: type[cluster_query.AnswerT]
+    ) -> list[cluster_query.AnswerT]:
+        """This node, and all others in reach."""
+        answers = await self._turn.told(self._core.registry.ask_cluster, cluster_query.encode(question))
+        return cluster_query.decode_answers(answers, kind)
+
+
+async def _in_turns(steps: Task[Made]) -> Made:
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            made: Made = end.value
+            return made
+        await asyncio.sleep(0)

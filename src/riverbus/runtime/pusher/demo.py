@@ -1,0 +1,105 @@
+"""The built-in app's page, a chat; the backend that it needs; and static/resume.js, which all apps' pages may take.
+
+Only pages on this machine may use the built-in app, because everybody knows its secret. /pusher/auth and the similar
+endpoints sign whatever they are asked, so that somebody who tries pusher-js or Laravel Echo needs no backend of their
+own.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+from urllib.parse import parse_qsl
+
+import msgspec
+
+from riverbus import limits
+from riverbus.core.pusher.publishing import BadRequest, publish_one
+from riverbus.core.pusher.signatures import sign
+from riverbus.messages.pusher import App, Event
+from riverbus.runtime.pusher import health, origins
+from riverbus.runtime.pusher.api import acknowledge, decode
+from riverbus.runtime.pusher.dispatch import Exchange
+from riverbus.runtime.pusher.responses import Response, json
+from riverbus.runtime.pusher.routing import GET, Handler, Route
+from riverbus.runtime.turn import Turn
+from riverbus.runtime.turning import Core
+
+CHANNEL = "presence-chat"
+_STATIC = Path(__file__).with_name("static")
+
+
+class _Line(msgspec.Struct):
+    """A line of the chat. `page` and `number` tell a repeated request from a new one."""
+
+    page: Annotated[str, msgspec.Meta(max_length=64)]
+    number: int
+    name: str
+    text: str
+
+
+def routes(core: Core, turn: Turn) -> list[Route]:
+    def built_in(exchange: Exchange) -> App | None:
+        """The built-in app, if there is one and this request may use it."""
+        app = next((app for app in core.edge.apps.values() if app.is_local), None)
+        return None if app is None or origins.is_foreign(app, exchange.request.headers) else app
+
+    def home(exchange: Exchange) -> Response:
+        if built_in(exchange) is None or exchange.prefix:  # the chat's own URLs have no prefix
+            return health.OK
+        return Response(200, (_STATIC / "chat.html").read_bytes(), "text/html; charset=utf-8")
+
+    def authorize(exchange: Exchange) -> None:
+        if (app := built_in(exchange)) is None:
+            raise BadRequest(404, "this is only for the built-in app, and for clients on this machine")
+        exchange.app = app
+
+    def local(path: str, handle: Handler) -> Route:
+        return Route(path, ("POST", "OPTIONS"), handle, limits.PAGE_EVENT_BYTES_MAX, authorize)
+
+    return [
+        Route("/", health.METHODS, home),
+        local("/chat", partial(_say, core, turn)),
+        local("/pusher/auth", _sign_channel),
+        local("/broadcasting/auth", _sign_channel),
+        local("/pusher/user-auth", _sign_user),
+        Route("/resume.js", GET, partial(_file, "resume.js", "text/javascript")),
+        Route("/resume.d.ts", GET, partial(_file, "resume.d.ts", "text/plain")),
+    ]
+
+
+def _file(name: str, media_type: str, _: Exchange) -> Response:
+    body = (_STATIC / name).read_bytes()
+    return Response(200, body, f"{media_type}; charset=utf-8", ("cache-control: max-age=3600",))
+
+
+def _say(core: Core, turn: Turn, exchange: Exchange) -> None:
+    """Answered when a majority of the nodes has it on disk. The chat repeats it until then, with the same number."""
+    line = decode(exchange, msgspec.json.Decoder(_Line))
+    channel, key = exchange.app.prefix + CHANNEL.encode(), f"{line.page}-{line.number}"
+    payload = msgspec.json.encode(Event("say", msgspec.Raw(msgspec.json.encode(line))))
+    turn.enter()
+    publish_one(core.registry, channel, payload, key.encode(), partial(acknowledge, exchange))
+
+
+def _sign_channel(exchange: Exchange) -> Response:
+    """Signs for pusher-js. In a presence channel, `user_id` and `name` name the user; the default is the socket id."""
+    asked = dict(parse_qsl(exchange.request.body.decode(errors="replace")))
+    socket_id, channel = asked.get("socket_id", ""), asked.get("channel_name", "")
+    if not channel.startswith("presence-"):
+        return _signed(exchange.app, f"{socket_id}:{channel}")
+    user_id = asked.get("user_id", socket_id)
+    member = msgspec.json.encode({"user_id": user_id, "user_info": {"name": asked.get("name", user_id)}}).decode()
+    return _signed(exchange.app, f"{socket_id}:{channel}:{member}", channel_data=member)
+
+
+def _sign_user(exchange: Exchange) -> Response:
+    asked = dict(parse_qsl(exchange.request.body.decode(errors="replace")))
+    socket_id = asked.get("socket_id", "")
+    user = msgspec.json.encode({"id": asked.get("user_id", socket_id)}).decode()
+    return _signed(exchange.app, f"{socket_id}::user::{user}", user_data=user)
+
+
+def _signed(app: App, text: str, **more: str) -> Response:
+    return json({"auth": f"{app.key}:{sign(app.secret, text)}", **more})

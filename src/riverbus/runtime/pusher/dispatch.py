@@ -1,0 +1,194 @@
+"""Takes each request of the edge port through the same steps: route, authorize, read the body, handle, respond.
+
+The steps are callbacks. Only a handler that is a coroutine gets a task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable
+from functools import partial
+from math import inf
+from typing import Protocol
+from urllib.parse import unquote
+
+import structlog
+
+from riverbus import limits
+from riverbus.core.model.counters import API_CROWDED
+from riverbus.core.pusher.publishing import BadRequest
+from riverbus.core.pusher.service import Edge
+from riverbus.messages import BusError
+from riverbus.messages.pusher import App
+from riverbus.runtime.config.units import Address
+from riverbus.runtime.http_refusals import HttpRefusal
+from riverbus.runtime.http_server import HttpConnection, HttpServer, Request
+from riverbus.runtime.pusher import responses
+from riverbus.runtime.pusher.pace import Pace
+from riverbus.runtime.pusher.responses import Response
+from riverbus.runtime.pusher.routing import Route
+
+ANSWER_S = 1.0  # if a handler takes so much longer than a command may wait, the client gets a 504
+_SCHEME_AND_HOST = re.compile(r"\A[A-Za-z]+://[^/?]*(?=/)")  # the absolute form of RFC 9112, section 3.2.2
+log = structlog.get_logger()
+
+
+class Port(Protocol):
+    """What the connections of the edge port share (server.py)."""
+
+    edge: Edge
+    pace: Pace
+    body_bytes: int
+
+    def route(self, exchange: Exchange) -> Route: ...
+
+    def address_of(self, request: Request) -> Address: ...
+
+
+class Exchange:
+    """A request on its way to a response."""
+
+    route: Route
+    app: App  # the route's `authorize` sets these two
+    query: dict[str, str]
+
+    def __init__(self, connection: EdgeConnection, request: Request) -> None:
+        self.connection = connection
+        self.request = request
+        url = request.url if request.url.startswith("/") else _SCHEME_AND_HOST.sub("", request.url)
+        self.raw_path, _, self.raw_query = url.partition("?")
+        self.path = unquote(self.raw_path)
+        self.prefix = ""  # of the path, left there by a proxy
+        self.params: dict[str, str] = {}
+        self.body_bytes = 0  # its share of `Port.body_bytes`
+        self.is_dispatched = False
+
+    def respond(self, response: Response) -> None:
+        """Only the first response counts: a handler's may come after the deadline."""
+        request, connection = self.request, self.connection
+        if request.is_answered:
+            return
+        connection.exchange = None
+        connection.port.body_bytes -= self.body_bytes
+        if self.route.observe is not None:
+            self.route.observe(self, response)
+        if not connection.transport.is_closing():
+            connection.transport.write(response.encode(request))
+        request.body.clear()
+        connection.finish(request)
+
+    def fail(self, error: Exception) -> None:
+        if isinstance(error, BadRequest | BusError | TimeoutError):
+            self.respond(responses.failure(error))
+        else:
+            log.error("an HTTP request failed", route=self.route.path, exc_info=error)
+            self.request.keep_alive = False
+            self.respond(responses.text(500, "Internal Server Error"))
+
+
+class EdgeConnection(HttpConnection):
+    """A connection to the edge port, until it becomes a WebSocket or an event stream."""
+
+    def __init__(self, port: Port, server: HttpServer) -> None:
+        super().__init__(server)
+        self.port = port
+        self.exchange: Exchange | None = None
+
+    def serve(self, request: Request) -> None:
+        exchange = self.exchange or Exchange(self, request)
+        try:
+            if self.exchange is None:
+                self._begin(exchange)
+            if exchange.is_dispatched or not self._read_body(exchange):
+                return
+        except Exception as error:  # noqa: BLE001 - no request may stop the node
+            exchange.fail(error)
+            return
+        exchange.is_dispatched = True
+        if request.method == "GET":  # a storm of new clients is paced, and backends that publish do not wait for it
+            self.set_timeout(inf)
+            self.port.pace.hear(self.transport, partial(self._handle, exchange), b"")
+        else:
+            self._handle(exchange)
+
+    def _begin(self, exchange: Exchange) -> None:
+        self.exchange = exchange
+        route = exchange.route = self.port.route(exchange)
+        if route.authorize is not None:
+            route.authorize(exchange)
+        if route.body_max and not exchange.request.is_complete:
+            _check_size(int(exchange.request.headers.get(b"content-length", 0)), route)
+            self.set_timeout(limits.EDGE_BODY_S)
+            if exchange.request.header(b"expect").lower() == "100-continue":
+                self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+    def _read_body(self, exchange: Exchange) -> bool:
+        """Counts what has arrived, and returns whether the handler can run. Raises BadRequest."""
+        if not exchange.route.body_max:
+            return True
+        size = len(exchange.request.body)
+        self.port.body_bytes += size - exchange.body_bytes
+        exchange.body_bytes = size
+        _check_size(size, exchange.route)
+        if self.port.body_bytes > limits.EDGE_BODIES_BYTES_MAX:
+            raise BadRequest(503, "this node has too many requests under way")
+        return exchange.request.is_complete
+
+    def _handle(self, exchange: Exchange, _: bytes = b"") -> None:
+        self.restore_backpressure()  # `Pace` resumes reading
+        try:
+            if self.transport.is_closing() or exchange.request.is_answered:
+                raise BadRequest(400, "the client has gone")
+            response = exchange.route.handle(exchange)
+        except Exception as error:  # noqa: BLE001
+            exchange.fail(error)
+            return
+        timeout_s = self.port.edge.registry.backend.wait_s + ANSWER_S
+        if isinstance(response, Response):
+            exchange.respond(response)
+        elif response is not None:
+            self.set_timeout(inf)
+            task = self._loop.create_task(_respond_with(exchange, response, timeout_s))
+            self.server.tasks.add(task)
+            task.add_done_callback(self.server.tasks.discard)
+        elif self.exchange is exchange:
+            self.set_timeout(timeout_s)
+
+    def on_timeout(self) -> None:
+        if self.exchange is None:
+            super().on_timeout()
+        elif self.exchange.is_dispatched:
+            self.exchange.fail(TimeoutError())
+        else:
+            self.refuse(HttpRefusal(408, f"the request's body has not arrived within {limits.EDGE_BODY_S:g} s"))
+
+    def refuse(self, refusal: HttpRefusal) -> None:
+        if self.exchange is None:
+            super().refuse(refusal)
+        else:
+            self.exchange.request.keep_alive = False
+            self.exchange.fail(BadRequest(refusal.status, str(refusal)))
+
+    def on_evicted(self) -> None:
+        self.port.edge.registry.counters.drop(API_CROWDED, self.peer.host)
+        super().on_evicted()
+
+    def detach(self) -> None:
+        if self.exchange is not None and not self.exchange.is_dispatched:
+            self.exchange.fail(BadRequest(400, "the request has no end"))
+        self.exchange = None
+        super().detach()
+
+
+def _check_size(size: int, route: Route) -> None:
+    if size > route.body_max:
+        raise BadRequest(413, f"a request's body has at most {route.body_max} bytes")
+
+
+async def _respond_with(exchange: Exchange, response: Awaitable[Response], timeout_s: float) -> None:
+    try:
+        async with asyncio.timeout(timeout_s):
+            exchange.respond(await response)
+    except Exception as error:  # noqa: BLE001
+        exchange.fail(error)

@@ -1,0 +1,77 @@
+"""Decides whether a client may use an app, by the origin that it reports."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from fnmatch import fnmatchcase
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address
+from urllib.parse import urlsplit
+
+from riverbus.messages.pusher import App, Failure
+from riverbus.runtime.config.units import Address, Network, ip_address
+
+_LOCAL = ("localhost", "127.0.0.1", "::1")
+
+
+def refusal(app: App, headers: Mapping[bytes, bytes]) -> Failure | None:
+    """Why a client is refused, or None. `headers` have names in lower case."""
+    if is_foreign(app, headers):
+        return Failure(4009, "the built-in app is for this machine: add an [[app]] to the configuration")
+    origin = headers.get(b"origin", b"").decode("latin-1")
+    if headers.get(b"sec-fetch-site") == b"same-origin":  # browsers send no Origin then
+        return None
+    if not app.origins or any(_matches(origin.lower(), allowed.lower()) for allowed in app.origins):
+        return None
+    if not _is_native(headers):
+        return Failure(4009, f"this app does not allow the origin {origin or '(none)'}")
+    return None if app.has_native_clients else Failure(4009, "this app allows only its origins: see native_clients")
+
+
+def _matches(origin: str, pattern: str) -> bool:
+    return origin == pattern or fnmatchcase(origin, pattern)  # an IPv6 address has brackets, like a character class
+
+
+def _is_native(headers: Mapping[bytes, bytes]) -> bool:
+    """Native clients send no Origin, or make one of the server's own address, as Python's websocket-client does."""
+    if b"sec-fetch-site" in headers:
+        return False
+    origin = headers.get(b"origin")
+    return not origin or _authority(origin) == _authority(headers.get(b"host", b""))
+
+
+def _authority(url: bytes) -> bytes:
+    return url.lower().rpartition(b"://")[2].removesuffix(b"/").removesuffix(b":443").removesuffix(b":80")
+
+
+def is_foreign(app: App, headers: Mapping[bytes, bytes]) -> bool:
+    """Everybody knows the built-in app's secret, so any page of the web could use it from this machine's browser."""
+    if not app.is_local:
+        return False
+    origin = headers.get(b"origin")
+    return _host(b"//" + headers.get(b"host", b"")) not in _LOCAL or (
+        origin is not None and _host(origin) not in _LOCAL
+    )
+
+
+def address_of(peer: Address, headers: Mapping[bytes, bytes], proxies: Sequence[Network]) -> Address:
+    """A client's address. Each proxy adds its own client to X-Forwarded-For; the entries before that may be lies."""
+    for said in reversed(headers.get(b"x-forwarded-for", b"").split(b",")) if proxies else ():
+        via = ip_address(peer.host)
+        if via is None or not any(via in proxy for proxy in proxies) or (client := _forwarded(said.strip())) is None:
+            break
+        peer = Address(str(client), 0)
+    return peer
+
+
+def _forwarded(said: bytes) -> IPv4Address | IPv6Address | None:
+    """Some proxies add the client's port, and IPv6 addresses then have brackets."""
+    return ip_address(said.decode("latin-1")) or ip_address(_host(b"//" + said) or "")
+
+
+@lru_cache(maxsize=16)
+def _host(url: bytes) -> str | None:
+    try:
+        return urlsplit(url.decode("latin-1")).hostname
+    except ValueError:  # such as http://[
+        return None

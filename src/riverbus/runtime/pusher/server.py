@@ -1,0 +1,231 @@
+"""The edge port (`http.listen`), for WebSocket clients, event streams and their backends.
+
+A connection that asks for a WebSocket or an event stream changes its protocol (connection.py), so that an event is
+written to thousands of clients without a task or a copy for each. All other requests are for the HTTP API (api.py),
+health checks (health.py) and the built-in app's chat (demo.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+from random import randrange
+from typing import TYPE_CHECKING
+from urllib.parse import parse_qsl, unquote
+
+from riverbus import limits
+from riverbus.core.model.counters import PAGE_REFUSED, PAGES_FULL
+from riverbus.core.model.membership import name_of
+from riverbus.core.pusher import subscribing
+from riverbus.core.pusher.session import EdgeSession
+from riverbus.messages.pusher import App, Failure, Join
+from riverbus.runtime.config.units import Address, Network
+from riverbus.runtime.descriptors import are_short
+from riverbus.runtime.http_server import HttpServer, Request
+from riverbus.runtime.pusher import demo, handshake, health, origins
+from riverbus.runtime.pusher.api import Api
+from riverbus.runtime.pusher.connection import PageConnection
+from riverbus.runtime.pusher.dispatch import EdgeConnection, Exchange
+from riverbus.runtime.pusher.pace import Pace
+from riverbus.runtime.pusher.responses import EVENT_STREAM, Response, preflight, text
+from riverbus.runtime.pusher.routing import GET, Route, Router
+from riverbus.runtime.security.tls import Certificates, Gate
+from riverbus.runtime.turn import Turn
+from riverbus.runtime.turning import Core
+from riverbus.wire import event_stream
+from riverbus.wire.event_stream import EventStreamEncoder
+from riverbus.wire.pusher.encoder import PusherEncoder
+from riverbus.wire.pusher.reading import place
+from riverbus.wire.redis.parsing import CommandError
+
+if TYPE_CHECKING:
+    from riverbus.runtime.pusher.webhooks import HttpPoster
+
+_WEBSOCKET = re.compile(r"/app/[^/]+\Z")
+# The retry time of an event stream: each client gets its own, so they don't all return at once.
+_RETRY_MS = (1000, 3000)
+_UNBUFFERED = ("cache-control: no-store", "x-accel-buffering: no")
+_KEEP_ALIVE_S = 75.0  # most proxies give up an idle connection after 60 s
+_NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others"
+_STOPS = Failure(4200, "this node stops")
+_ABOUT_S = 1.0
+_SLICE_S = 0.1  # pages leave a node that stops in slices
+_IDLE_S = 1.0  # then a kept connection ends; before that, behind an answer, when no request is on its way
+
+
+class EdgeServer:
+    def __init__(
+        self, core: Core, turn: Turn, pages_max: int, proxies: Sequence[Network] = (), *, posts_hooks: bool = True
+    ) -> None:
+        """`proxies` say from where their clients come, and are believed. Only nodes post webhooks."""
+        self._core = core
+        self._posts_hooks = posts_hooks
+        self.turn = turn
+        self.edge = core.edge
+        self.loop = asyncio.get_running_loop()
+        self.pace = Pace(self.loop)
+        self.pages_max = pages_max
+        self.proxies = proxies
+        self.body_bytes = 0  # of all requests in flight
+        self.http = HttpServer(partial(EdgeConnection, self), limits.EDGE_REQUESTS_MAX, _KEEP_ALIVE_S)
+        self._about: dict[str, object] = {}
+        self._about_until = -inf
+        self._poster: HttpPoster | None = None
+        self._encoders: dict[str, tuple[PusherEncoder, PusherEncoder]] = {}  # by the app's key
+        self._websocket = Route("/app/{key}", GET, partial(self._hand_over, self._open_websocket))
+        self._stream = Route("/sse/{key}/{channel}", GET, partial(self._hand_over, self._open_stream))
+        checks = health.routes(core, lambda: self.http.is_draining)
+        self._router = Router([*Api(core, turn).routes, *checks, *demo.routes(core, turn), self._stream])
+
+    @property
+    def about(self) -> dict[str, object]:
+        """For the built-in app's page: the node, which at a gateway is its present home."""
+        if (now := self.loop.time()) >= self._about_until:
+            shown, node = self._core.access().config(), name_of(self._core.topology().node)
+            self._about = {"node": node, "process": int(shown.get("process-id", 0)), "redis": shown.get("port")}
+            self._about_until = now + _ABOUT_S
+        return self._about
+
+    def configure(self, apps: Sequence[App]) -> None:
+        self.turn.enter()
+        self._encoders = {
+            app.key: (PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True))
+            for app in apps
+        }
+        if self._posts_hooks and self._poster is None and any(app.webhooks for app in apps):
+            from riverbus.runtime.pusher.webhooks import HttpPoster  # the import takes a tenth of a second, and 5 MiB
+
+            self._poster = self.edge.hooks.poster = HttpPoster(self.turn)
+        self.edge.configure(apps)
+
+    async def start(self, address: Address, certificates: Certificates | None, is_shared: bool) -> Address:
+        """Raises OSError."""
+        if certificates is None:
+            return await self.http.start(address, None, is_shared, limits.EDGE_ACCEPTS)
+        return await self.http.start(address, Gate(certificates), is_shared, limits.EDGE_ACCEPTS_SEALED)
+
+    def arrival(self, certificates: Certificates | None) -> Callable[[], asyncio.Protocol]:
+        """Makes the protocols for sockets that another process has accepted."""
+        return self.http.arrival(None if certificates is None else Gate(certificates))
+
+    async def send_away(self, drain_s: float) -> None:
+        """Let nobody in any more, and send the pages to other nodes, over so long a time. They come back at once."""
+        self.http.drain()
+        self.loop.call_later(_IDLE_S, self.http.close_idle)
+        leaving = list(self.edge.sessions.values())
+        slices = max(1, int(drain_s / _SLICE_S))
+        size = -(-len(leaving) // slices)
+        while leaving:
+            self._end(leaving[:size])
+            del leaving[:size]
+            await asyncio.sleep(_SLICE_S if leaving else 0)
+
+    def _end(self, sessions: Sequence[EdgeSession]) -> None:
+        self.turn.enter()
+        for session in sessions:
+            session.fail(_STOPS)
+
+    async def close(self) -> None:
+        self._end(list(self.edge.sessions.values()))
+        await self.http.close()
+        if self._poster is not None:
+            await self._poster.close()
+
+    # --- routing ------------------------------------------------------------------------------------------------------
+
+    def route(self, exchange: Exchange) -> Route:
+        """The route that answers a request. Sets the exchange's prefix and parameters."""
+        request, path = exchange.request, exchange.path
+        if request.is_websocket:
+            return self._websocket
+        if request.method == "OPTIONS" and {b"origin", b"access-control-request-method"} <= request.headers.keys():
+            return _constant(preflight(request))
+        exchange.prefix, route, exchange.params = self._router.find(path)
+        if route is None and path.startswith("/sse/"):  # these two explain what is wrong
+            route = self._stream
+        elif route is None and _WEBSOCKET.search(path):
+            route = self._websocket
+        if route is not None:
+            return route if request.method in route.methods else _constant(_wrong_method(route))
+        if exchange.raw_path.endswith("/") and self._router.match(path.rstrip("/")):
+            location = f"{exchange.raw_path.rstrip('/')}?{exchange.raw_query}".removesuffix("?")
+            return _constant(text(307, "Temporary Redirect", f"location: {location}"))
+        return _constant(text(404, _NO_ROUTE))
+
+    def address_of(self, request: Request) -> Address:
+        return origins.address_of(request.peer, request.headers, self.proxies)
+
+    # --- WebSockets and event streams ---------------------------------------------------------------------------------
+
+    def _hand_over(self, open_: Callable[[Exchange, str], Response | None], exchange: Exchange) -> Response | None:
+        """`open_` takes the connection over, or returns its last response. Until that is read, it can be evicted."""
+        exchange.request.keep_alive = False
+        if are_short():  # no answer: over TLS, that would keep it open
+            self.edge.registry.counters.drop(PAGES_FULL, exchange.request.peer.host)
+            exchange.connection.transport.abort()
+            return None
+        response = open_(exchange, str(self.address_of(exchange.request)))
+        if response is None:
+            exchange.connection.detach()
+        return response
+
+    def _open_websocket(self, exchange: Exchange, address: str) -> Response | None:
+        """At `/app/KEY` after any path. After `/page/NAME` the client resumes by this name."""
+        request, transport = exchange.request, exchange.connection.transport
+        if refusal := handshake.refusal(request):
+            return refusal
+        transport.write(handshake.acceptance(request))
+        connection = PageConnection(self, transport)
+        *path, folder, app_key = ["", "", *map(unquote, exchange.raw_path.rstrip("/").split("/"))]
+        app = self._admit(app_key if folder == "app" else "", request, address)
+        if isinstance(app, Failure):
+            connection.refuse(app)
+        else:
+            connection.open(app, self._encoders[app_key], address, path[-1] if path[-2:-1] == ["page"] else "")
+        return None
+
+    def _open_stream(self, exchange: Exchange, address: str) -> Response | None:
+        """At `/sse/KEY/CHANNEL`. A browser reconnects only after a status of 200."""
+        request, transport = exchange.request, exchange.connection.transport
+        app_key, _, channel = exchange.path.removeprefix(f"{exchange.prefix}/sse/").partition("/")
+        query = dict(parse_qsl(exchange.raw_query))
+        head = Response(200, event_stream.retry(randrange(*_RETRY_MS)), EVENT_STREAM, _UNBUFFERED)
+        app = self._admit(app_key, request, address)
+        if isinstance(app, Failure):
+            return text(403, app.message) if app.code < 4100 else head
+        since = request.header(b"last-event-id") or query.get("since")
+        try:
+            start = None if since is None else place(since)
+        except CommandError:
+            return text(400, f"{since!r} is no id, `now` or number of events such as -50")
+        if refusal := subscribing.stream_refusal(app, channel, query, time.time()):
+            return text(refusal[1], refusal[0])
+        if request.method == "HEAD":
+            return head
+        transport.write(head.encode(request))
+        PageConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, Join(channel, since=start))
+        return None
+
+    def _admit(self, app_key: str, request: Request, address: str) -> App | Failure:
+        self.turn.enter()
+        refusal = self.edge.refusal(app_key) or origins.refusal(self.edge.apps[app_key], request.headers)
+        if refusal is not None:
+            self.edge.registry.counters.drop(PAGE_REFUSED, address)
+            return refusal
+        if self.http.is_draining:
+            return _STOPS
+        app = self.edge.apps[app_key]
+        return self.edge.crowd(app, address, self.pages_max) or app
+
+
+def _wrong_method(route: Route) -> Response:
+    allowed = ", ".join(route.methods)
+    return text(405, f"this path allows only {allowed}", f"allow: {allowed}")
+
+
+def _constant(response: Response) -> Route:
+    return Route("", (), lambda _: response)

@@ -1,0 +1,109 @@
+"""Posts to webhooks (`Poster` of core/pusher/ports.py).
+
+It uses httpx' transports without its client, which takes as long as they do, and would keep the cookies of one app's
+webhook for another's on the same host. Redirects are not followed: they would leave the signed place. Each connection
+has a transport of its own, because a shared one looks at all its connections several times for each request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable, Mapping
+from contextlib import aclosing, suppress
+from math import inf
+from urllib.request import getproxies, proxy_bypass
+
+import httpx
+import structlog
+
+from riverbus.core.pusher.hooks import place_of
+from riverbus.limits import HOOK_ANSWER_BYTES_MAX, HOOK_ANSWER_S
+from riverbus.runtime.turn import Turn
+
+log = structlog.get_logger()
+
+_IDLE_S = 30.0  # the time between two looks for unused connections, which are closed
+_TELL_S = 60.0  # the time between two log lines about one webhook, if there is a new reason
+_TELL_AGAIN_S = 3600.0  # the time between them if the reason is the same
+
+
+class _Connection:
+    def __init__(self, url: str, tls: ssl.SSLContext) -> None:
+        """The proxy is that of the environment, as with httpx' client. Raises ValueError and httpx.InvalidURL."""
+        self._url = httpx.URL(url)
+        proxies = {} if proxy_bypass(self._url.host) else getproxies()
+        proxy = proxies.get(self._url.scheme) or proxies.get("all")
+        if proxy is not None and "://" not in proxy:
+            proxy = f"http://{proxy}"
+        self._transport = httpx.AsyncHTTPTransport(verify=tls, proxy=proxy)
+        self.close = self._transport.aclose
+
+    async def post(self, headers: Mapping[str, str], body: bytes) -> httpx.Response:
+        """The head of the answer: the caller reads the rest, and closes it."""
+        request = httpx.Request("POST", self._url, headers={"User-Agent": "riverbus", **headers}, content=body)
+        if self._url.userinfo:
+            next(httpx.BasicAuth(self._url.username, self._url.password).auth_flow(request))
+        return await self._transport.handle_async_request(request)
+
+
+class HttpPoster:
+    def __init__(self, turn: Turn) -> None:
+        self._turn = turn
+        self._tls = httpx.create_ssl_context()
+        self._idle: dict[str, list[_Connection]] = {}  # by URL
+        self._told: dict[str, tuple[str, float]] = {}  # by URL: why it took nothing, as the log has it, and since when
+        self._requests: set[asyncio.Task[None]] = set()
+        self._tidying = asyncio.get_running_loop().create_task(self._tidy())
+
+    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
+        request = asyncio.get_running_loop().create_task(self._post(url, headers, body, done))
+        self._requests.add(request)
+        request.add_done_callback(self._requests.discard)
+
+    async def _post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
+        is_taken, reason = False, ""
+        try:
+            idle = self._idle.get(url)
+            connection = idle.pop() if idle else _Connection(url, self._tls)
+            async with asyncio.timeout(HOOK_ANSWER_S), aclosing(await connection.post(headers, body)) as answer:
+                is_taken, reason = answer.is_success, f"it answered with status {answer.status_code}"
+                size = 0
+                async for part in answer.aiter_raw():  # to its end, so that the connection can be used again
+                    size += len(part)
+                    if size > HOOK_ANSWER_BYTES_MAX:
+                        break
+            self._idle.setdefault(url, []).append(connection)
+        except TimeoutError:
+            reason = reason or f"it did not answer within {HOOK_ANSWER_S:g} s"
+        except Exception as error:  # noqa: BLE001 - httpx passes on what names and proxies make others raise
+            reason = reason or str(error) or repr(error)
+        if not is_taken:
+            self._tell(url, reason)
+        self._turn.enter()
+        done(is_taken)
+
+    def _tell(self, url: str, reason: str) -> None:
+        told, at = self._told.get(url, ("", -inf))
+        now = asyncio.get_running_loop().time()
+        if now - at >= (_TELL_AGAIN_S if reason == told else _TELL_S):
+            self._told[url] = reason, now
+            log.warning("a webhook did not take its events: they are sent again", url=place_of(url), reason=reason)
+
+    async def _tidy(self) -> None:
+        while True:
+            await asyncio.sleep(_IDLE_S)
+            await self._close_idle()
+
+    async def _close_idle(self) -> None:
+        idle, self._idle = self._idle, {}
+        for connection in [connection for connections in idle.values() for connection in connections]:
+            with suppress(Exception):
+                await connection.close()
+
+    async def close(self) -> None:
+        self._tidying.cancel()
+        for request in self._requests:
+            request.cancel()
+        await asyncio.gather(self._tidying, *self._requests, return_exceptions=True)
+        await self._close_idle()

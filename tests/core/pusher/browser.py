@@ -1,0 +1,88 @@
+"""A page on a node without sockets (tests/core/fakes.py). It remembers what resume.js would."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from riverbus.commands import Publish
+from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.signatures import sign
+from riverbus.messages.pusher import App, Join, Said
+from riverbus.wire.pusher.encoder import PusherEncoder
+from tests.core.fakes import FakeNode, FakeOutput
+
+APP = App(id="1", key="key", secret="secret", prefix=b"1:")
+SUCCEEDED = "pusher_internal:subscription_succeeded"
+
+
+def edge_of(node: FakeNode, *apps: App) -> Edge:
+    edge = Edge(node.registry, id(node))  # no two nodes have the same
+    edge.configure(apps or (APP,))
+    return edge
+
+
+class Browser:
+    """`heard` has the events of its channels: name and data. `connect` makes a new connection, perhaps elsewhere."""
+
+    def __init__(self, edge: Edge, app: App = APP) -> None:
+        self.app = app
+        self.encoders = PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True)
+        self.last: dict[str, str] = {}  # by channel: the id of its newest event
+        self.sockets: tuple[str, ...] = ()
+        self.heard: list[tuple[str, Any]] = []
+        self.ping_frames = 0
+        self.connect(edge)
+
+    def connect(self, edge: Edge) -> None:
+        self.edge = edge
+        self.output = FakeOutput()
+        self.session = edge.open(self.output, self.encoders, self.app, "test")
+
+    def say(self, *said: Said) -> None:
+        self.session.handle(said)
+
+    def auth(self, channel: str) -> str:
+        return f"{self.app.key}:{sign(self.app.secret, f'{self.session.socket_id}:{channel}')}"
+
+    def subscribe(self, *channels: str, **more: Any) -> None:
+        self.say(*(Join(channel, self.auth(channel), **more) for channel in channels))
+
+    def read(self) -> list[dict[str, Any]]:
+        """All messages since the last call, and `close` with the code of a close frame."""
+        data, self.output.data = bytes(self.output.data), bytearray()
+        messages = []
+        while data:
+            size, at = data[1], 2
+            if size >= 126:
+                at = 4 if size == 126 else 10
+                size = int.from_bytes(data[2:at])
+            body, data, kind = data[at : at + size], data[at + size :], data[0]
+            if kind == 0x88:
+                messages.append({"close": int.from_bytes(body[:2])})
+                continue
+            if kind == 0x89:
+                self.ping_frames += 1
+                continue
+            assert kind == 0x81
+            message = msgspec.json.decode(body)
+            if "id" in message:
+                self.last[message["channel"]] = message["id"]
+            if "channel" in message and not message["event"].startswith("pusher"):
+                self.heard.append((message["event"], message["data"]))
+            messages.append(message)
+        return messages
+
+    def take(self) -> list[tuple[str, Any]]:
+        """What it has heard since the last call."""
+        self.read()
+        heard, self.heard = self.heard, []
+        return heard
+
+
+def say(node: FakeNode, channel: str, *events: object, socket: str | None = None) -> None:
+    """Events called `said`, to a channel of APP."""
+    payloads = [msgspec.json.encode({"event": "said", "data": event, "socket": socket}) for event in events]
+    submit_one(node, None, Publish(APP.prefix + channel.encode(), 0, payloads))

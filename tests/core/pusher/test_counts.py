@@ -1,0 +1,114 @@
+"""How many subscribers a channel has, told to its pages on every node."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from riverbus import limits
+from riverbus.core.pusher.counts import COUNT
+from riverbus.messages.pusher import Join, Quit, Webhook
+from tests.core.pusher.attending import APP, Page, edge_of
+
+COUNTED = msgspec.structs.replace(APP, has_counts=True)
+
+
+def counts(page: Page) -> list[int]:
+    return [data["subscription_count"] for event, data in page.take() if event == COUNT]
+
+
+def test_pages_are_told_the_count_of_all_nodes_when_it_changes(make_node) -> None:
+    node, other = make_node(), make_node()
+    node.peers = [other]
+    edge, there = edge_of(node), edge_of(other)
+    page, plain = Page(edge, COUNTED), Page(edge)
+    page.join("chat", "ann")
+    plain.join("other", "ann")
+
+    def after_a_second() -> list[int]:
+        for each in (node, other):
+            each.advance(1.0)
+            each.settle()
+        return counts(page)
+
+    assert after_a_second() == [1]
+    remote = Page(there, COUNTED)
+    remote.join("chat", "bob")
+    other.settle()
+    assert after_a_second() == [2]
+    assert after_a_second() == []
+    remote.session.on_closed()
+    other.settle()
+    assert after_a_second() == [1]
+    page.quit("chat")
+    assert after_a_second() == []
+    assert counts(plain) == []
+
+
+def test_a_page_that_takes_the_place_of_another_is_told_the_count(make_node) -> None:
+    node = make_node()
+    edge = edge_of(node)
+    old, new = Page(edge, COUNTED), Page(edge, COUNTED)
+    old.join("chat", "ann")
+    node.advance(1.0)
+    old.session.on_closed()
+    new.join("chat", "ann")
+    node.advance(1.0)
+    node.settle()
+    assert counts(new) == [1]
+
+
+def test_a_large_channel_is_told_less_often(make_node) -> None:
+    node = make_node()
+    edge = edge_of(node)
+    pages = [Page(edge, COUNTED) for _ in range(120)]
+    told = []
+    for page in pages:
+        page.join("chat", "ann")
+        node.advance(0.5)
+        node.settle()
+        told += counts(pages[0])
+    assert told[-1] > 110
+    assert sum(count > 100 for count in told) <= 3
+
+
+def test_the_leader_tells_webhooks_of_new_counts_also_when_it_has_no_page(make_node) -> None:
+    node, other = make_node(), make_node()
+    node.peers = [other]
+    hooked = msgspec.structs.replace(COUNTED, webhooks=(Webhook(url="https://a.example", events=("subscription_*",)),))
+    edge, there = edge_of(node, hooked), edge_of(other, COUNTED)
+    page, remote = Page(edge, hooked), Page(there, COUNTED)
+    page.join("chat", "ann")
+    remote.join("chat", "bob")
+    Page(edge, hooked).join("presence-chat", "ann")
+
+    def told() -> list[tuple[bytes, bytes]]:
+        for _ in range(2):
+            for each in (other, node):
+                each.settle()
+                each.advance(1.0)
+        node.settle()
+        return [
+            (hook.channel, hook.more) for machine in node.machines for hook in machine.keyspace.hooks.waiting.values()
+        ]
+
+    counts = [(b"1:chat", b'{"subscription_count":%d}' % count) for count in (2, 1, 0)]
+    assert told() == counts[:1]
+    remote.session.on_closed()
+    assert told() == counts[:2]
+    page.quit("chat")
+    assert told() == counts
+
+
+def test_channels_that_a_stranger_joins_and_leaves_do_not_pile_up(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "COUNTED_CHANNELS_MAX", 8)
+    node = make_node()
+    edge = edge_of(node)
+    page, stranger = Page(edge, COUNTED), Page(edge, COUNTED)
+    page.join("chat", "ann")
+    for at in range(100):
+        stranger.session.handle([Join(f"news-{at}"), Quit(f"news-{at}")])
+    assert len(edge.counts._told) <= 8
+    node.advance(1.0)
+    node.settle()
+    assert counts(page) == [1]

@@ -1,0 +1,359 @@
+"""Webhooks: what is posted to whom, in which order, how often, and what the log still has."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from riverbus import limits
+from riverbus.commands import Publish
+from riverbus.core.model.counters import HOOK_REFUSED
+from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher.service import Edge
+from riverbus.core.state import hook_queue
+from riverbus.limits import HOOKS_AT_ONCE
+from riverbus.messages import Kind
+from riverbus.messages.pusher import App, ClientEvent, Webhook
+from tests.core.fakes import FakeNode
+from tests.core.pusher.attending import APP, Page, edge_of
+from tests.core.shapes import SHAPES
+
+URL, OTHER = "https://a.example/hook", "https://b.example/hook"
+
+
+class FakePoster:
+    """Webhooks that answer when `answer` is called."""
+
+    def __init__(self) -> None:
+        self.requests: list[tuple[str, Mapping[str, str], bytes]] = []
+        self.waiting: list[Callable[[bool], None]] = []
+
+    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
+        self.requests.append((url, headers, body))
+        self.waiting.append(done)
+
+    def answer(self, is_taken: bool = True) -> None:
+        waiting, self.waiting = self.waiting, []
+        for done in waiting:
+            done(is_taken)
+
+    def take(self) -> list[dict[str, Any]]:
+        """The events posted since the last call."""
+        requests, self.requests = self.requests, []
+        return [event for _, _, body in requests for event in msgspec.json.decode(body)["events"]]
+
+
+@pytest.fixture
+def node(make_node) -> FakeNode:
+    return make_node()
+
+
+def edge_with(node: FakeNode, *webhooks: Webhook) -> tuple[Edge, FakePoster, App]:
+    app = msgspec.structs.replace(APP, webhooks=webhooks)
+    edge = edge_of(node, app)
+    poster = edge.hooks.poster = FakePoster()
+    return edge, poster, app
+
+
+def waiting(node: FakeNode) -> int:
+    return sum(len(machine.keyspace.hooks.waiting) for machine in node.machines)
+
+
+def settle_all(node: FakeNode, poster: FakePoster) -> list[dict[str, Any]]:
+    """Let webhooks take all, and the log know it."""
+    events = []
+    for _ in range(6):
+        node.settle()
+        events += poster.take()
+        poster.answer()
+        node.advance(0.3)
+    return events
+
+
+def test_a_webhook_gets_a_signed_request_for_each_event(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL))
+    page = Page(edge, app)
+    page.join("presence-room", 7)
+    node.settle()
+    [(url, headers, body)] = poster.requests
+    assert (url, headers["X-Pusher-Key"]) == (URL, "key")
+    assert headers["X-Riverbus-Hook"] == f"{node.shard_of(b'1:presence-room')}-1"
+    assert headers["X-Pusher-Signature"] == hmac.new(b"secret", body, "sha256").hexdigest()
+    assert msgspec.json.decode(body)["time_ms"] == node.wall_ms()
+    page.session.handle([ClientEvent("client-x", "presence-room", msgspec.Raw(b'{"a":"\xff"}'))])
+    page.quit("presence-room")
+    room = {"channel": "presence-room"}
+    said = {"event": "client-x", "data": '{"a":"\ufffd"}', "socket_id": page.session.socket_id, "user_id": "7"}
+    events = settle_all(node, poster)
+    assert events[0] == {"name": "channel_occupied", **room}
+    assert sorted(events[1:], key=lambda event: str(event["name"])) == [
+        {"name": "channel_vacated", **room},
+        {"name": "client_event", **room, **said},
+        {"name": "member_added", **room, "user_id": "7"},
+        {"name": "member_removed", **room, "user_id": "7"},
+    ]
+    assert not waiting(node)
+
+
+def test_while_a_secret_is_changed_a_refused_hook_comes_again_with_the_other_signature(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL))
+    edge.configure([msgspec.structs.replace(app, secret="new", old_secret="old")])
+    Page(edge, edge.apps[app.key]).join_as("lobby", None)
+    node.settle()
+    for pause_s in (1, 2, 4):
+        poster.answer(is_taken=False)
+        node.advance(pause_s)
+    signed = [headers["X-Pusher-Signature"] for _, headers, _ in poster.requests]
+    bodies = [body for _, _, body in poster.requests]
+    secrets = (b"new", b"old", b"new", b"old")
+    assert signed == [hmac.new(*each, "sha256").hexdigest() for each in zip(secrets, bodies, strict=True)]
+
+
+def test_a_webhook_gets_only_what_it_asks_for(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL, events=("channel_*",), channels="chat*"))
+    page = Page(edge, app)
+    for channel in ("chat", "other", "presence-chat"):
+        page.join(channel, "ann")
+    assert [event["channel"] for event in settle_all(node, poster)] == ["chat"]
+    assert not waiting(node)
+
+
+def test_a_reload_repeats_nothing_to_webhooks_that_stay_and_new_ones_get_what_waits(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL), Webhook(url="https://wrong.example"))
+    Page(edge, app).join_as("lobby", None)
+    node.settle()
+    assert [url for url, _, _ in poster.requests] == [URL, "https://wrong.example"]
+    poster.requests.clear()
+    edge.configure([msgspec.structs.replace(app, data_max=5)])
+    node.advance(2)
+    assert poster.requests == []
+    edge.configure([msgspec.structs.replace(app, webhooks=(Webhook(url=URL), Webhook(url=OTHER)))])
+    node.advance(2)
+    assert [url for url, _, _ in poster.requests] == [OTHER]
+    poster.answer()
+    node.advance(1)
+    node.settle()
+    assert waiting(node) == 0
+    assert len(poster.requests) == 1
+
+
+def test_a_webhook_that_is_added_later_knows_of_the_pages_that_are_there(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node)
+    early = Page(edge, app)
+    early.join_as("lobby", None)
+    node.settle()
+    edge.configure([msgspec.structs.replace(app, webhooks=(Webhook(url=URL),))])
+    assert settle_all(node, poster) == [{"name": "channel_occupied", "channel": "lobby"}]
+    late = Page(edge, edge.apps[app.key])
+    late.join_as("lobby", None)
+    late.quit("lobby")
+    assert settle_all(node, poster) == []
+    early.quit("lobby")
+    assert settle_all(node, poster) == [{"name": "channel_vacated", "channel": "lobby"}]
+
+
+def test_hooks_of_a_channel_come_in_order_and_a_refused_one_holds_up_only_its_channel(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL, events=("member_*",)))
+    pages = [Page(edge, app) for _ in range(3)]
+    for page, user in zip(pages, "abc", strict=True):
+        page.join("presence-one", user)
+    node.settle()
+    assert [event["user_id"] for event in poster.take()] == ["a"]
+    poster.answer(is_taken=False)
+    pages[0].join("presence-two", "x")
+    node.settle()
+    assert [event["user_id"] for event in poster.take()] == ["x"]
+    poster.answer()
+    node.settle()
+    assert poster.take() == []
+    node.advance(1.0)
+    assert [event["user_id"] for event in settle_all(node, poster)] == ["a", "b", "c"]
+    assert not waiting(node)
+
+
+def test_hooks_that_are_ready_share_a_request_and_refused_ones_come_alone(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL, events=("member_*",), batch=5))
+    pages = [Page(edge, app) for _ in range(9)]
+    for at, page in enumerate(pages):
+        page.join(f"presence-{at % 3}", f"user-{at}")
+    node.settle()
+    bodies = [msgspec.json.decode(body)["events"] for _, _, body in poster.requests]
+    names = [headers["X-Riverbus-Hook"].split(",") for _, headers, _ in poster.requests]
+    assert [len(events) for events in bodies] == [len(each) for each in names]
+    assert max(map(len, bodies)) > 1
+    poster.requests.clear()
+    poster.answer(is_taken=False)
+    node.advance(1.0)
+    assert [len(msgspec.json.decode(body)["events"]) for _, _, body in poster.requests] == [1, 1, 1]
+    users = [event["user_id"] for event in settle_all(node, poster)]
+    for _ in range(8):
+        node.advance(1.0)
+        users += [event["user_id"] for event in settle_all(node, poster)]
+    assert sorted(users) == [f"user-{at}" for at in range(9)]
+    for room in range(3):
+        assert [user for user in users if int(user[-1]) % 3 == room] == [f"user-{at}" for at in range(room, 9, 3)]
+    assert not waiting(node)
+
+
+def test_a_cache_channel_without_an_event_is_told_once_in_some_seconds(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL, events=("cache_miss",)))
+    for _ in range(3):
+        Page(edge, app).join("cache-news", "ann")
+    assert settle_all(node, poster) == [{"name": "cache_miss", "channel": "cache-news"}]
+    node.advance(10.0)
+    node.settle()
+    Page(edge, app).join("presence-cache-news", "ann")
+    Page(edge, app).join("cache-news", "ann")
+    assert len(settle_all(node, poster)) == 2
+    submit_one(node, None, Publish(b"1:cache-news", Kind.PUBLISH, [b"1"]))
+    node.advance(10.0)
+    node.settle()
+    Page(edge, app).join("cache-news", "ann")
+    assert settle_all(node, poster) == []
+
+
+def test_a_hook_that_nobody_takes_is_given_up_in_time(node: FakeNode) -> None:
+    secret = "https://ann:secret@a.example/hook?key=secret"
+    edge, poster, app = edge_with(node, Webhook(url=secret, retry_s=10.0), Webhook(url=OTHER))
+    Page(edge, app).join("chat", "ann")
+    node.settle()
+    for _ in range(40):
+        for (url, _, _), done in zip(poster.requests, poster.waiting, strict=True):
+            done(url == OTHER)
+        poster.requests, poster.waiting = [], []
+        node.advance(0.5)
+        node.settle()
+    assert not waiting(node)
+    assert node.registry.counters.dropped[HOOK_REFUSED] == 1
+    assert node.registry.counters.last_dropped[HOOK_REFUSED] == URL
+
+
+def test_hooks_for_which_the_log_has_no_room_are_counted(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hook_queue, "HOOKS_MAX", 3)
+    edge, poster, app = edge_with(node, Webhook(url=URL))
+    page = Page(edge, app)
+    for _ in range(5):
+        page.join("chat", "ann")
+        node.settle()
+        page.quit("chat")
+        node.settle()
+    assert poster.take() == [{"name": "channel_occupied", "channel": "chat"}]
+    assert node.registry.counters.dropped[HOOK_REFUSED] == 7
+
+
+def test_a_new_leader_posts_what_the_log_has(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL))
+    node.is_leader = False
+    Page(edge, app).join("chat", "ann")
+    node.settle()
+    node.advance(1.0)
+    assert poster.take() == []
+    node.is_leader = True
+    node.advance(1.0)
+    assert [event["name"] for event in poster.take()] == ["channel_occupied"]
+    node.is_leader = False
+    node.advance(1.0)
+    poster.answer()
+    node.advance(1.0)
+    assert waiting(node) == 1
+    node.is_leader = True
+    node.advance(1.0)
+    assert [event["name"] for event in settle_all(node, poster)] == ["channel_occupied"]
+    assert not waiting(node)
+
+
+def test_a_webhook_gets_a_bounded_number_of_requests_at_once_and_one_while_it_fails(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL))
+    page = Page(edge, app)
+    for number in range(40):
+        page.join(f"chat-{number}", "ann")
+    node.settle()
+    assert len(poster.waiting) == HOOKS_AT_ONCE
+    poster.answer(is_taken=False)
+    node.settle()
+    assert len(poster.waiting) == 1
+    assert len({event["channel"] for event in [*poster.take(), *settle_all(node, poster)]}) == 40
+
+
+def test_channels_for_which_a_webhook_hangs_hold_up_no_others(node: FakeNode) -> None:
+    edge, poster, app = edge_with(node, Webhook(url=URL, retry_s=300.0))
+    page = Page(edge, app)
+    for number in range(20):
+        page.join(f"hangs-{number}", "ann")
+    hung: list[tuple[float, Callable[[bool], None]]] = []
+    most = 0
+    for second in range(80):
+        if second >= 30:  # each of them has hung once
+            page.join(f"chat-{second}", "ann")
+        came = set()
+        node.settle()
+        while poster.waiting:
+            done = poster.waiting.pop(0)
+            [event] = msgspec.json.decode(poster.requests.pop(0)[2])["events"]
+            if event["channel"].startswith("hangs"):
+                hung.append((node.time() + limits.HOOK_ANSWER_S, done))
+                continue
+            came.add(event["channel"])
+            done(True)
+        assert came == ({f"chat-{second}"} if second >= 30 else set())
+        most = max(most, len(hung))
+        node.advance(1.0)
+        while hung and hung[0][0] <= node.time():
+            hung.pop(0)[1](False)
+    assert len(hung) == limits.HOOKS_HUNG_AT_ONCE
+    assert most == HOOKS_AT_ONCE
+
+
+STEPS = st.one_of(
+    st.tuples(st.just("toggle"), st.integers(0, 5)),  # the page comes into a channel, or leaves it
+    st.tuples(st.sampled_from(["take", "refuse"]), st.integers(0, 5)),  # one of the requests
+    st.tuples(st.sampled_from(["wait", "lead"]), st.integers(0, 2)),
+)
+
+
+@settings(max_examples=150, deadline=None)
+@given(st.sampled_from(SHAPES), st.lists(STEPS, max_size=60), st.integers(1, 4))
+def test_whatever_a_webhook_answers_it_gets_each_hook_in_order(shape, steps: list[tuple[str, int]], batch: int) -> None:
+    node = FakeNode(None, *shape)
+    edge, poster, app = edge_with(node, Webhook(url=URL, events=("channel_*",), batch=batch))
+    page = Page(edge, app)
+    inside: set[int] = set()
+    made: dict[str, list[str]] = {}
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(limits, "HOOKS_AT_ONCE", 2)
+        for what, number in steps:
+            if what == "toggle":
+                if number in inside:
+                    page.quit(f"room-{number}")
+                else:
+                    page.join(f"room-{number}", "ann")
+                inside ^= {number}
+                made.setdefault(f"room-{number}", []).append("occupied" if number in inside else "vacated")
+                node.settle()
+            elif what == "wait":
+                node.advance(float(number))
+            elif what == "lead":
+                node.is_leader = number > 0
+                node.advance(1.0)
+            elif number < len(poster.waiting):
+                poster.waiting.pop(number)(what == "take")
+        node.is_leader = True
+        for _ in range(40):
+            node.advance(2.0)
+            node.settle()
+            poster.answer()
+    assert not waiting(node)
+    came: dict[str, list[str]] = {}
+    seen = set()
+    for _, headers, body in poster.requests:
+        for name, event in zip(headers["X-Riverbus-Hook"].split(","), msgspec.json.decode(body)["events"], strict=True):
+            if name not in seen:  # one that was refused, or posted by two leaders, comes again
+                came.setdefault(event["channel"], []).append(event["name"].removeprefix("channel_"))
+            seen.add(name)
+    assert came == made

@@ -1,0 +1,138 @@
+"""Who is present in a shard's channels: held by the lives of nodes, told once, bounded, and in snapshots."""
+
+from __future__ import annotations
+
+from typing import cast
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from riverbus.commands import MEMBERS, OCCUPANCY, Attend, Attendee, Hook, HooksSent, QueueHooks
+from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
+from riverbus.core.model.presence import MemberChange
+from riverbus.core.model.rules import Rules
+from riverbus.core.state import hook_queue, presence
+from riverbus.core.state.entries import DamagedEntry
+from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.restore import Restore
+from tests.core.state.batches import decode_command, encode_command
+from tests.core.state.shard import Shard
+
+ANN, BOB = Attendee(b"c", b"ann", b"1"), Attendee(b"c", b"bob", b"2")
+
+
+def come(origin: int, *attendees: Attendee) -> Attend:
+    return Attend(origin, attendees)
+
+
+def go(origin: int, *attendees: Attendee) -> Attend:
+    return Attend(origin, gone=tuple((each.channel, each.member) for each in attendees))
+
+
+def told(shard: Shard, noun: Attend) -> list[MemberChange]:
+    """What `noun` changes for those who look on."""
+    shard.do(noun)
+    assert shard.last is not None
+    return cast("list[MemberChange]", shard.last.outcome)
+
+
+def test_a_member_comes_with_its_first_node_and_goes_with_its_last(shard: Shard) -> None:
+    assert told(shard, come(1, ANN, BOB)) == [MemberChange(*ANN[:3], True), MemberChange(*BOB[:3], True)]
+    assert told(shard, come(1, ANN)) == []
+    assert told(shard, come(2, ANN._replace(info=b"new"))) == []
+    assert told(shard, go(1, ANN)) == []
+    assert told(shard, go(1, ANN)) == []
+    assert told(shard, go(2, ANN)) == [MemberChange(*ANN[:3], False)]
+    assert told(shard, go(1, BOB)) == [MemberChange(*BOB[:3], False)]
+    assert not shard.machine.keyspace.attendance.rooms
+    assert not shard.machine.keyspace.attendance.memory
+
+
+def test_a_full_shard_takes_no_more_until_somebody_goes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(presence, "ATTENDEES_MAX", 1)
+    shard = Shard()
+    told(shard, come(1, ANN))
+    assert told(shard, come(1, BOB)) == []
+    assert not shard.machine.keyspace.attendance.is_held(1, (b"c", b"bob"))
+    assert told(shard, Attend(1, (BOB,), ((b"c", b"ann"),))) == [
+        MemberChange(*ANN[:3], False),
+        MemberChange(*BOB[:3], True),
+    ]
+
+
+def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself(shard: Shard) -> None:
+    nobody = Attendee(b"d", b"", hooks=OCCUPANCY | MEMBERS)
+    shard.do(come(1, ANN._replace(hooks=OCCUPANCY | MEMBERS), BOB, nobody))
+    shard.do(come(2, ANN, Attendee(b"e", b"cleo")))
+    shard.do(go(1, ANN, BOB, nobody))
+    shard.do(go(2, ANN))
+    hooks = [(hook.name, hook.channel, hook.more) for hook in shard.machine.keyspace.hooks.waiting.values()]
+    ann, bob = b'{"user_id":"ann"}', b'{"user_id":"bob"}'
+    assert hooks == [
+        ("channel_occupied", b"c", b"{}"),
+        ("member_added", b"c", ann),
+        ("member_added", b"c", bob),
+        ("channel_occupied", b"d", b"{}"),
+        ("member_removed", b"c", bob),
+        ("channel_vacated", b"d", b"{}"),
+        ("member_removed", b"c", ann),
+        ("channel_vacated", b"c", b"{}"),
+    ]
+    assert shard.do(HooksSent((1, 3, 3, 99))) == 2
+    assert list(shard.machine.keyspace.hooks.waiting) == [2, 4, 5, 6, 7, 8]
+
+
+def test_of_too_many_hooks_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hook_queue, "HOOKS_MAX", 2)
+    shard = Shard()
+    assert shard.do(QueueHooks(tuple(Hook(name, b"c") for name in "abc"))) == 2
+    assert [hook.name for _, hook in shard.machine.keyspace.hooks.after(0)] == ["b", "c"]
+    assert [hook.name for _, hook in shard.machine.keyspace.hooks.after(2)] == ["c"]
+    assert shard.machine.keyspace.hooks.dropped == 1
+
+
+def test_a_damaged_operation_is_refused_before_it_is_proposed() -> None:
+    too_long = bytes(STORED_NAME_BYTES_MAX + 1)
+    for noun in (come(-1, ANN), come(1, ANN._replace(member=too_long)), Attend(1, gone=((too_long, b""),))):
+        with pytest.raises(DamagedEntry):
+            decode_command(*encode_command(noun))
+
+
+attendees = st.builds(
+    Attendee, st.sampled_from([b"a", b"b"]), st.sampled_from([b"", b"x", b"y"]), st.just(b"{}"), st.integers(0, 3)
+)
+nouns = st.builds(
+    Attend,
+    st.integers(1, 3),
+    st.lists(attendees, max_size=4).map(tuple),
+    st.lists(attendees.map(lambda each: each[:2]), max_size=4).map(tuple),
+)
+
+
+def seen(machine: StateMachine) -> object:
+    rooms = machine.keyspace.attendance.rooms
+    members = {channel: (list(room.members.items()), room.hooks) for channel, room in rooms.items()}
+    return (
+        members,
+        list(machine.keyspace.hooks.waiting.items()),
+        machine.keyspace.hooks.next_number,
+        machine.memory_bytes,
+    )
+
+
+@settings(max_examples=100, deadline=None)
+@given(before=st.lists(nouns, max_size=8), after=st.lists(nouns, max_size=8))
+def test_a_snapshot_has_who_was_there_when_it_began(before: list[Attend], after: list[Attend]) -> None:
+    shard = Shard(Rules())
+    for noun in before:
+        shard.do(noun)
+    at_begin, writer = seen(shard.machine), shard.machine.begin_snapshot()
+    for noun in after:
+        shard.do(noun)
+    restore = Restore(Rules())
+    for piece in iter(lambda: writer.next_slice(100), None):
+        restore.feed(piece)
+    restored = restore.finish()
+    restored.invariants()
+    assert seen(restored) == at_begin

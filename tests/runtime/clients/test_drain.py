@@ -1,0 +1,112 @@
+"""A node that stops sends its clients away, and each of them has an answer to all that it has sent."""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import socket
+from collections.abc import Sequence
+
+import pytest
+
+from riverbus.client.connection import encode_command
+from riverbus.runtime.clients import drain
+from riverbus.runtime.clients.drain import endpoint_type, send_away
+from riverbus.runtime.config.units import Address
+from tests.runtime.clients.serving import DEADLINE_S, Client, Front, serving
+
+pytestmark = pytest.mark.uvloop
+
+OTHERS = [Address("127.0.0.8", 6379)]
+
+
+def others() -> Sequence[Address]:
+    return OTHERS
+
+
+@pytest.fixture(autouse=True)
+def _in_a_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(drain, "NOTICE_S", 0.2)
+    monkeypatch.setattr(drain, "IDLE_S", 0.2)
+
+
+async def asking_client(server: Front, endpoint: bytes) -> Client:
+    """One that wants to know when the node stops, as redis-py does."""
+    client = await server.connect()
+    client.send(b"HELLO", b"3")
+    client.send(b"CLIENT", b"MAINT_NOTIFICATIONS", b"ON", b"moving-endpoint-type", endpoint)
+    while await client.line() != b"+OK":
+        pass
+    return client
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "place"),
+    [(b"internal-ip", [b"$14", b"127.0.0.8:6379"]), (b"external-ip", [b"_"]), (b"none", [b"_"])],
+)
+@pytest.mark.virtual_time
+async def test_a_client_that_wants_to_know_it_is_told_where_to_go(endpoint: bytes, place: list[bytes]) -> None:
+    async with serving() as server:
+        client = await asking_client(server, endpoint)
+        leaving = asyncio.create_task(send_away(server.clients, others))
+        said = [await client.line() for _ in range(5 + len(place))]
+        assert said[:3] == [b">4", b"$6", b"MOVING"]
+        assert said[5:] == place
+        assert await client.ask(b"PING") == b"+PONG", "it has the time to change over"
+        await client.close()
+        await leaving
+
+
+def publish_until_the_end(address: Address) -> int:
+    """How many commands were answered. It sends the next one at once, unless the connection has ended."""
+    answers = 0
+    with socket.create_connection(address, timeout=DEADLINE_S) as client:
+        while True:
+            client.sendall(encode_command(b"PUBLISH", b"c", b"x"))
+            assert client.recv(100) == b":0\r\n", "a command has no answer"
+            answers += 1
+            if select.select([client], [], [], 0)[0]:
+                assert client.recv(1) == b""
+                return answers
+
+
+@pytest.mark.linux
+async def test_a_client_that_is_always_busy_gets_a_reply_to_each_command_and_then_the_end() -> None:
+    async with serving() as server:
+        clients = [asyncio.create_task(asyncio.to_thread(publish_until_the_end, server.address)) for _ in range(4)]
+        await server.until(lambda: server.node.registry.counters.published_messages > 100)
+        await send_away(server.clients, others)
+        assert sum([await client for client in clients]) == server.node.registry.counters.published_messages
+
+
+@pytest.mark.virtual_time
+async def test_a_transaction_is_finished_first_and_a_blocked_read_ends_as_if_its_time_were_over() -> None:
+    async with serving() as server:
+        buyer, reader = await server.connect(), await server.connect()
+        assert await buyer.ask(b"MULTI") == b"+OK"
+        assert await buyer.ask(b"PUBLISH", b"c", b"x") == b"+QUEUED"
+        reader.send(b"XREAD", b"BLOCK", b"0", b"STREAMS", b"s", b"$")
+        await server.until(lambda: any(each.is_waiting for each in server.node.registry.by_id.values()))
+        leaving = asyncio.create_task(send_away(server.clients, others))
+        assert await reader.rest() == b"*-1\r\n"
+        assert not buyer.reader.at_eof()
+        buyer.writer.write(encode_command(b"EXEC"))
+        assert await buyer.rest() == b"*1\r\n:0\r\n"
+        await leaving
+
+
+@pytest.mark.virtual_time
+async def test_nobody_new_is_let_in_after_the_notice_and_nobody_waits_where_there_is_no_other_node() -> None:
+    async with serving() as server:
+        idle = await server.connect()
+        assert await idle.ask(b"PING") == b"+PONG"
+        async with asyncio.timeout(0.1):
+            await send_away(server.clients, list)
+        with pytest.raises(OSError):
+            await asyncio.open_connection(*server.address)
+        assert await idle.ask(b"PING") == b"+PONG"
+
+
+def test_kinds_of_addresses_are_named_as_redis_py_names_them() -> None:
+    hosts = ["10.0.0.1", "8.8.8.8", "riverbus-1.riverbus", "::1"]
+    assert [endpoint_type(host) for host in hosts] == ["internal-ip", "external-ip", "internal-fqdn", "none"]

@@ -1,0 +1,67 @@
+"""The built-in app's page and its small backend, which only this machine's pages may use."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+from riverbus.core.pusher.signatures import is_authorized
+from riverbus.messages import ID_MAX, ID_MIN
+from riverbus.runtime.config.apps import BUILT_IN
+from tests.runtime.pusher.edges import serving
+from tests.runtime.pusher.test_server import OWN
+
+pytestmark = [pytest.mark.uvloop, pytest.mark.usefixtures("no_loop_errors")]
+
+SAID = {"page": "p", "number": 1, "name": "Ann", "text": "hi"}
+
+
+async def test_only_pages_of_this_machine_get_the_built_in_apps() -> None:
+    async with asyncio.timeout(30):
+        async with serving(OWN) as front:
+            assert (await front.client.get("/")).text == "OK"
+            script = await front.client.get("/resume.js")
+            assert "export function resumable" in script.text
+            assert script.headers["content-type"].startswith("text/javascript")
+            assert "resumable" in (await front.client.get("/resume.d.ts")).text
+        async with serving() as front:
+            assert "<title>Riverbus chat" in (await front.client.get("/")).text
+            form = {"socket_id": "1.1", "channel_name": "private-a"}
+            for headers in ({"host": "evil.example.org"}, {"origin": "https://evil.example.org"}):
+                assert (await front.client.get("/", headers=headers)).text == "OK"
+                assert (await front.client.post("/chat", json=SAID, headers=headers)).status_code == 404
+                assert (await front.client.post("/pusher/auth", data=form, headers=headers)).status_code == 404
+            answer = await front.client.post("/pusher/auth", data=form, headers={"origin": "http://localhost:8000"})
+            assert answer.headers["access-control-allow-origin"] in ("*", "http://localhost:8000")
+
+
+@pytest.mark.parametrize("path", ["/pusher/auth", "/broadcasting/auth"])
+async def test_channels_and_users_are_signed(path: str) -> None:
+    async def signed(front: Any, path: str, **form: str) -> dict[str, str]:
+        answer: dict[str, str] = (await front.client.post(path, data={"socket_id": "1.1", **form})).json()
+        return answer
+
+    async with asyncio.timeout(30), serving() as front:
+        private = await signed(front, path, channel_name="private-a")
+        assert is_authorized(BUILT_IN, private["auth"], "1.1:private-a")
+        member = await signed(front, path, channel_name="presence-a", user_id="7", name="Ann")
+        assert json.loads(member["channel_data"]) == {"user_id": "7", "user_info": {"name": "Ann"}}
+        assert is_authorized(BUILT_IN, member["auth"], "1.1:presence-a:" + member["channel_data"])
+        user = await signed(front, "/pusher/user-auth", user_id="7")
+        assert is_authorized(BUILT_IN, user["auth"], "1.1::user::" + user["user_data"])
+
+
+async def test_what_is_said_again_with_the_same_number_is_there_once() -> None:
+    async with asyncio.timeout(30), serving() as front:
+        for _ in range(3):
+            assert (await front.client.post("/chat", json=SAID)).status_code == 200
+        assert (await front.client.post("/chat", json={**SAID, "number": 2})).status_code == 200
+        assert front.node.engine is not None
+        machine = front.node.engine.machine(b"presence-chat")
+        assert len(machine.range(b"presence-chat", ID_MIN, ID_MAX)) == 2
+        for wrong in (b"", b"[]", b'{"page":1}', b"\xff"):
+            assert (await front.client.post("/chat", content=wrong)).status_code == 400
+        assert (await front.client.post("/chat", content=b"x" * 20_000)).status_code == 413

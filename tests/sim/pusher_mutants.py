@@ -1,0 +1,138 @@
+"""Seeded bugs of the edge: each tells pages or webhooks something else than what was, or whom it does not concern."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
+from riverbus.commands import Hook
+from riverbus.core.cluster.departed import Departed
+from riverbus.core.pusher import subscribing
+from riverbus.core.pusher.hooks import Hooks
+from riverbus.core.pusher.members import Presence
+from riverbus.core.pusher.resuming import NamedSession, Returns
+from riverbus.core.pusher.sightings import Sightings
+from riverbus.messages import ID_MIN, MessageId
+from riverbus.messages.pusher import SparingFrames
+from tests.sim.mutants import Mutant
+
+_PAGES: dict[str, object] = {"nodes": 3, "browsers": 6, "fault_kinds": ("crash", "crash_all"), "fault_pace_s": 2.0}
+
+_CALM: dict[str, object] = {"nodes": 3, "browsers": 12, "fault_kinds": ("reset",)}  # pages lose their connections alone
+
+
+@contextmanager
+def dead_nodes_keep_their_members() -> Iterator[None]:
+    """Nobody says of a node that died that its members are gone."""
+    with patch.object(Departed, "look", lambda *_: None):
+        yield
+
+
+@contextmanager
+def list_taken_before_the_entry() -> Iterator[None]:
+    """A page gets the list of when it asked, and the changes since it was subscribed."""
+    join, subscribe = Presence.join, Presence._subscribe
+    asked: dict[bytes, Any] = {}
+
+    def early(presence: Presence, session: Any, wanted: Any, channel: bytes) -> None:
+        asked[channel] = presence._list(channel)
+        join(presence, session, wanted, channel)
+
+    def late(presence: Presence, pair: Any, local: Any) -> int:
+        if pair[0] in asked:
+            presence._lists[pair[0]] = asked[pair[0]]
+        return subscribe(presence, pair, local)
+
+    with patch.object(Presence, "join", early), patch.object(Presence, "_subscribe", late):
+        yield
+
+
+@contextmanager
+def no_grace() -> Iterator[None]:
+    """A member is gone with his page's connection."""
+    quit_ = Presence.quit
+
+    def at_once(presence: Presence, session: Any, channel: bytes, grace_s: float = 0.0) -> None:
+        quit_(presence, session, channel)
+
+    with patch.object(Presence, "quit", at_once):
+        yield
+
+
+@contextmanager
+def told_as_posted_too_soon() -> Iterator[None]:
+    """The log forgets a hook when its leader begins to post it."""
+    take = Hooks._take
+
+    def hasty(hooks: Hooks, shard: int, number: int, hook: Hook) -> None:
+        take(hooks, shard, number, hook)
+        hooks._sent.setdefault(shard, []).append(number)
+        hooks._tell()
+
+    with patch.object(Hooks, "_take", hasty):
+        yield
+
+
+@contextmanager
+def since_off_by_one() -> Iterator[None]:
+    """A page that resumes gets the event again that it named."""
+    start = subscribing._start
+
+    def early(recent: Any, last: MessageId, since: MessageId | int) -> MessageId:
+        return start(recent, last, since.previous() if isinstance(since, MessageId) and since > ID_MIN else since)
+
+    with patch.object(subscribing, "_start", early):
+        yield
+
+
+@contextmanager
+def marks_without_answers() -> Iterator[None]:
+    """A page has all that it was sent."""
+    on_end = Returns.on_end
+
+    def hasty(returns: Returns, session: NamedSession) -> None:
+        session.mark = returns.mark if session.number else session.mark
+        on_end(returns, session)
+
+    with patch.object(Returns, "on_end", hasty):
+        yield
+
+
+@contextmanager
+def nobody_is_spared() -> Iterator[None]:
+    with patch.object(SparingFrames, "without", lambda frames, sockets: bytes(frames)):
+        yield
+
+
+@contextmanager
+def any_signature_will_do() -> Iterator[None]:
+    with patch.object(subscribing, "is_authorized", lambda *_: True):
+        yield
+
+
+@contextmanager
+def pages_hear_before_the_log() -> Iterator[None]:
+    """A page's event is passed on at once, and its webhook may die with the node."""
+    add = Sightings.add
+
+    def hasty(sightings: Sightings, hook: Hook, told: Any) -> bool:
+        told(True)
+        return add(sightings, hook, lambda is_known: None)
+
+    with patch.object(Sightings, "add", hasty):
+        yield
+
+
+EDGE_MUTANTS: dict[str, Mutant] = {
+    "dead nodes keep their members": Mutant(dead_nodes_keep_their_members, ("E2",), _PAGES),
+    "list taken before the entry": Mutant(list_taken_before_the_entry, ("E1",), _PAGES),
+    "hooks told as posted too soon": Mutant(told_as_posted_too_soon, ("E2", "E4"), _PAGES),
+    "no grace": Mutant(no_grace, ("E3",), _PAGES),
+    "since off by one": Mutant(since_off_by_one, ("E5",), _PAGES),
+    "marks without answers": Mutant(marks_without_answers, ("E5",), _CALM),
+    "nobody is spared": Mutant(nobody_is_spared, ("E6",), _PAGES),
+    "any signature will do": Mutant(any_signature_will_do, ("E7",), _PAGES),
+    "pages hear before the log": Mutant(pages_hear_before_the_log, ("E2", "E4"), _PAGES),
+}
