@@ -20,7 +20,7 @@ from unittest.mock import patch
 import msgspec
 
 from benchmarks.micro_sessions import Sink
-from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import sign
 from riverbus.limits import DEPARTED_S
 from riverbus.messages.pusher import App, Join
@@ -97,13 +97,13 @@ class Cluster:
 
     def join(self, node: SimNode, users: Sequence[int], told: Counter[bytes]) -> None:
         """Each of them with a page."""
-        edge = node.input().edge
-        if not edge.apps:
-            edge.configure([APP])
+        pusher = node.input().pusher
+        if not pusher.apps:
+            pusher.configure([APP])
         for user in users:
             room = f"presence-{user // PER_ROOM if user >= 0 else -1 - user}"
             data = msgspec.json.encode({"user_id": user, "user_info": {"name": f"user {user}"}}).decode()
-            session: EdgeSession = edge.open(Page(self.clock, told), _ENCODERS, APP, "page")
+            session: WebSession = pusher.open(Page(self.clock, told), _ENCODERS, APP, "page")
             auth = f"{APP.key}:{sign(APP.secret, f'{session.socket_id}:{room}:{data}')}"
             session.handle([Join(room, auth, data)])
 

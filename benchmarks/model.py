@@ -86,7 +86,7 @@ class Fleet:
 
     @property
     def edge_cores(self) -> float:
-        each = self.costs.delivery / self.seconds + self.costs.ping / limits.PAGE_ACTIVITY_S
+        each = self.costs.delivery / self.seconds + self.costs.ping / limits.WEB_ACTIVITY_S
         return (self.connections * each + self.messages * self.costs.publish) / 1e6
 
     @property

@@ -66,9 +66,9 @@ def test_forbidden_imports_are_found(lint, form):
         "fuzz.a": "riverbus.limits",
         "limits": "riverbus.core",
         "core.consensus.a": "riverbus.core.engine",
-        "core.edge.a": "riverbus.core.handlers",
+        "core.pusher.a": "riverbus.core.handlers",
         "core.state.keys.a": "riverbus.core.state.machine",
-        "core.state.keys.b": "riverbus.core.ports.interfaces",
+        "core.state.keys.b": "riverbus.core.journal",
         "core.sessions.b": "time",
         "wire.b": "random",
     }

@@ -5,6 +5,7 @@
 - Functions, files and headers have a greatest length.
 - A class name is used once in commands/ and core/.
 - A file exists if a comment, ARCHITECTURE.md, README.md or CONTRIBUTING.md names it.
+- The source and the manual use the field's words: see tools/check_words.py.
 - Tests don't sleep, and no line says that something is left to do.
 
 tests/test_house.py shows that each rule finds a planted violation.
@@ -18,7 +19,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tools import check_portable
+from tools import check_portable, check_words
 from tools.modules import SOURCES, Module, modules
 
 FUNCTION_LINES_MAX = 70
@@ -44,7 +45,7 @@ def check(root: Path) -> list[str]:
         problems += [*lengths(module), *left_to_do(module)]
         if module.path.parts[0] == "tests":
             problems += sleeps(module)
-    return list(dict.fromkeys([*problems, *missing_files(root, found)]))
+    return list(dict.fromkeys([*problems, *missing_files(root, found), *check_words.check(root)]))
 
 
 def lengths(module: Module) -> Iterator[str]:

@@ -105,13 +105,15 @@ TRACE_PART_BYTES = 1 * MIB  # a node hands out so much at once: more would hold 
 TRACE_SILENCE_S = 5.0  # a trace ends if nobody has asked about it for so long
 
 # --- what all clients of a node make it hold --------------------------------------------------------------------------
-HOLDINGS_BYTES_DEFAULT = 1 * GIB  # unfinished and waiting commands, unread replies; less on a small machine
-HOLDINGS_BYTES_MIN = 2 * SESSION_INFLIGHT_BYTES_MAX  # half of it lets one client finish the largest that it may send
-HOLDINGS_SMALL_BYTES = 16 * KIB  # a connection that holds less is not counted, and never held back
-HOLDINGS_WEIGHED_MAX = 256  # connections that are looked at again in one turn: half a millisecond
-HOLDINGS_LOOK_S = 0.1  # the time between two looks while there is enough memory
-HOLDINGS_SAID_S = 60.0  # status and log report for so long that a client was disconnected for its memory
-HOLDINGS_FINISH_S = 10.0  # the time to finish a begun command or MULTI, once memory is short and others wait
+CLIENT_MEMORY_BYTES_DEFAULT = 1 * GIB  # unfinished and waiting commands, unread replies; less on a small machine
+CLIENT_MEMORY_BYTES_MIN = (
+    2 * SESSION_INFLIGHT_BYTES_MAX
+)  # half of it lets one client finish the largest that it may send
+CLIENT_MEMORY_SMALL_BYTES = 16 * KIB  # a connection that holds less is not counted, and never held back
+CLIENT_MEMORY_WEIGHED_MAX = 256  # connections that are looked at again in one turn: half a millisecond
+CLIENT_MEMORY_CHECK_S = 0.1  # the time between two looks while there is enough memory
+CLIENT_MEMORY_WARNING_S = 60.0  # status and log report for so long that a client was disconnected for its memory
+CLIENT_MEMORY_FINISH_S = 10.0  # the time to finish a begun command or MULTI, once memory is short and others wait
 
 # --- time -------------------------------------------------------------------------------------------------------------
 TICK_S = 0.1  # Raft's tick, and the resolution of all deadlines of commands
@@ -126,7 +128,7 @@ PEER_UNHEARD_S = 1.5  # each peer says something once a second. One that is sile
 CUT_OFF_S = 0.8  # a node without a majority for so long is cut off; a link that was reset is back sooner
 EDGE_CUT_OFF_S = 2.0  # the same for an edge, which first tries the other homes
 RELINK_S = 2.0  # after a start or a freeze, a process has so long to make its links before a command fails
-FAREWELL_S = 15.0  # a node that was removed has so long to send its clients to others
+DRAIN_CLIENTS_S = 15.0  # a node that was removed has so long to send its clients to others
 DISK_HANGS_S = 1.0  # a flush that takes longer: then other nodes lead
 CLOCK_APART_MS = 1000  # a node whose wall clock is further from the others' says so; NTP keeps milliseconds
 CLOCK_LEADER_APART_MS_MAX = 10_000  # a node whose clock is further off leads no shard, if another node can
@@ -193,8 +195,10 @@ ADD_TRIMS_MAX = 64  # entries that groups are asked about (DELREF, ACKED) when o
 SNAPSHOT_CHUNK_BYTES = 256 * KIB
 LOG_TRAILING_BYTES = 256 * MIB  # log that a node keeps behind its snapshots: a restarted peer catches up from it
 LOG_TRAILING_S = 600.0
-TEARS_MAX = 64  # a shard has one tear for each time that it was restored from a backup
-TEAR_AHEAD_MS = 10_000  # a restored shard's time begins so far ahead of the clocks: above all ids that were given
+RESTORE_GAPS_MAX = 64  # a shard has one tear for each time that it was restored from a backup
+RESTORE_GAP_AHEAD_MS = (
+    10_000  # a restored shard's time begins so far ahead of the clocks: above all ids that were given
+)
 DISK_RESERVE_BYTES = 64 * MIB  # below this free space publishes are refused, so that Raft itself can still write
 DISK_RESERVE_FILES = 16  # the same for free inodes: the log and snapshots need new files before old ones go
 
@@ -219,7 +223,7 @@ BRIDGE_HELD_LOW_BYTES = 16 * MIB  # below this the bridge reads messages again
 PULSE_SECONDS = 300  # a node remembers so many seconds for charts: 30 KiB
 CHANNELS_FOUND_MAX = 200  # the console shows so many of the channels that match
 HISTORY_SHOWN_MAX = 200  # messages of a page of history in the console
-HISTORY_LOOKED_MAX = 100_000  # so many messages are searched for a text: some 50 ms of a node's time, over many turns
+HISTORY_EXAMINED_MAX = 100_000  # so many messages are searched for a text: some 50 ms of a node's time, over many turns
 TEXT_SHOWN_BYTES = 4 * KIB  # so much of each message is shown
 TEXT_WHOLE_BYTES = 1 * MIB  # so much is shown of a message that is opened: JSON may write a byte as 6
 SUBSCRIBERS_SHOWN_MAX = 100  # for one channel at one node
@@ -285,14 +289,14 @@ FAILED_LOGINS_S = 60.0
 PASSWORD_CHECKS_MAX = 32  # slow (scrypt) checks at once: some 16 MiB and 50 ms each, on one thread
 TLS_HANDSHAKES_MAX = 1024  # connections in their TLS handshake; for one more the oldest is closed
 TLS_HANDSHAKE_S = 10.0
-CERTIFICATES_LOOK_S = 10.0  # how often TLS files are looked at for a change
+CERTIFICATES_POLL_S = 10.0  # how often TLS files are looked at for a change
 
 # --- links between nodes ----------------------------------------------------------------------------------------------
 NODES_MAX = 64  # members of a cluster; a HELLO names them all
 HANDSHAKE_FRAME_BYTES_MAX = 4 * KIB  # all that a stranger can make a node buffer
 HANDSHAKE_DEADLINE_S = 5.0
 HANDSHAKES_MAX = 64  # connections that have not proved themselves yet; for one more the oldest is closed
-KNOCK_S = 1.0  # the time between two tries to be let into a cluster
+JOIN_RETRY_S = 1.0  # the time between two tries to be let into a cluster
 VISITOR_S = 15.0  # an operator sees a refused node for so long: it knocks again much sooner
 VISITORS_MAX = 32
 HASH_EVERY = 512  # a replica remembers its hash after every so many entries: busy nodes are never at the same one
@@ -354,25 +358,25 @@ SHARDS_MAX = 64
 SLOTS = 16_384  # as in Redis Cluster
 
 # Pages (core/pusher/): browsers, and other clients of the Pusher protocol.
-PAGE_MESSAGE_BYTES_MAX = 64 * KIB  # a page's message without the data that its app allows; more disconnects it
-PAGE_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own
-PAGE_EVENT_LENGTH_MAX = 200
-PAGE_EVENT_BYTES_MAX = 10 * KIB  # an app may set another limit
-PAGE_EVENTS_PER_SECOND = 10  # client events of one page; an app may set another limit
-PAGE_CHANNELS_MAX = 256  # the channels of one page
-PAGE_SOCKETS_MAX = 8  # earlier socket ids that a page may name
-PAGE_SOCKET_LENGTH_MAX = 64  # no node gives a longer socket id
-PAGE_USER_LENGTH_MAX = 128  # a member's id, as Pusher has it
-PAGE_USER_BYTES_MAX = 2 * KIB  # all that an app says about a member: each member gets the whole list
-PAGE_MEMBERS_MAX = 1000  # in one channel, unless the app says otherwise: joining costs the square of it
-PAGE_WATCHED_MAX = 100  # users of whom a page is told whether they are online, as Pusher has it
-PAGE_GRACE_S = 3.0  # a member whose page is gone stays so long: a page that reloads is back by then
-PAGE_ALONE_S = 10  # a node without a majority for so long sends its pages elsewhere
-PAGE_LEAVE_S = 5  # about one in so many pages leaves each second, so that others need not take all at once
-PAGE_JOIN_S = 5.0  # a page waits so long for the log to take it; then it had better try another node
-ATTENDEES_MAX = 131_072  # members of a shard's channels, by the nodes that hold them: some 600 bytes each
-ATTEND_MAX = 1024  # so many members come or go in one operation of the log: 5 ms
-ATTEND_TOLD_MAX = 65_536  # one operation causes at most so many notices of one member to another
+WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a page's message without the data that its app allows; more disconnects it
+WEB_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own
+WEB_EVENT_LENGTH_MAX = 200
+WEB_EVENT_BYTES_MAX = 10 * KIB  # an app may set another limit
+WEB_EVENTS_PER_SECOND = 10  # client events of one page; an app may set another limit
+WEB_CHANNELS_MAX = 256  # the channels of one page
+WEB_SOCKETS_MAX = 8  # earlier socket ids that a page may name
+WEB_SOCKET_LENGTH_MAX = 64  # no node gives a longer socket id
+WEB_USER_LENGTH_MAX = 128  # a member's id, as Pusher has it
+WEB_USER_BYTES_MAX = 2 * KIB  # all that an app says about a member: each member gets the whole list
+WEB_MEMBERS_MAX = 1000  # in one channel, unless the app says otherwise: joining costs the square of it
+WEB_WATCHED_MAX = 100  # users of whom a page is told whether they are online, as Pusher has it
+WEB_GRACE_S = 3.0  # a member whose page is gone stays so long: a page that reloads is back by then
+WEB_ALONE_S = 10  # a node without a majority for so long sends its pages elsewhere
+WEB_LEAVE_S = 5  # about one in so many pages leaves each second, so that others need not take all at once
+WEB_JOIN_S = 5.0  # a page waits so long for the log to take it; then it had better try another node
+PRESENCE_MEMBERS_MAX = 131_072  # members of a shard's channels, by the nodes that hold them: some 600 bytes each
+PRESENCE_UPDATE_MAX = 1024  # so many members come or go in one operation of the log: 5 ms
+PRESENCE_NOTIFIED_MAX = 65_536  # one operation causes at most so many notices of one member to another
 HOOKS_MAX = 65_536  # so many hooks of a shard wait for webhooks that take none; the oldest go first
 HOOKS_BYTES_MAX = 32 * MIB  # the memory of those hooks, with 300 bytes for each
 HOOKS_AT_ONCE = 16  # requests to one webhook
@@ -386,30 +390,30 @@ HOOK_ANSWER_BYTES_MAX = 64 * KIB  # no more of its answer is read
 HOOK_RETRY_S_MAX = 60.0  # the longest time between two tries
 CACHE_MISS_S = 10.0  # the time between two hooks that say that a cache channel has no event
 COUNTED_CHANNELS_MAX = 4096  # the subscribers of so many channels are counted in one second; others wait
-PAGE_AWAY_MS = 30_000  # a page that resumes by its name is forgotten when it was away for so long
-PAGE_MARK_S = 5  # how often such a page is asked how far it has come; a page that comes back gets so much again
-PAGE_BEHIND_S = 15  # a page that is further behind has a place of its own, and does not make others get more again
-PAGE_PLACES_MAX = 65_536  # the named pages of a shard: about a KiB each
+WEB_AWAY_MS = 30_000  # a page that resumes by its name is forgotten when it was away for so long
+WEB_MARK_S = 5  # how often such a page is asked how far it has come; a page that comes back gets so much again
+WEB_BEHIND_S = 15  # a page that is further behind has a place of its own, and does not make others get more again
+WEB_OFFSETS_MAX = 65_536  # the named pages of a shard: about a KiB each
 DEPARTED_S = 8.0  # after a node is lost its members stay so long: their pages are back elsewhere by then
 PROXY_PATIENCE_S = 50  # HAProxy in Debian cuts a connection that is silent for so long, nginx and others after 60 s
-PAGE_ACTIVITY_S = 30  # a page that hears nothing for so long sends a ping
-PAGE_SILENT_S = 30  # the node pings a page that is silent for so long: some clients have their own timeout, or none
-PAGE_ANSWER_S = 60  # the node waits so long for the answer to its ping
+WEB_ACTIVITY_S = 30  # a page that hears nothing for so long sends a ping
+WEB_SILENT_S = 30  # the node pings a page that is silent for so long: some clients have their own timeout, or none
+WEB_ANSWER_S = 60  # the node waits so long for the answer to its ping
 DRAIN_MS_DEFAULT = 5000  # all pages at once would be a storm of handshakes for the other nodes
-PAGE_HIGH_BYTES = 64 * KIB  # a page's socket buffer, above which it is served from its cursor
-PAGE_LOW_BYTES = 16 * KIB  # below this the page is served again
-PAGE_LOOK_S = 10  # how often each page is looked at; an event stream then gets a sign of life
+WEB_HIGH_BYTES = 64 * KIB  # a page's socket buffer, above which it is served from its cursor
+WEB_LOW_BYTES = 16 * KIB  # below this the page is served again
+WEB_POLL_S = 10  # how often each page is looked at; an event stream then gets a sign of life
 EVENT_CHANNELS_MAX = 100  # the channels of one event of a backend, as Pusher has it
 EVENTS_PER_REQUEST_MAX = 10  # as Pusher has it
-EDGE_TURN_S = 0.004  # a turn works so long on what pages say; the rest waits, so that others are heard
-PAGE_PIECE_BYTES = KIB  # heard at once: 170 empty frames, or 8 subscriptions with history, take some milliseconds
-EDGE_ACCEPTS = 16  # new connections in one turn
-EDGE_ACCEPTS_SEALED = 4  # the same over TLS, where a handshake takes a millisecond
-EDGE_BACKLOG = 4096  # so many connections wait in the system meanwhile, if it lets them
-EDGE_REQUESTS_MAX = 8192  # connections that speak HTTP: pages that all come at once begin so. 6 KiB each
-EDGE_BODIES_BYTES_MAX = 64 * MIB  # the bodies of all requests that a node works on; for more it answers 503
-EDGE_BODY_S = 10.0  # a request's body has so long to arrive
-EDGE_BODY_BYTES_MAX = MIB
+WEB_TURN_S = 0.004  # a turn works so long on what pages say; the rest waits, so that others are heard
+WEB_PIECE_BYTES = KIB  # heard at once: 170 empty frames, or 8 subscriptions with history, take some milliseconds
+HTTP_ACCEPTS = 16  # new connections in one turn
+HTTP_ACCEPTS_SEALED = 4  # the same over TLS, where a handshake takes a millisecond
+HTTP_BACKLOG = 4096  # so many connections wait in the system meanwhile, if it lets them
+API_REQUESTS_MAX = 8192  # connections that speak HTTP: pages that all come at once begin so. 6 KiB each
+API_BODIES_BYTES_MAX = 64 * MIB  # the bodies of all requests that a node works on; for more it answers 503
+API_BODY_S = 10.0  # a request's body has so long to arrive
+API_BODY_BYTES_MAX = MIB
 HTTP_PIECE_BYTES = 2 * KIB  # parsed at once: so about 100 pipelined requests wait as objects, and the rest as bytes
 HTTP_HEAD_BYTES_MAX = 16 * KIB  # a request's URL and headers
 ADMIN_HEAD_BYTES_MAX = HTTP_HEAD_BYTES_MAX + 3 * CHANNEL_BYTES_MAX  # the console has percent-encoded names in URLs
@@ -443,8 +447,8 @@ GATEWAY_FORWARDED_BYTES = 16 * MIB  # large commands that a gateway has under wa
 GATEWAY_LINE_BYTES = 1 * MIB  # a client's commands that wait for its proxy; then its socket is not read
 
 assert MESSAGE_BYTES_MAX + 64 * KIB < COMMAND_BYTES_MAX
-assert PAGE_SILENT_S + PAGE_LOOK_S < PROXY_PATIENCE_S  # a page may have been looked at just before
-assert EVENTS_PER_REQUEST_MAX * 6 * PAGE_EVENT_BYTES_MAX < EDGE_BODY_BYTES_MAX  # JSON may write a byte as 6
+assert WEB_SILENT_S + WEB_POLL_S < PROXY_PATIENCE_S  # a page may have been looked at just before
+assert EVENTS_PER_REQUEST_MAX * 6 * WEB_EVENT_BYTES_MAX < API_BODY_BYTES_MAX  # JSON may write a byte as 6
 assert COMMAND_BYTES_MAX + COMMAND_ARGS_MAX * STORED_PREFIX_BYTES < OPERATION_BYTES_MAX < PEER_FRAME_BYTES_MAX - MIB
 assert MESSAGE_BYTES_MAX < SCRIPT_COMMANDS_BYTES_MAX < OPERATION_BYTES_MAX - WATCHED_BYTES_MAX - WATCHED_MAX * 64
 assert CHANNEL_BYTES_MAX + STORED_PREFIX_BYTES < 2**16, "the log and snapshots have 16 bits for the length of a name"

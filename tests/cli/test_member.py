@@ -118,7 +118,7 @@ def test_a_node_that_is_asked_to_remove_itself_may_stop_before_it_has_told_that_
         return answer
 
     monkeypatch.setattr("riverbus.cli.admin_client.ask", ask)
-    monkeypatch.setattr("riverbus.cli.admin_client.LOOK_S", 0)
+    monkeypatch.setattr("riverbus.cli.admin_client.POLL_S", 0)
     done = CliRunner().invoke(app, ["member", "remove", "1", "2"])
     assert (done.exit_code, "5 of 8 shards have followed\n" in done.output) == (0, True), done.output
     assert "the node that was asked is no member any more" in done.output

@@ -12,14 +12,14 @@ from riverbus.cli.upgrade import Step
 from riverbus.core.delivery.reports import text_of
 from riverbus.core.model.status import Status
 from riverbus.runtime.admin.answers import ByNode
-from riverbus.runtime.admin.guards import Door
+from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.server import application
 from tests.cli.stocked import CHANNELS, ODD, STREAMS, TOKEN, stocked
 from tests.cli.test_options import COMMANDS
 from tests.cli.tour import Tour
 
 ALL_COMMANDS = {*COMMANDS, *(f"member {each}" for each in Change), *(f"upgrade {each}" for each in Step)}
-ROUTES = application(Mock(), bytes, Door()).routes
+ROUTES = application(Mock(), bytes, Guard()).routes
 MONITORING = {"/livez": "true", "/readyz": "true", "/status": "running", "/metrics": "riverbus_clients_connected"}
 
 

@@ -93,7 +93,7 @@ def test_laravel_echo_hears_what_laravel_broadcasts_through_redis(cluster: Clust
 
 @pytest.mark.uvloop
 async def test_pusher_js_comes_back_to_a_node_that_was_full_and_from_one_that_stops() -> None:
-    async with serving(pages_max=1) as front:
+    async with serving(web_clients_max=1) as front:
         process = await asyncio.create_subprocess_exec(
             *("node", str(INSTALLED / "pusher_codes.mjs")),
             env={**os.environ, "CLIENT_URLS": "", "EDGE_URLS": f"http://{front.address}"},

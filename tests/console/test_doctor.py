@@ -12,7 +12,7 @@ from riverbus.console.facts import Facts, Held
 from riverbus.console.signs import APP_RULE, CHANGE, REPLICAS, UPGRADE
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.model.status import GatewayStatus, LostEdge, Usage
-from riverbus.core.sessions.clients import GapTold, Lateness
+from riverbus.core.sessions.clients import GapReport, Lateness
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
 
 
@@ -104,7 +104,7 @@ PLANTED = {
         "worker-2 of node 1 has 900 of 1024",
     ),
     "late_subscriber": (late(100, 40), "worker at 10.0.0.9:1 on node 2 is 100 s behind in a"),
-    "short_history": (change(HEALTHY, gaps=[GapTold(60, "a", 400.2, "x")]), "came too late for its history"),
+    "short_history": (change(HEALTHY, gaps=[GapReport(60, "a", 400.2, "x")]), "came too late for its history"),
     "rule_misses_app": (with_node("1", warnings={APP_RULE: "it misses 1:a: add a copy"}), "it misses 1:a"),
     "files": (with_node("1", files=900), "900 of 1024"),
     "memory": (with_node("1", memory_bytes=39 * 10**8), "uses 3.6 of 3.7 GiB"),
@@ -279,7 +279,7 @@ def test_a_cure_for_a_group_names_its_database() -> None:
 )
 def test_a_cure_concerns_only_what_has_this_name(name: str, pattern: str, argument: str) -> None:
     group = change(GROUP, stream=name, waits_s=3000.0, silent_s=None)
-    gap, unread = examine(change(HEALTHY, gaps=[GapTold(60, name, 400, "x", ChannelRule())], groups=[group]))
+    gap, unread = examine(change(HEALTHY, gaps=[GapReport(60, name, 400, "x", ChannelRule())], groups=[group]))
     assert f"BUS.RULE SET {pattern} COUNT" in gap.cure
     assert unread.cure.endswith(f"XINFO CONSUMERS {argument} mail")
 
@@ -289,7 +289,7 @@ def test_who_loses_messages_already_is_named() -> None:
 
 
 def test_a_name_with_braces_is_only_a_name() -> None:
-    facts = change(HEALTHY, gaps=[GapTold(60, "{node}", 400, "{0}")])
+    facts = change(HEALTHY, gaps=[GapReport(60, "{node}", 400, "{0}")])
     assert "{node}" in examine(facts)[0].what
 
 

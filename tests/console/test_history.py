@@ -66,7 +66,7 @@ def test_a_text_is_found_however_far_back(node: FakeNode, monkeypatch: pytest.Mo
     node.connect().do(publish(b"c", b"A Needle", *[b"hay"] * 2500, b"another needle"))
     assert texts(told(node, "history", channel="c", text="needle")) == ["another needle", "A Needle"]
     assert texts(told(node, "history", channel="c", text="Needle")) == ["A Needle"]
-    monkeypatch.setattr("riverbus.console.history.HISTORY_LOOKED_MAX", 1000)
+    monkeypatch.setattr("riverbus.console.history.HISTORY_EXAMINED_MAX", 1000)
     found = told(node, "history", channel="c", text="needle")
     assert (texts(found), found["looked_at"]) == (["another needle"], 1000)
     while not (more := texts(found := told(node, "history", channel="c", text="needle", before=found["next"]))):

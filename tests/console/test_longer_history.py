@@ -9,12 +9,12 @@ import tomllib
 import msgspec
 import pytest
 
-from riverbus.commands import Tear
+from riverbus.commands import MarkRestore
 from riverbus.console.doctor import examine
 from riverbus.console.facts import Facts
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.sessions.clients import GapTold
+from riverbus.core.sessions.clients import GapReport
 from riverbus.runtime.config.channel_rules import rules_of
 from riverbus.runtime.config.config import Config
 from tests.core.gateway.one_server import Server
@@ -25,7 +25,7 @@ change = msgspec.structs.replace
 
 def findings(server):
     server.advance(1.3)  # gateways report
-    return examine(Facts(gaps=msgspec.convert(server.told("gaps"), list[GapTold])))
+    return examine(Facts(gaps=msgspec.convert(server.told("gaps"), list[GapReport])))
 
 
 def cure_after_a_gap(server, wait_s=0):
@@ -50,7 +50,7 @@ def test_the_gap_of_a_restore_is_no_short_history(is_at_edge):
     first = server.connect().do("BUS.PUBLISH chat.1 kept")
     server.engine.shards[0].replica.machine.leave_cluster()
     server.now += 2
-    submit_one(server.engine, 0, Tear())
+    submit_one(server.engine, 0, MarkRestore())
     server.connect().do("BUS.PUBLISH chat.1 new")
     (server.edge if is_at_edge else server).connect(3).do([b"BUS.SUBSCRIBE", b"chat.1", b"SINCE", first])
     assert findings(server) == []

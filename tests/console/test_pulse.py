@@ -11,22 +11,22 @@ from riverbus.messages import OutcomeUnknown
 from tests.core.fakes import FakeNode, publish
 
 
-def look(pulse, node, log):
-    pulse.look(replace(node.status(), log=log), node.now, node.wall_ms())
+def poll(pulse, node, log):
+    pulse.poll(replace(node.status(), log=log), node.now, node.wall_ms())
 
 
 def test_each_second_has_its_messages_and_how_long_they_took() -> None:
     node, pulse = FakeNode(), Pulse()
     node.connect().do(Subscribe("channel", (b"c",)))
     client = node.connect()
-    look(pulse, node, {"syncs": 3, "sync_ns_total": 7_000_000})
+    poll(pulse, node, {"syncs": 3, "sync_ns_total": 7_000_000})
     client.send(publish(b"c", b"1", b"2", b"3", b"4"))
     node.now += 0.5
     node.settle()
     node.advance(1.5)
-    look(pulse, node, {"syncs": 5, "sync_ns_total": 10_000_000})
+    poll(pulse, node, {"syncs": 5, "sync_ns_total": 10_000_000})
     node.advance(1)
-    look(pulse, node, {"syncs": 5, "sync_ns_total": 10_000_000})
+    poll(pulse, node, {"syncs": 5, "sync_ns_total": 10_000_000})
     told = pulse.tell({})
     assert told == [
         Second(node.wall_ms() - 1000, 2.0, 2.0, 0.0, 500.0, 1.5),
@@ -39,9 +39,9 @@ def test_each_second_has_its_messages_and_how_long_they_took() -> None:
 
 def test_the_time_until_an_error_is_not_the_time_of_a_publish() -> None:
     node, pulse = FakeNode(), Pulse()
-    look(pulse, node, {})
+    poll(pulse, node, {})
     for node.refusal in (OutcomeUnknown("no majority"), None):
         node.connect().do(publish(b"c", b"1"))
         node.advance(1)
-        look(pulse, node, {})
+        poll(pulse, node, {})
     assert [second.publish_ms for second in pulse.tell({})] == [None, 0.0]

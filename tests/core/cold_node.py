@@ -6,7 +6,7 @@ import msgspec
 
 from riverbus._native import SimTrees
 from riverbus.commands import StoredShare
-from riverbus.console.reports import add_topics
+from riverbus.console.reports import add_reports
 from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.ports.writes import Write
@@ -35,7 +35,7 @@ class ColdNode(FakeNode):
         self.is_disk_stuck = False
         self.fetched = 0
         super().__init__(RULES, shards)
-        add_topics(self.registry)
+        add_reports(self.registry)
         for queue in self.queues:
             queue.append(Write([StoredShare(PLENTY)], lambda _: None))
         self.settle()

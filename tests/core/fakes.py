@@ -172,7 +172,9 @@ class FakeNode(LoneNode):
         engine.topology = lambda: Topology(1, self.nodes, self.leaders, len(self.nodes) > 1)
         engine.status = lambda: replace(Engine.status(engine), nodes=1 + len(self.peers))
         engine.relayer = Relayer(_RelayLinks(), self, engine.registry)
-        engine.upkeep.retention.on_leader = lambda _: None  # shards keep equal budgets: it takes ticks to share one
+        engine.maintenance.retention.on_leader = lambda _: (
+            None
+        )  # shards keep equal budgets: it takes ticks to share one
         return engine
 
     def _hold_write(self, shard: int, write: Write, now: float) -> bool:

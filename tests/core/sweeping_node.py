@@ -21,7 +21,7 @@ class SweepingNode(FakeNode):
 
     def _open_engine(self, settings):
         engine = super()._open_engine(replace(settings, storage=self.storage))
-        engine.upkeep.history.cache.on_turn = engine.upkeep.history.on_tick = lambda: None
+        engine.maintenance.history.cache.on_turn = engine.maintenance.history.on_tick = lambda: None
         return engine
 
     @property
@@ -37,13 +37,13 @@ class SweepingNode(FakeNode):
         ticks = min(_TICKS_MAX, round(seconds / TICK_S))
         for _ in range(ticks):
             self.now += seconds / ticks
-            self.upkeep.on_tick(True)
+            self.maintenance.on_tick(True)
             self.mark(0)
             self.settle()
         return self
 
     def finalize(self):
-        self.change_members(lambda roster: roster.finalize(self.upkeep.agreement.facts), lambda _: None)
+        self.change_members(lambda membership: membership.finalize(self.maintenance.agreement.facts), lambda _: None)
         self.settle()
 
     def make_cold(self):

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from riverbus._native import NotYet, Volume
-from riverbus.commands import Attend, Publish
+from riverbus.commands import PresenceUpdate, Publish
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.loop.timers import Timer
@@ -103,7 +103,7 @@ class Worker:
     def _commit(self, write):
         zeros = [0] * len(write.commands)
         for command in write.commands:
-            if type(command) is Attend:
+            if type(command) is PresenceUpdate:
                 self.members |= {member: Present(info, (command.origin,)) for _, member, info, _ in command.come}
             for payload in command.payloads if type(command) is Publish else ():
                 id_ = self.history.end(command.channel).next()

@@ -23,7 +23,7 @@ def node():
 
 def wait(node, ticks=limits.COLD_STALL_TICKS):
     for _ in range(ticks):
-        node.registry.look()
+        node.registry.poll()
         node.settle()
 
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from riverbus.limits import MIB
 from tests.faults.churn import Churn
-from tests.faults.watched_node import LOOK_S
+from tests.faults.watched_node import POLL_S
 from tests.kit.cluster import Node, make_cluster, supervised
 
 MINUTES = 15.0
@@ -37,7 +37,7 @@ Line = dict[str, Any]
 
 
 async def measure(minutes: float, path: Path) -> list[Line]:
-    """What the node wrote down each LOOK_S, with its memory and descriptors then."""
+    """What the node wrote down each POLL_S, with its memory and descriptors then."""
     cluster = make_cluster(path, 1, 8, CONFIG)
     (node,) = cluster.nodes
     report = path / "report"
@@ -55,7 +55,7 @@ async def measure(minutes: float, path: Path) -> list[Line]:
 
 async def _look(node: Node, looks: list[dict[str, int]]) -> None:
     while True:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
         looks.append({"memory": node.rss_bytes(), "descriptors": node.descriptors()})
 
 
@@ -88,7 +88,7 @@ def creeping(lines: Sequence[Line]) -> list[str]:
 
 def _longest(lines: Sequence[Line], name: str) -> float:
     """The median of the longest steps of each minute."""
-    minute = max(1, min(len(lines) // 3, round(60 / LOOK_S)))
+    minute = max(1, min(len(lines) // 3, round(60 / POLL_S)))
     parts = [lines[at : at + minute] for at in range(0, len(lines) - minute + 1, minute)]
     return float(median(max(line["steps"].get(name, (0.0, ""))[0] for line in part) for part in parts))
 

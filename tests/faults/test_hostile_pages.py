@@ -16,7 +16,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from riverbus.limits import EDGE_REQUESTS_MAX, MIB
+from riverbus.limits import API_REQUESTS_MAX, MIB
 from riverbus.messages.pusher import App
 from riverbus.runtime.config.apps import BUILT_IN
 from tests.kit.cluster import Node, running, until
@@ -78,7 +78,7 @@ async def test_strangers_with_half_requests_forged_and_repeated_ones_harm_nobody
                 writer.write(half)
                 writers.append(writer)
         await until(lambda: node.descriptors() > descriptors + EACH, "the pages are connected")
-        assert node.descriptors() < descriptors + EACH + EDGE_REQUESTS_MAX + 20, "who sends no request makes room"
+        assert node.descriptors() < descriptors + EACH + API_REQUESTS_MAX + 20, "who sends no request makes room"
         assert node.rss_bytes() - before < 64 * MIB
         for writer in writers:
             writer.transport.abort()
@@ -107,5 +107,5 @@ async def test_strangers_with_half_requests_forged_and_repeated_ones_harm_nobody
             await forge(backend)
             await repeat(backend)
         counted = await dropped(node)
-        assert counted["api_crowded"] >= 2 * EACH - EDGE_REQUESTS_MAX
+        assert counted["api_crowded"] >= 2 * EACH - API_REQUESTS_MAX
         assert counted["api_unsigned"] == 300

@@ -1,7 +1,7 @@
 """A node that writes down its longest steps: `python -m tests.faults.watched_node FILE serve ...`.
 
 A step is one callback of the event loop: while it runs, nobody else is served. It is measured in the processor time of
-its thread, so that a busy machine does not lengthen it. Every LOOK_S a line of JSON is added to FILE: the longest step
+its thread, so that a busy machine does not lengthen it. Every POLL_S a line of JSON is added to FILE: the longest step
 of each callback since the last line, with what it was doing when a timer looked in, and the sizes of the node's tables.
 """
 
@@ -23,7 +23,7 @@ from riverbus.cli.main import main
 from riverbus.runtime.node import Node
 from tests.faults.tables import table_sizes
 
-LOOK_S = 5.0
+POLL_S = 5.0
 SAMPLE_S = 0.005  # of processor time
 FRAMES = 6  # shown of a stack, the innermost first
 
@@ -57,7 +57,7 @@ class Watch:
 
         async def started(node: Node) -> None:
             await start(node)
-            asyncio.get_running_loop().call_later(LOOK_S, self._look, node)
+            asyncio.get_running_loop().call_later(POLL_S, self._look, node)
 
         node_class.start = started
 
@@ -71,7 +71,7 @@ class Watch:
         with self._path.open("a") as file:
             file.write(json.dumps(line) + "\n")
         self._longest = {}
-        asyncio.get_running_loop().call_later(LOOK_S, self._look, node)
+        asyncio.get_running_loop().call_later(POLL_S, self._look, node)
         self._begun = 0.0  # to look is no step of the node's
 
 

@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from riverbus._native import Volume
-from riverbus.commands import Tear
+from riverbus.commands import MarkRestore
 from riverbus.core.model.rules import Rules, rules_to_bytes
 from riverbus.core.state.backup import BackupWriter, Header, Section
 from riverbus.core.state.entries import encode_entry
@@ -54,7 +54,7 @@ def torn(machine: StateMachine) -> StateMachine:
         restore.feed(piece)
     copy = restore.finish()
     copy.leave_cluster()
-    copy.apply(copy.applied_index + 1, entry_of(1_000_000, Tear()))
+    copy.apply(copy.applied_index + 1, entry_of(1_000_000, MarkRestore()))
     copy.leave_cluster()
     return copy
 

@@ -14,7 +14,7 @@ from websockets.uri import parse_uri
 
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages.pusher import App
-from riverbus.runtime.pusher.server import EdgeServer
+from riverbus.runtime.pusher.server import PusherServer
 from riverbus.runtime.turn import Turn
 from tests.core.fakes import FakeNode
 from tests.core.shapes import SHAPES
@@ -80,8 +80,8 @@ class World:
         self.turn = Turn(self.loop, lambda: None, self._end_turn)
         self.server = self.loop.run_until_complete(self._serve())
 
-    async def _serve(self) -> EdgeServer:
-        server = EdgeServer(self.node.engine, self.turn, 100)
+    async def _serve(self) -> PusherServer:
+        server = PusherServer(self.node.engine, self.turn, 100)
         server.configure([APP])
         return server
 
@@ -109,7 +109,7 @@ class World:
         transport.protocol = connect(self.loop, self.server.http, transport)
         return transport
 
-    def open_page(self) -> Page:
+    def open_web_client(self) -> Page:
         return Page(self)
 
     def close(self) -> None:

@@ -29,7 +29,7 @@ CHANNELS = ("chat", "cache-a", "private-a", "private-encrypted-a", "presence-a",
 class PageSubject:
     def __init__(self, seed: int) -> None:
         self.world = World(seed)
-        self.pages = [self.world.open_page() for _ in range(PAGES)]
+        self.pages = [self.world.open_web_client() for _ in range(PAGES)]
 
     def feed(self, data: bytes) -> str:
         at, data = data[0], data[1:]
@@ -43,7 +43,7 @@ class PageSubject:
         for number, page in enumerate(self.pages):
             if page.is_over:
                 page.close()
-                self.pages[number] = self.world.open_page()
+                self.pages[number] = self.world.open_web_client()
         events = [event for some in heard for event in some]
         if at >= PUBLISHED:
             return f"published: {len(events)} pages"

@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, cast
 
-from riverbus.core.model.membership import Roster, founded, to_bytes
+from riverbus.core.model.membership import Membership, founded, to_bytes
 from riverbus.messages.peer import (
     Answer,
     Ask,
@@ -52,7 +52,7 @@ from riverbus.wire.peers.frame_types import (
     Founded,
     Frame,
     Hello,
-    Knock,
+    JoinRequest,
     Known,
     OtherVersion,
     Ping,
@@ -81,7 +81,7 @@ def identity_of(node: int, is_bootstrapped: bool, incarnation: str | None = None
     if is_bootstrapped:
         identity.incarnations = dict(INCARNATIONS)
         identity.cluster_id = cluster_id_of(INCARNATIONS)
-        identity.roster = founded(INCARNATIONS, {})
+        identity.membership = founded(INCARNATIONS, {})
     return identity
 
 
@@ -246,10 +246,12 @@ class _Handler:
     def on_refused(self, code: int, reason: str, fatal: bool) -> None:
         assert not fatal or not self.up
 
-    def on_roster(self, roster: Roster) -> None:
-        assert roster.voters
+    def on_membership(self, membership: Membership) -> None:
+        assert membership.voters
 
-    def on_knock(self, theirs: Hello, knock: Knock, answer: Callable[[Known | Waits], None]) -> None:
+    def on_join_request(
+        self, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
+    ) -> None:
         answer(Waits("it is not invited"))
 
 
@@ -259,7 +261,7 @@ MESSAGES: tuple[Frame, ...] = (
     RaftMessage(0, b"\x08\x08\x10\x01\x18\x02\x20\x06"), RaftMessage(63, b""), RaftMessage(1, b"x" * 700),
     CheckedForward(1, 7, 12, 90, b"batch"),
     Forward(1, 7, 12, b"batch" * 9), Proposed(1, 12, 99, 7), Rejected(0, 3, "CLUSTERDOWN", "no leader"),
-    Knock("a:1", "", "0.1"), Known(to_bytes(founded(INCARNATIONS, {}))), Waits("no"),
+    JoinRequest("a:1", "", "0.1"), Known(to_bytes(founded(INCARNATIONS, {}))), Waits("no"),
     Ask(5, b"question"), Answer(5, b"answer" * 20), SnapshotStatus(2, True), Health(False), Ping(123456), Pong(5),
     Received(1, 7, 90), Held(1, 7, 80), Recall(3), Recalled(1, 7, 95),
     WatchCounts(2), SubscriberCounts(1, 5, 0, b"\x90"),

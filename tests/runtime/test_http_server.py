@@ -177,7 +177,7 @@ async def test_pipelined_bodies_are_read_no_faster_than_they_are_answered() -> N
 
 @pytest.mark.uvloop
 async def test_pipelined_queries_are_read_no_faster_than_a_busy_node_answers_them(monkeypatch) -> None:
-    monkeypatch.setattr(limits, "EDGE_TURN_S", 0)
+    monkeypatch.setattr(limits, "WEB_TURN_S", 0)
     query = urlencode(Backend(None, BUILT_IN).signed("GET", "/apps/1/channels", {}, b""))
     request = f"GET /apps/1/channels?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
     async with asyncio.timeout(30), edge_port() as (_, address):

@@ -167,7 +167,7 @@ async def test_a_harmful_script_fails_alone(process, text, why):
 @pytest.mark.full
 async def test_a_script_catches_no_memory_error_that_others_cause(process):
     text = f"""local s = ('x'):rep(1000):rep(1000)
-        local is_ok, large = pcall(function() return ARGV[1]{" .. s" * 12} end) {GET} return tostring(is_ok)"""
+        local is_ok, large = pcall(function() return ARGV[1]{".. s" * 12} end) {GET} return tostring(is_ok)"""
     callers = [Caller(process, text, b"%d" % number) for number in range(7)]
     assert await results(*callers) == ["true"] * 7
     assert any(caller.script.is_exclusive for caller in callers)

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from riverbus.core.consensus import clocks
 from riverbus.core.ports.history import ReadResult
-from riverbus.core.state.channels.restore_gaps import Tears
+from riverbus.core.state.channels.restore_gaps import RestoreGaps
 from riverbus.messages import MessageId
 from riverbus.sim.swarm import BACKUP, Window
 from tests.sim.mutants import Mutant
@@ -20,17 +20,17 @@ _SAVED = {"fault_kinds": (BACKUP,), "fault_pace_s": 4.0, "nodes": 3, "window": W
 def tear_not_told() -> Iterator[None]:
     """A subscriber that knows ids from after the backup goes on as if nothing was lost."""
 
-    def whole(tears: Tears, read: ReadResult, after: MessageId) -> ReadResult:
+    def whole(restore_gaps: RestoreGaps, read: ReadResult, after: MessageId) -> ReadResult:
         return read
 
-    with patch.object(Tears, "split", whole):
+    with patch.object(RestoreGaps, "split", whole):
         yield
 
 
 @contextmanager
 def time_not_ahead() -> Iterator[None]:
     """The new cluster goes by its machine's clock from the start, and gives ids again."""
-    with patch.object(clocks, "TEAR_AHEAD_MS", 0):
+    with patch.object(clocks, "RESTORE_GAP_AHEAD_MS", 0):
         yield
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from riverbus.commands import DurablePlace, DurableTarget
+from riverbus.commands import DurableOffset, DurableTarget
 from riverbus.core.delivery.durable.connection import DurableConnection
 from riverbus.core.delivery.durable.opening import Begin
 from riverbus.core.state import cursors
@@ -47,7 +47,7 @@ def begun_at_the_end() -> Iterator[None]:
     def hasty(connection: DurableConnection, target: DurableTarget, begins: dict[int, Begin]) -> None:
         machines = connection.session.backend.machines
         ends = {
-            shard: (DurablePlace(machines[shard].last_id(target.name)), known) for shard, (_, known) in begins.items()
+            shard: (DurableOffset(machines[shard].last_id(target.name)), known) for shard, (_, known) in begins.items()
         }
         begin(connection, target, begins if target.space == "pattern" else ends)
 

@@ -13,7 +13,7 @@ from riverbus import limits
 from riverbus.core.consensus.intake import Intake
 from riverbus.core.feeds.cursor import FeedCursor
 from riverbus.core.feeds.feed import Feed
-from riverbus.core.feeds.liveness import Lives
+from riverbus.core.feeds.liveness import Liveness
 from riverbus.core.feeds.watches import Watches
 from riverbus.core.gateway import history
 from riverbus.core.gateway.follower import Follower
@@ -138,7 +138,7 @@ def former_home_still_counts() -> Iterator[None]:
 @contextmanager
 def gateways_taken_for_dead() -> Iterator[None]:
     """A leader knows of no gateway's life, and ends its members."""
-    with patch.object(Lives, "origins", lambda _: set()):
+    with patch.object(Liveness, "origins", lambda _: set()):
         yield
 
 

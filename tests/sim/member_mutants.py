@@ -8,19 +8,19 @@ from typing import Any, cast
 from unittest.mock import patch
 
 from riverbus._native import ENTRY_CONF_CHANGE, Log, Raft
-from riverbus.commands import RosterSet
+from riverbus.commands import MembershipSet
 from riverbus.core.cluster import regrouping
-from riverbus.core.cluster.drain import Leaving
+from riverbus.core.cluster.drain import Drain
 from riverbus.core.consensus.conf_change import ConfChange, RaftGroup, Ripeness, Transfer, Want, next_step
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
-from riverbus.core.model.membership import Roster, from_bytes
+from riverbus.core.model.membership import Membership, from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages.peer import PeerMessage, RaftMessage
 from riverbus.sim.disk import Disk
 from riverbus.sim.network import SimLinks
-from riverbus.sim.swarm import LEAVING_KINDS, Weather, Window
+from riverbus.sim.swarm import DRAIN_KINDS, Weather, Window
 from tests.malformed.protobuf import SNAPSHOT, Tree, encoded, fields_of
 from tests.native.raft.cluster import make_raft
 from tests.native.raft.test_messages import APPEND, VOTE, entry, message
@@ -37,7 +37,7 @@ _CHANGING: dict[str, object] = {
     "fault_pace_s": 2.0,
 }
 LEAVING: dict[str, object] = {
-    "nodes": 3, "fault_kinds": LEAVING_KINDS, "fault_pace_s": 2.0, "has_operator": False, "has_upgrade": False,
+    "nodes": 3, "fault_kinds": DRAIN_KINDS, "fault_pace_s": 2.0, "has_operator": False, "has_upgrade": False,
     "weather": Weather(), "window": Window(), "drift": 0.0, "streams": 0, "members": 0, "turn_s": 0.001,
 }  # fmt: skip
 
@@ -46,11 +46,11 @@ LEAVING: dict[str, object] = {
 def last_writer_wins() -> Iterator[None]:
     """A change of the members takes effect whatever came since it began."""
 
-    def roster_set(space: Keyspace, noun: RosterSet) -> int:
-        space.roster = from_bytes(noun.table)
+    def membership_set(space: Keyspace, noun: MembershipSet) -> int:
+        space.membership = from_bytes(noun.table)
         return 1
 
-    with patch.dict("riverbus.core.state.machine._APPLIERS", {RosterSet: roster_set}):
+    with patch.dict("riverbus.core.state.machine._APPLIERS", {MembershipSet: membership_set}):
         yield
 
 
@@ -59,9 +59,9 @@ def removed_before_another_is_added() -> Iterator[None]:
     """A voter that is to go goes at once, and its successor gets its vote in a later change."""
 
     def hasty(group: RaftGroup, wants: Mapping[int, Want], ripe: Set[int]) -> ConfChange | Transfer | None:
-        leaving = group.voters - wants.keys() - {group.node}
-        if leaving and not group.voters_outgoing and group.has_committed_in_term:
-            return ConfChange([("remove", min(leaving))])
+        drain = group.voters - wants.keys() - {group.node}
+        if drain and not group.voters_outgoing and group.has_committed_in_term:
+            return ConfChange([("remove", min(drain))])
         return next_step(group, wants, ripe)
 
     with patch.object(regrouping, "next_step", hasty):
@@ -79,11 +79,11 @@ def promoted_at_once() -> Iterator[None]:
 def old_lifes_id_again() -> Iterator[None]:
     """A node whose disk is lost comes back with an empty one as the peer that it was."""
 
-    def replace(roster: Roster, node: int) -> Roster:
-        row = roster.row_of(node)
-        return roster if row is None else roster._change(row, incarnation="")
+    def replace(membership: Membership, node: int) -> Membership:
+        row = membership.row_of(node)
+        return membership if row is None else membership._change(row, incarnation="")
 
-    with patch.object(Roster, "replace", replace):
+    with patch.object(Membership, "replace", replace):
         yield
 
 
@@ -147,10 +147,10 @@ def learners_counted() -> Iterator[None]:
 def away_not_asked() -> Iterator[None]:
     """A node that is told to stop does so, whoever else is away."""
 
-    def go_at_once(leaving: Leaving, edit: Callable[[Roster], Roster]) -> None:
-        leaving.has_begun = True
+    def go_at_once(drain: Drain, edit: Callable[[Membership], Membership]) -> None:
+        drain.has_begun = True
 
-    with patch.object(Leaving, "_change", go_at_once):
+    with patch.object(Drain, "_change", go_at_once):
         yield
 
 

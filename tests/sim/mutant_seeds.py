@@ -24,7 +24,7 @@ from tests.sim.history_mutants import HISTORY_MUTANTS
 from tests.sim.member_mutants import MEMBER_MUTANTS
 from tests.sim.memory_mutants import MEMORY_MUTANTS
 from tests.sim.mutants import MUTANTS, NO_DISK
-from tests.sim.pusher_mutants import EDGE_MUTANTS
+from tests.sim.pusher_mutants import PUSHER_MUTANTS
 from tests.sim.transaction_mutants import TRANSACTION_MUTANTS
 from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
 
@@ -37,7 +37,7 @@ ALL = {
     **BACKUP_MUTANTS,
     **COLLECTION_MUTANTS,
     **DURABLE_MUTANTS,
-    **EDGE_MUTANTS,
+    **PUSHER_MUTANTS,
     **GATEWAY_MUTANTS,
     **GROUP_MUTANTS,
     **HISTORY_MUTANTS,

@@ -125,7 +125,7 @@ def pages_hear_before_the_log() -> Iterator[None]:
         yield
 
 
-EDGE_MUTANTS: dict[str, Mutant] = {
+PUSHER_MUTANTS: dict[str, Mutant] = {
     "dead nodes keep their members": Mutant(dead_nodes_keep_their_members, ("E2",), _PAGES),
     "list taken before the entry": Mutant(list_taken_before_the_entry, ("E1",), _PAGES),
     "hooks told as posted too soon": Mutant(told_as_posted_too_soon, ("E2", "E4"), _PAGES),

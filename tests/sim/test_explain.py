@@ -16,11 +16,11 @@ from typing import Any
 import pytest
 
 from riverbus.commands import Subscribe
-from riverbus.core.delivery.reports import Told, joined
+from riverbus.core.delivery.reports import NodeReport, joined
 from riverbus.core.observe.explain import answers
 from riverbus.core.observe.explain.explain import id_of
 from riverbus.core.observe.explain.following import Answers, counts_of
-from riverbus.core.observe.explain.timeline import Life, life_of
+from riverbus.core.observe.explain.timeline import Timeline, timeline_of
 from riverbus.messages import ErrorReply, MessageId
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.node import SimNode
@@ -93,15 +93,15 @@ class Publisher(Party):
 
 
 def asked(story: Story, node: SimNode, **given: str) -> dict[str, Any]:
-    answer: list[list[Told]] = []
+    answer: list[list[NodeReport]] = []
     engine = node.input()
     engine.registry.ask_all("explain", {"channel": "news", **given}, answer.append)
     assert story.world.clock.run_until(story.world.clock.now + 2.0, lambda: bool(answer))
     return joined(answer[0], [node.id, *engine.members.peers])
 
 
-def explained(story: Story, node: SimNode, id_: MessageId) -> Life:
-    return life_of("news", str(id_), asked(story, node, id=str(id_)))
+def explained(story: Story, node: SimNode, id_: MessageId) -> Timeline:
+    return timeline_of("news", str(id_), asked(story, node, id=str(id_)))
 
 
 def judge_following(story: Story, node: SimNode, messages: Sequence[tuple[MessageId, bytes]], party: Party) -> None:
@@ -127,14 +127,14 @@ def judge(
     """The reasons that were given for each. `dead`: this node has forgotten whom it served."""
     reasons = defaultdict(set)
     for id_, payload in messages if is_long else Random(1).sample(messages, min(50, len(messages))):
-        life = explained(story, node, id_)
-        missed = {each.who.name: each for each in life.missed if not each.has_elsewhere}
+        timeline = explained(story, node, id_)
+        missed = {each.who.name: each for each in timeline.missed if not each.has_elsewhere}
         for party in parties:
             absent = missed.pop(party.name, None)
             if absent is not None:
                 reasons[party.name].add(absent.what)
             if absent is None or absent.what != answers.UNKNOWN:
-                assert (absent is None) == (payload in party.got), (party.name, party.nodes, str(id_), life)
+                assert (absent is None) == (payload in party.got), (party.name, party.nodes, str(id_), timeline)
             else:
                 assert payload not in party.got or dead in party.nodes
         assert not missed
@@ -286,11 +286,11 @@ def test_after_a_restart_the_log_still_knows_the_entry() -> None:
         min(node.engine.shards[0].keeper.last_index for node in story.world.nodes if node.engine) > known[20]["index"]
     )
     for number in (0, 10, 30, 39):
-        life = explained(story, story.world.nodes[1], messages[number][0])
-        assert (life.is_known, life.is_kept) == (True, True)
-        assert life.entry == known[number]
-        assert (life.steps, life.deliveries) == ([], {"1": {}, "2": {}, "3": {}})
-        assert len(life.remarks) == 4
+        timeline = explained(story, story.world.nodes[1], messages[number][0])
+        assert (timeline.is_known, timeline.is_kept) == (True, True)
+        assert timeline.entry == known[number]
+        assert (timeline.steps, timeline.deliveries) == ([], {"1": {}, "2": {}, "3": {}})
+        assert len(timeline.remarks) == 4
     story.end()
     story.world.free()
 
@@ -301,9 +301,9 @@ def test_the_summary_does_not_speak_for_a_node_that_is_down(story: Story) -> Non
     for line in ("ann @1", "wait 0.5", "ann: PUBLISH news hello", "wait 0.5", "crash 3", "wait 1"):
         story.carry_out(line)
     assert (bob.got, bob.nodes) == ({b"hello"}, [3, 1])
-    life = explained(story, story.world.nodes[0], messages[0][0])
-    assert life.summary == "delivered to 0 subscribers, and perhaps to more at node 3"
-    assert not life.is_settled
+    timeline = explained(story, story.world.nodes[0], messages[0][0])
+    assert timeline.summary == "delivered to 0 subscribers, and perhaps to more at node 3"
+    assert not timeline.is_settled
 
 
 def test_a_node_that_is_behind_is_not_said_to_have_forgotten(story: Story) -> None:
@@ -316,11 +316,11 @@ def test_a_node_that_is_behind_is_not_said_to_have_forgotten(story: Story) -> No
     for line in ("ann: PUBLISH news second", "wait 0.5"):
         story.carry_out(line)
     told = asked(story, story.world.nodes[0], id=str(messages[1][0]))
-    assert life_of("news", str(messages[1][0]), told).is_settled
+    assert timeline_of("news", str(messages[1][0]), told).is_settled
     told["nodes"]["3"] = before["nodes"]["3"]  # its answer about any id that it did not have then
-    life = life_of("news", str(messages[1][0]), told)
-    assert (life.is_settled, life.remarks) == (False, ["node 3 has not applied the message yet"])
-    assert life.summary == "delivered to 0 subscribers, and perhaps to more at node 3"
+    timeline = timeline_of("news", str(messages[1][0]), told)
+    assert (timeline.is_settled, timeline.remarks) == (False, ["node 3 has not applied the message yet"])
+    assert timeline.summary == "delivered to 0 subscribers, and perhaps to more at node 3"
 
 
 def test_a_users_name_need_not_be_text() -> None:
@@ -355,18 +355,18 @@ def test_a_refusal_is_no_reason_once_the_client_has_subscribed(story: Story) -> 
     for line in ("wait 0.5", "ann: PUBLISH news hello", "wait 0.5"):
         story.carry_out(line)
     assert stays.got == {b"hello"}
-    life = explained(story, story.world.nodes[0], messages[0][0])
-    reasons = {(each.who.name, each.what) for each in life.missed}
+    timeline = explained(story, story.world.nodes[0], messages[0][0])
+    reasons = {(each.who.name, each.what) for each in timeline.missed}
     assert reasons == {("leaves", answers.GONE), ("moves", answers.GONE), ("refused", answers.REFUSED)}
-    assert life.summary == "delivered to 1 subscriber; 3 did not get it"
+    assert timeline.summary == "delivered to 1 subscriber; 3 did not get it"
 
 
 def test_an_id_between_two_messages_names_none(story: Story) -> None:
     messages = story.world.observer.watched[CHANNEL] = []
     for line in ("ann @1", "ann: PUBLISH news one", "wait 0.5", "ann: PUBLISH news two", "wait 0.5"):
         story.carry_out(line)
-    life = explained(story, story.world.nodes[0], messages[0][0].next())
-    assert life.summary.startswith("no message has this id")
+    timeline = explained(story, story.world.nodes[0], messages[0][0].next())
+    assert timeline.summary.startswith("no message has this id")
 
 
 def test_clients_of_two_nodes_that_have_the_same_id_are_not_taken_for_one(story: Story) -> None:

@@ -53,7 +53,7 @@ def test_a_leader_that_is_no_member_any_more_still_hears_of_gateways() -> None:
         members = node.engine.members
         members.peers = tuple(peer for peer in members.peers if peer != leader.id)
     world.clock.run_until(world.clock.now + 4.0)
-    assert leader.engine.feeds.lives.origins() == {gateway.origin for gateway in world.gateways}
+    assert leader.engine.feeds.liveness.origins() == {gateway.origin for gateway in world.gateways}
 
 
 @pytest.mark.full

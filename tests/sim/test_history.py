@@ -64,12 +64,12 @@ def test_checkers_read_what_is_cold_and_leave_it_cold():
     [node] = played(3.0).nodes
     [machine] = node.engine.machines
     machine.catalog.evict(0, limits.GIB)
-    before = node.engine.upkeep.history.status()
+    before = node.engine.maintenance.history.status()
     node.walk()
     with inspected([node]):
         absent = [name for name in contents_of(machine) if machine.catalog.peek(name) is None]
         assert sum(map(machine.length, absent))
-    assert node.engine.upkeep.history.status() == before
+    assert node.engine.maintenance.history.status() == before
 
 
 def test_a_channel_that_keeps_one_message_replaces_it_without_blocking():

@@ -176,7 +176,7 @@ def test_a_removed_node_is_needed_until_its_removal_is_on_disk() -> None:
     story = Story()
     story.carry_out("cluster nodes=3")
     clock, (one, _, three) = story.world.clock, story.world.nodes
-    one.input().change_members(lambda roster: roster.remove(3), lambda _: None)
+    one.input().change_members(lambda membership: membership.remove(3), lambda _: None)
     engine = one.engine
     assert engine is not None
     replica = engine.shards[0].replica

@@ -59,7 +59,13 @@ def test_what_is_over_the_budget_is_taken_from_the_shards_that_hold_most_and_sai
     assert BUDGET * 0.8 < 1000 * sum(kept) < BUDGET
     for engine in engines(story):
         assert sum(machine.memory_bytes for machine in engine.machines) <= BUDGET
-        assert engine.upkeep.retention.cut == {"count": 0, "bytes": 0, "age": 0, "memory": 130 - sum(kept), "disk": 0}
+        assert engine.maintenance.retention.cut == {
+            "count": 0,
+            "bytes": 0,
+            "age": 0,
+            "memory": 130 - sum(kept),
+            "disk": 0,
+        }
         assert "raise limits.retained" in engine.warnings()["history"]
         assert engine.unready() == []
 
@@ -70,7 +76,7 @@ def test_what_is_over_the_budget_is_taken_from_the_shards_that_hold_most_and_sai
     limits = {tuple(machine.memory_max for machine in engine.machines) for engine in engines(story)}
     assert len(limits) == 1
     assert limits != {(PART,) * SHARDS}
-    assert engines(story)[2].upkeep.retention.cut["memory"] == 0, "what a start replays is not counted again"
+    assert engines(story)[2].maintenance.retention.cut["memory"] == 0, "what a start replays is not counted again"
     story.end()
 
 

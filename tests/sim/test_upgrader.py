@@ -19,6 +19,6 @@ def test_an_upgrade_comes_to_its_end_whatever_fails(has_operator: bool) -> None:
         returns += world.upgrader.returns
         for engine in (node.engine for node in world.nodes if node.lost_because is None):
             assert engine is not None
-            assert engine.members.roster.level == LEVEL
+            assert engine.members.membership.level == LEVEL
         world.free()
     assert returns, "some nodes went back to the old release"

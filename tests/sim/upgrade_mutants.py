@@ -7,28 +7,28 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus.core.cluster import changes, drain, maintenance
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.membership import Membership
 from tests.sim.mutants import Mutant
 
 
 @contextmanager
 def roster_before_its_level() -> Iterator[None]:
     """A node that stops, or an operator, changes the roster whatever the level."""
-    with patch.object(changes, "ROSTER", 0), patch.object(drain, "ROSTER", 0):
+    with patch.object(changes, "MEMBERSHIP", 0), patch.object(drain, "MEMBERSHIP", 0):
         yield
 
 
 @contextmanager
 def stage_before_its_level() -> Iterator[None]:
     """A node tells nodes of the old release in which stage of its life it is."""
-    with patch.object(maintenance, "ROSTER", 0):
+    with patch.object(maintenance, "MEMBERSHIP", 0):
         yield
 
 
 @contextmanager
 def finished_without_asking() -> Iterator[None]:
     """The level is raised though a member can't work at it."""
-    with patch.object(Roster, "obstacles", lambda *_: []):
+    with patch.object(Membership, "obstacles", lambda *_: []):
         yield
 
 

@@ -163,9 +163,9 @@ class Writer:
             self.log.purge()
         if may_wait and self.handed - self.done >= self.draw.randint(1, BATCHES_IN_FLIGHT_MAX):
             self.log.sync()
-        self.look()
+        self.poll()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         done = self.log.completed()
         if done != self.done:
             self.done = done

@@ -48,7 +48,7 @@ def write_until_stalled(writer: Writer) -> str:
             select.select([writer.log.fileno()], [], [], 0.05)
         else:
             writer.batch(may_wait=False)
-        writer.look()
+        writer.poll()
     raise AssertionError("never stalled")
 
 
@@ -58,7 +58,7 @@ def wait_until_going(writer: Writer) -> None:
         if writer.log.stalled() is None:
             return
         select.select([writer.log.fileno()], [], [], 0.05)
-        writer.look()
+        writer.poll()
     raise AssertionError(f"still stalled: {writer.log.stalled()}")
 
 
@@ -80,7 +80,7 @@ def test_a_log_on_a_full_disk_waits_loses_nothing_and_goes_on(is_long):
                 assert judge(write_image(directory / "cut", image) / "log", promise) is None
             disk.control(Faults(short_writes=0.3, seed=number))
             writer.log.sync()
-            writer.look()
+            writer.poll()
             wait_until_going(writer)
             assert writer.done == writer.handed > done
         writer.log.close()

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.messages import ID_MIN, MessageId
-from riverbus.messages.pusher import Failure, Told
+from riverbus.messages.pusher import Failure, Notice
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.pusher.encoder import read_event, text_of
 
@@ -81,6 +81,6 @@ def test_what_is_not_kept_has_no_id_and_a_gap_has_the_one_behind_it() -> None:
 
 
 def test_what_is_told_to_one_listener_is_no_event() -> None:
-    assert read(ENCODER.tell(Told("pusher_internal:subscription_succeeded", {}, "c", AT))) == ([], "5-7")
-    assert read(ENCODER.tell(Told("pusher:ping", {}))) == ([], "")
+    assert read(ENCODER.tell(Notice("pusher_internal:subscription_succeeded", {}, "c", AT))) == ([], "5-7")
+    assert read(ENCODER.tell(Notice("pusher:ping", {}))) == ([], "")
     assert read(ENCODER.fail(Failure(4200, "this node\nstops"))) == ([], "")

@@ -38,7 +38,7 @@ REDIS_SILENCE_S = 10.0  # a Redis that forks or runs a script may say nothing fo
 STANDBY_S = 30.0  # so long a waiting bridge keeps a copy for the case that the other one ends
 HANDOVER_S = 0.5  # the last copies of a bridge that has just ended are heard within this time
 FINISH_S = 2.0  # for each step of the end; the lock is renewed before each one
-LOOK_S = 0.01
+POLL_S = 0.01
 CLIENTS_S = 10.0
 CLIENTS_COST = 100  # CLIENT LIST may take a hundredth of Redis' time
 # Why messages are missing.
@@ -311,7 +311,7 @@ class Mirror:
         return found
 
     async def _look_at_clients(self) -> None:
-        period_s = min(CLIENTS_S, max(LOOK_S, self._plan.quiet_s))
+        period_s = min(CLIENTS_S, max(POLL_S, self._plan.quiet_s))
         while True:
             cost_s = 0.0
             if (connection := self.redis.listener.connection) is not None:
@@ -354,7 +354,7 @@ class Mirror:
 
 
 async def _until(is_done: Callable[[], bool], timeout_s: float) -> None:
-    for _ in range(int(timeout_s / LOOK_S)):
+    for _ in range(int(timeout_s / POLL_S)):
         if is_done():
             return
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)

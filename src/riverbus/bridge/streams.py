@@ -28,7 +28,7 @@ from riverbus.messages import BusError
 REDIS, RIVERBUS = SIDES = (0, 1)
 READ_COUNT = 256  # entries of each stream that are read and copied together
 BLOCK_MS = 500  # a new stream is read after this time
-LOOK_S = 1.0  # between two looks at trimmed history and at groups
+POLL_S = 1.0  # between two looks at trimmed history and at groups
 SCAN_COST = 10  # the bridge looks for new streams during a tenth of its time at most
 SCAN_COUNT = 1000
 TOO_LATE = "equal or smaller"  # words of the error for an id that is not above the stream's last one
@@ -156,7 +156,7 @@ class Streams:
         while True:
             begun_at = monotonic()
             await self._find()
-            await asyncio.sleep(max(LOOK_S, (monotonic() - begun_at) * SCAN_COST))
+            await asyncio.sleep(max(POLL_S, (monotonic() - begun_at) * SCAN_COST))
 
     async def _find(self) -> None:
         for side in SIDES:
@@ -217,7 +217,7 @@ class Streams:
         while True:
             streams = dict(self._streams)
             if not streams:
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
                 continue
             places = [stream.read[source] for stream in streams.values()]
             options = (b"COUNT", b"%d" % READ_COUNT, b"BLOCK", b"%d" % BLOCK_MS, b"STREAMS")
@@ -309,7 +309,7 @@ class Streams:
                 await self._count(key, stream)
                 await self._trim(key, stream)
                 await self._move_groups(key, stream)
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _count(self, key: bytes, stream: Stream) -> None:
         """Ask both sides how many entries they have ever added. Redis 6 does not say that."""

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S = 2.0
 _CHANGE_TIMEOUT_S = 10.0  # a node answers a change within five seconds
-LOOK_S = 0.5  # between two looks at how far a change is
+POLL_S = 0.5  # between two looks at how far a change is
 TOKEN_VARIABLE = "RIVERBUS_ADMIN_OPERATOR_TOKEN"
 _TOKEN_VARIABLES = [TOKEN_VARIABLE, "RIVERBUS_ADMIN_TOKEN"]
 DATA_DEFAULT = Path("riverbus-data")
@@ -150,7 +150,7 @@ class Cluster:
             if left != said:
                 output.errors.print(left)
             said = left
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
             answer, problems = self.first_answer("GET", look_at, kind)
             if answer is None:  # a node that was removed stops as soon as no shard needs it
                 return found, "" if found.get("is_removed") else "; ".join(problems)

@@ -19,7 +19,7 @@ from riverbus.quoting import shell_word
 from riverbus.runtime.config.units import format_bytes
 
 _FIGURES = ("messages", "bytes", "rate", "subscribers")
-_LOOK_S = 0.5
+_POLL_S = 0.5
 _SLOW_S = 10.0  # then something keeps a node from it
 
 
@@ -124,5 +124,5 @@ async def _erase(url: str, channel: str, ids: list[bytes], patience_s: float) ->
             if waited_s > _SLOW_S and not has_said:
                 output.errors.print(left)
                 has_said = True
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         output.say("they are on no node's disk any more")

@@ -38,7 +38,7 @@ async def _serve(cluster: Cluster, port: int) -> None:
     import httpx
 
     from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Place
-    from riverbus.runtime.admin.guards import Door
+    from riverbus.runtime.admin.guards import Guard
     from riverbus.runtime.admin.local_socket import named_in
 
     if not cluster.token and isinstance(cluster.places[0], Address):
@@ -59,7 +59,7 @@ async def _serve(cluster: Cluster, port: int) -> None:
         token, stopped = secrets.token_hex(16), asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stopped.set)
-        server = ConsoleServer(Door(token, token), lambda: nodes)
+        server = ConsoleServer(Guard(token, token), lambda: nodes)
         url = f"http://{await server.start(Address('127.0.0.1', port))}/#token={token}"
         output.write_line(url.encode())
         await stopped.wait()

@@ -15,7 +15,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from riverbus.console import pages
-from riverbus.runtime.admin.guards import Door
+from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.operating import BODY_BYTES_MAX
 from riverbus.runtime.asgi import asgi_server
 from riverbus.runtime.config.units import Address
@@ -33,10 +33,10 @@ class Place(NamedTuple):
 
 
 class ConsoleServer:
-    """`places` are those that can answer now. `door` says who may ask for what, and `more` has further routes."""
+    """`places` are those that can answer now. `guard` says who may ask for what, and `more` has further routes."""
 
-    def __init__(self, door: Door, places: Callable[[], Iterable[Place]], more: Sequence[Route] = ()) -> None:
-        self._door = door
+    def __init__(self, guard: Guard, places: Callable[[], Iterable[Place]], more: Sequence[Route] = ()) -> None:
+        self._guard = guard
         self._places = places
         self._last = ""  # the node that answered last: it is asked first
         routes = [
@@ -59,11 +59,11 @@ class ConsoleServer:
         await self._server.close()
 
     async def _rights(self, request: Request) -> Response:
-        rights = {**self._door.rights(request), "is_dev": self._is_dev}
+        rights = {**self._guard.rights(request), "is_dev": self._is_dev}
         return JSONResponse(rights, headers={"cache-control": "no-store"})
 
     async def _pass_on(self, request: Request) -> Response:
-        if (refusal := self._door.refusal(request, False)) is not None:
+        if (refusal := self._guard.refusal(request, False)) is not None:
             return refusal
         body = bytearray()
         async for part in request.stream():

@@ -209,9 +209,9 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
 
 def _console(members: list[Node], token: str) -> DevConsole:
     from riverbus.cli.dev_console import DevConsole  # a tenth of a second, in which the nodes start already
-    from riverbus.runtime.admin.guards import Door
+    from riverbus.runtime.admin.guards import Guard
 
-    return DevConsole(members, Door(members[0].token, token), members[0].tls)
+    return DevConsole(members, Guard(members[0].token, token), members[0].tls)
 
 
 async def _until_ready(members: list[Node]) -> list[str]:

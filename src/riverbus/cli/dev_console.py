@@ -16,18 +16,18 @@ from starlette.routing import Route
 from riverbus.cli import output
 from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Place, refused
 from riverbus.cli.dev_node import CHANGES, Node
-from riverbus.runtime.admin.guards import Door
+from riverbus.runtime.admin.guards import Guard
 
 
 class DevConsole(ConsoleServer):
     """`tls`: nodes are asked by HTTPS."""
 
-    def __init__(self, nodes: list[Node], door: Door, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, nodes: list[Node], guard: Guard, tls: ssl.SSLContext | None) -> None:
         self._nodes = nodes
         self._scheme = "http" if tls is None else "https"
         self._client = httpx.AsyncClient(timeout=ANSWER_S, verify=tls or False, trust_env=False)
         routes = [Route("/api/dev", self._processes), Route("/api/dev/{change}", self._change, methods=["POST"])]
-        super().__init__(door, self._able, routes)
+        super().__init__(guard, self._able, routes)
 
     async def close(self) -> None:
         await super().close()
@@ -40,13 +40,13 @@ class DevConsole(ConsoleServer):
                     yield Place(self._client, f"{self._scheme}://{node.admin}")
 
     async def _processes(self, request: Request) -> Response:
-        return self._door.refusal(request, False) or self._told()
+        return self._guard.refusal(request, False) or self._told()
 
     def _told(self) -> Response:
         return JSONResponse({"nodes": {str(node.id): {"state": node.state} for node in self._nodes}})
 
     async def _change(self, request: Request) -> Response:
-        if (refusal := self._door.refusal(request, True)) is not None:
+        if (refusal := self._guard.refusal(request, True)) is not None:
             return refusal
         change = request.path_params["change"]
         try:

@@ -13,7 +13,7 @@ from riverbus.cli import output
 from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, Token, TokenFile
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
 from riverbus.core.delivery.reports import shown
-from riverbus.core.observe.explain.answers import Brief, Following, Life, Newest, RefusedTo, described
+from riverbus.core.observe.explain.answers import Brief, Following, Newest, RefusedTo, Timeline, described
 from riverbus.runtime.admin.answers import ByNode
 
 T = TypeVar("T")
@@ -47,8 +47,8 @@ def explain(
         output.fail("ask about a message or about a subscriber: ID or --missing", code=output.USAGE)
     path = f"/api/explain?{urlencode({'channel': shown(channel)})}"
     if id_ is not None:
-        life = cluster.ask("GET", f"{path}&{urlencode({'id': shown(id_)})}", Life)
-        _show(life, life.silent, _print_life, json)
+        timeline = cluster.ask("GET", f"{path}&{urlencode({'id': shown(id_)})}", Timeline)
+        _show(timeline, timeline.silent, _print_timeline, json)
     elif missing is not None:
         following = cluster.ask("GET", f"{path}&{urlencode({'subscriber': missing}, errors='replace')}", Following)
         _show(following, following.silent, _print_following, json)
@@ -66,26 +66,26 @@ def _show(found: T, silent: dict[str, str], in_words: Callable[[T], None], json:
         output.errors.print(f"node {node} gave no answer: {reason}")
 
 
-def _print_life(life: Life) -> None:
-    lines = [f"{life.channel} {life.id}: {life.summary}"]
-    if life.entry and not life.steps:
-        lines += ["", "entry {index} of shard {shard}, in term {term}".format(**life.entry)]
-    if life.steps:
-        lines += ["", f"published {_clock(life.steps[0].at_ms)}"]
-        lines += [f"{step.after_ms:>6} ms  node {step.node}  {step.text}" for step in life.steps]
-    if life.deliveries:
+def _print_timeline(timeline: Timeline) -> None:
+    lines = [f"{timeline.channel} {timeline.id}: {timeline.summary}"]
+    if timeline.entry and not timeline.steps:
+        lines += ["", "entry {index} of shard {shard}, in term {term}".format(**timeline.entry)]
+    if timeline.steps:
+        lines += ["", f"published {_clock(timeline.steps[0].at_ms)}"]
+        lines += [f"{step.after_ms:>6} ms  node {step.node}  {step.text}" for step in timeline.steps]
+    if timeline.deliveries:
         lines += ["", "delivered"]
-        for node, counts in life.deliveries.items():
+        for node, counts in timeline.deliveries.items():
             told = ", ".join(f"{count} {what.replace('_', ' ')}" for what, count in counts.items())
             lines.append(f"  node {node}  {told or 'nobody was subscribed'}")
-    if life.missed:
+    if timeline.missed:
         lines += ["", "not delivered"]
-        for missed in life.missed:
+        for missed in timeline.missed:
             besides = " (another connection of this name has it)" if missed.has_elsewhere else ""
             lines.append(f"  node {missed.node}  {described(missed.who)} {missed.text}{besides}")
-    if life.left_out:
-        lines.append(f"  and {life.left_out} more")
-    _print([*lines, *([""] if life.remarks else []), *life.remarks])
+    if timeline.left_out:
+        lines.append(f"  and {timeline.left_out} more")
+    _print([*lines, *([""] if timeline.remarks else []), *timeline.remarks])
 
 
 def _print_following(following: Following) -> None:

@@ -27,7 +27,7 @@ from riverbus.cli.admin_client import (
     node_numbers,
 )
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
-from riverbus.runtime.admin.answers import Member, Membership, RefusedNode
+from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode
 
 _COLUMNS = ("node", "wants", "shards", "leads", "link", "address", "release")
 
@@ -76,42 +76,48 @@ def member(
     if learner and change is not Change.ADD:
         output.fail("--learner goes with add: a member becomes one by `riverbus member demote 4`", code=output.USAGE)
     if change is Change.LIST:
-        _show(cluster.ask("GET", "/members", Membership), json)
+        _show(cluster.ask("GET", "/members", MembersAnswer), json)
         return
     if not nodes:
         output.fail(f"name the nodes: riverbus member {change} 4", code=output.USAGE)
     numbers = node_numbers(nodes)
     given = {"nodes": numbers, "learner": learner} if change is Change.ADD else {"nodes": numbers}
-    found, left = cluster.change(f"/members/{change}", Membership, given, wait, "/members", partial(_progress, numbers))
+    found, left = cluster.change(
+        f"/members/{change}", MembersAnswer, given, wait, "/members", partial(_progress, numbers)
+    )
     _show(found, json)
-    wishes = [row["wants"] for row in found["members"]]
-    if (voters := wishes.count("voter")) % 2 == 0 and "invited" not in wishes:
+    roles = [member["wants"] for member in found["members"]]
+    if (voters := roles.count("voter")) % 2 == 0 and "invited" not in roles:
         output.errors.print(f"{voters} voters survive the loss of {voters // 2 - 1}, no more than {voters - 1} would")
     end_with(left, "member list")
 
 
-def _show(found: Membership, json: bool) -> None:
+def _show(found: MembersAnswer, json: bool) -> None:
     if json:
         output.print_json(found)
         return
     table = output.table(*_COLUMNS)
-    for row in found["members"]:
-        there = row["votes_in"] if row["wants"] == "voter" else row["learns_in"]
-        states = [name for name, is_so in (("drained", row["is_drained"]), ("away", row["is_away"])) if is_so]
-        leads = ",".join(map(str, row["leads"]))
-        link = "up" if row["is_linked"] else "down"
-        cells = (row["name"], " ".join([row["wants"], *states]), f"{there}/{found['shards']}", leads, link)
-        table.add_row(*cells, row["address"], row["release"])
+    for member in found["members"]:
+        there = member["votes_in"] if member["wants"] == "voter" else member["learns_in"]
+        states = [name for name, is_so in (("drained", member["is_drained"]), ("away", member["is_away"])) if is_so]
+        leads = ",".join(map(str, member["leads"]))
+        link = "up" if member["is_linked"] else "down"
+        cells = (member["name"], " ".join([member["wants"], *states]), f"{there}/{found['shards']}", leads, link)
+        table.add_row(*cells, member["address"], member["release"])
     output.console().print(table)
-    for row in found["members"]:
-        for shard in row["is_to_lead"]:
-            output.say(f"node {row['name']} is to lead shard {shard}: `riverbus transfer {shard} auto` ends that")
-        if row["wants"] == "invited":
-            output.say(f"node {row['name']} is invited: `riverbus member remove {row['node']}` takes that back")
+    for member in found["members"]:
+        for shard in member["is_to_lead"]:
+            output.say(f"node {member['name']} is to lead shard {shard}: `riverbus transfer {shard} auto` ends that")
+        if member["wants"] == "invited":
+            output.say(f"node {member['name']} is invited: `riverbus member remove {member['node']}` takes that back")
     visitors = found.get("visitors", [])
-    for row in found["members"]:
-        if row["trouble"] and row["wants"] != "gone" and all(row["node"] != visitor["node"] for visitor in visitors):
-            output.say(f"node {row['name']}: {row['trouble']}")
+    for member in found["members"]:
+        if (
+            member["trouble"]
+            and member["wants"] != "gone"
+            and all(member["node"] != visitor["node"] for visitor in visitors)
+        ):
+            output.say(f"node {member['name']}: {member['trouble']}")
     for visitor in visitors:
         output.say(_refused(visitor))
     if found["is_removed"]:
@@ -125,10 +131,12 @@ def _refused(visitor: RefusedNode) -> str:
     return f"{who} knocks from {visitor['host']} and is not let in: {visitor['reason']}"
 
 
-def _progress(asked: Sequence[int], found: Membership) -> str:
+def _progress(asked: Sequence[int], found: MembersAnswer) -> str:
     """What is left to do, for the nodes that a command has named."""
     invited = {
-        row["node"]: row["name"] for row in found["members"] if row["wants"] == "invited" and row["node"] in asked
+        member["node"]: member["name"]
+        for member in found["members"]
+        if member["wants"] == "invited" and member["node"] in asked
     }
     if invited:
         refused = [_refused(each) for each in found.get("visitors", []) if each["node"] in (0, *invited)]
@@ -136,16 +144,16 @@ def _progress(asked: Sequence[int], found: Membership) -> str:
         return "; ".join([waits, *refused])
     if found["shards_done"] == found["shards"]:
         return ""
-    rows = [] if found["is_removed"] else found["members"]  # all others leave a node that was removed
-    troubles = [f"; node {row['name']}: {_trouble(row)}" for row in rows if _trouble(row)]
+    listed = [] if found["is_removed"] else found["members"]  # all others leave a node that was removed
+    troubles = [f"; node {member['name']}: {_trouble(member)}" for member in listed if _trouble(member)]
     return f"{found['shards_done']} of {found['shards']} shards have followed{''.join(troubles)}"
 
 
-def _trouble(row: Member) -> str:
+def _trouble(member: MemberAnswer) -> str:
     """The trouble with a node, if the node is meant to stay."""
-    if row["wants"] == "gone":
+    if member["wants"] == "gone":
         return ""
-    return row["trouble"] or ("" if row["is_linked"] else "no link")
+    return member["trouble"] or ("" if member["is_linked"] else "no link")
 
 
 def drain(
@@ -168,12 +176,12 @@ def drain(
         output.fail("drain one node after the other", code=output.USAGE)
     [node] = numbers
 
-    def progress(found: Membership) -> str:
-        led = [shard for row in found["members"] if row["node"] == node for shard in row["leads"]]
+    def progress(found: MembersAnswer) -> str:
+        led = [shard for member in found["members"] if member["node"] == node for shard in member["leads"]]
         return "" if end or not led else f"node {node} still leads shard {', '.join(map(str, led))}"
 
     found, left = cluster.change(
-        "/members/drain", Membership, {"nodes": [node], "end": end}, wait, "/members", progress
+        "/members/drain", MembersAnswer, {"nodes": [node], "end": end}, wait, "/members", progress
     )
     _show(found, json)
     end_with(left, "member list")
@@ -198,12 +206,14 @@ def transfer(
         output.fail(f"{node!r} is neither a node's number nor auto", code=output.USAGE)
     wanted = None if node.lower() == "auto" else int(node)
 
-    def progress(found: Membership) -> str:
-        if wanted is None or any(row["node"] == wanted and shard in row["leads"] for row in found["members"]):
+    def progress(found: MembersAnswer) -> str:
+        if wanted is None or any(member["node"] == wanted and shard in member["leads"] for member in found["members"]):
             return ""
-        troubles = [f": {_trouble(row)}" for row in found["members"] if row["node"] == wanted and _trouble(row)]
+        troubles = [
+            f": {_trouble(member)}" for member in found["members"] if member["node"] == wanted and _trouble(member)
+        ]
         return f"node {wanted} does not lead shard {shard} yet{''.join(troubles)}"
 
-    found, left = cluster.change(f"/shards/{shard}/leader", Membership, {"node": wanted}, wait, "/members", progress)
+    found, left = cluster.change(f"/shards/{shard}/leader", MembersAnswer, {"node": wanted}, wait, "/members", progress)
     _show(found, json)
     end_with(left, "member list")

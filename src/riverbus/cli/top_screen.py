@@ -20,7 +20,7 @@ from rich.text import Text
 from riverbus.cli import output
 from riverbus.console.facts import Facts, Machine
 from riverbus.console.signs import span
-from riverbus.core.sessions.clients import ClientTold
+from riverbus.core.sessions.clients import ClientReport
 
 SORTS = ("bytes", "messages", "name")
 _UNITS = ((1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k"))
@@ -242,7 +242,7 @@ def _loses(left_s: float | None) -> str:
     return "never" if left_s is None else span(left_s) if left_s else "now"
 
 
-def _who(client: ClientTold) -> str:
+def _who(client: ClientReport) -> str:
     return f"{client.name} {client.address}" if client.name else client.address
 
 

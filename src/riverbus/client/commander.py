@@ -19,7 +19,7 @@ from typing import Any, cast
 
 from riverbus.client.connection import STOPPING, Connection
 from riverbus.client.dialer import Dialer
-from riverbus.client.observer import Failover, Observer, tell_failover
+from riverbus.client.observer import Failover, Observer, notify_failover
 from riverbus.client.values import ConnectionLost, Ended, Unreachable, reason_of
 from riverbus.limits import CLIENT_BACKOFF_MAX_S, CLIENT_BACKOFF_MIN_S, CLIENT_INFLIGHT_BYTES_MAX, PUBLISH_KEYS_MS
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, OutOfMemory, Overloaded
@@ -223,7 +223,7 @@ class Commander:
         before, self._serving = self._serving, connection
         if before is not None and before.end_reason:  # otherwise an old one has answered its last calls
             failover = Failover("commands", before.node, connection.node, before.end_reason)
-            tell_failover(self._observer, failover, is_planned=failover.reason == STOPPING)
+            notify_failover(self._observer, failover, is_planned=failover.reason == STOPPING)
 
     def _unreachable(self) -> Unreachable:
         return Unreachable(f"no node was reached: {self._last_failure}")

@@ -65,7 +65,7 @@ def tell(hook: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> No
         logger.exception("the observer of the bus has failed")
 
 
-def tell_failover(observer: Observer | None, failover: Failover, *, is_planned: bool) -> None:
+def notify_failover(observer: Observer | None, failover: Failover, *, is_planned: bool) -> None:
     """Tell the observer of a failover, and log it: as a warning, unless the node had said that it was about to stop."""
     (logger.info if is_planned else logger.warning)("%s", failover)
     if observer is not None:

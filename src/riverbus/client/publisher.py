@@ -24,7 +24,7 @@ from riverbus.limits import CLIENT_PLAIN_CHANNELS_MAX, PUBLISH_RUN_BYTES_MAX, PU
 from riverbus.messages import ID_MIN, BusError, MessageId, OutcomeUnknown
 
 NO_KEYS = "NOKEYS"  # the error's code
-_LOOK_S = 0.02  # a first try is slow if two looks find it without a reply
+_POLL_S = 0.02  # a first try is slow if two looks find it without a reply
 
 Outcome = MessageId | Exception
 Item = tuple[bytes, asyncio.Future[MessageId], float]  # payload, answer, and the time of the call
@@ -168,7 +168,7 @@ class Publisher:
         """The last look has seen the numbers below this one."""
         for answer in [answer for answer, (_, first, _, _) in self._tries.items() if first < below]:
             self._carry_on(answer)
-        loop, wait_s = asyncio.get_running_loop(), min(_LOOK_S, self._commander.deadline / 4)
+        loop, wait_s = asyncio.get_running_loop(), min(_POLL_S, self._commander.deadline / 4)
         self._look = loop.call_later(wait_s, self._look_for_slow, self._next) if self._tries else None
 
     def _carry_on(self, answer: asyncio.Future[Any]) -> None:

@@ -21,7 +21,7 @@ from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command, push_text
 from riverbus.client.dialer import Dialer
 from riverbus.client.items import GapChoice, Item, Items
-from riverbus.client.observer import Failover, Observer, tell_failover
+from riverbus.client.observer import Failover, Observer, notify_failover
 from riverbus.client.values import (
     ConnectionLost,
     Ended,
@@ -389,7 +389,7 @@ class Subscription(Items[Item]):
             if beat == 1 and before:  # only now it is sure that this node can serve it
                 self._node = connection.node
                 failover = Failover(f"subscription to {self._label}", before, self._node, self._last_failure)
-                tell_failover(self._observer, failover, is_planned=False)
+                notify_failover(self._observer, failover, is_planned=False)
 
     def _on_push(self, items: list[Any]) -> None:
         kind = items[0] if items else None

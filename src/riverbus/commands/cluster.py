@@ -15,7 +15,7 @@ REPAIRS = 10  # as in core/model/levels.py
 
 
 @command("", log=94)
-class RosterSet(NamedTuple):
+class MembershipSet(NamedTuple):
     """The cluster's members from now on, on shard 0. Reply: 1, or 0 if the table's version is not the next one."""
 
     table: bytes
@@ -29,7 +29,7 @@ class LevelSet(NamedTuple):
 
 
 @command("", log=96)
-class Tear(NamedTuple):
+class MarkRestore(NamedTuple):
     """The shard was restored from a backup. What came after the backup is lost, and its ids must not come again.
 
     This entry's time is above them all (core/state/channels/restore_gaps.py). Reply: 1, or 0 if no tear is due.

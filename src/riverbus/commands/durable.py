@@ -25,7 +25,7 @@ class DurableTarget(NamedTuple):
     name: Name
 
 
-class DurablePlace(NamedTuple):
+class DurableOffset(NamedTuple):
     """How far a subscriber has come. For a channel, `id` is the last message that it has.
 
     For a pattern, in one shard: it has all messages up to `id`, whose sequence part is the greatest possible. So it has
@@ -45,7 +45,7 @@ class DurablePlace(NamedTuple):
 
 @command("", log=47)
 class DurableOpen(NamedTuple):
-    """A connection of this name begins. Reply: for each target [its DurablePlace, is it an old cursor?].
+    """A connection of this name begins. Reply: for each target [its DurableOffset, is it an old cursor?].
 
     A target without a cursor gets one at the place that the shard is at.
     """
@@ -65,7 +65,7 @@ class DurableCursor(NamedTuple):
     token: Count
     keep_ms: Count
     target: DurableTarget
-    place: DurablePlace | None
+    place: DurableOffset | None
 
 
 @command("", log=48, is_followed=True)
@@ -80,17 +80,17 @@ def whole_ms(ms: int) -> MessageId:
     return MessageId(ms, SEQ_MAX) if ms >= 0 else ID_MIN
 
 
-def earlier(one: DurablePlace, other: DurablePlace) -> DurablePlace:
+def earlier(one: DurableOffset, other: DurableOffset) -> DurableOffset:
     """The place that covers only the messages that both places have."""
     id_ = min(one.id, other.id)
     if not one.exact and not other.exact:
-        return DurablePlace(id_)
+        return DurableOffset(id_)
     names = dict.fromkeys([name for name, _ in (*one.exact, *other.exact)])
     both = [(name, min(one.of(name), other.of(name))) for name in names]
-    return DurablePlace(id_, tuple([(name, each) for name, each in both if each > id_]))
+    return DurableOffset(id_, tuple([(name, each) for name, each in both if each > id_]))
 
 
-def further(one: DurablePlace, other: DurablePlace) -> DurablePlace:
+def further(one: DurableOffset, other: DurableOffset) -> DurableOffset:
     """The place that covers the messages of both. It keeps the newest DURABLE_EXACT_MAX exact places of a pattern."""
     if other.id > one.id:
         one, other = other, one
@@ -98,4 +98,4 @@ def further(one: DurablePlace, other: DurablePlace) -> DurablePlace:
     for name, id_ in other.exact:
         if id_ > exact.get(name, one.id):
             exact[name] = id_
-    return DurablePlace(one.id, tuple(list(exact.items())[-DURABLE_EXACT_MAX:]))
+    return DurableOffset(one.id, tuple(list(exact.items())[-DURABLE_EXACT_MAX:]))

@@ -14,7 +14,7 @@ from riverbus.commands.facts import AT_HOME, command
 OCCUPANCY, MEMBERS, COUNTS = 1, 2, 4
 
 
-class Attendee(NamedTuple):
+class PresenceMember(NamedTuple):
     """A member that comes to a channel. `info` is JSON: what the member's app says of it.
 
     `hooks` says which webhooks the app wants of the channel: OCCUPANCY, MEMBERS, COUNTS (of its subscribers). A member
@@ -28,14 +28,14 @@ class Attendee(NamedTuple):
 
 
 @command("", log=97, work=lambda it: 1 + len(it.come) + len(it.gone), is_followed=True)
-class Attend(NamedTuple):
+class PresenceUpdate(NamedTuple):
     """Members have come to one life of a node, or left it (core/state/presence.py).
 
     Reply: a `MemberChange` for each one that nobody held before, or that nobody holds any more.
     """
 
     origin: U64
-    come: tuple[Attendee, ...] = ()
+    come: tuple[PresenceMember, ...] = ()
     gone: tuple[tuple[Name, Name], ...] = ()  # channel and member
 
 
@@ -88,30 +88,33 @@ class CountSubscribers(NamedTuple):
 
 
 @command("", log=122, level=AT_HOME)
-class PageOpen(NamedTuple):
-    """A page that resumes by its name has connected (core/state/web_offsets.py). `mark` is for one that nobody remembers.
+class WebClientOpen(NamedTuple):
+    """A page that resumes by its name has connected (core/state/web_offsets.py).
 
-    Reply: the page's `Place`, or None if there was no room for it.
+    `mark` is for one that nobody remembers. Reply: the page's `Place`, or None if there was no room for it.
     """
 
-    page: Name
+    web_client: Name
     socket: Name
     origin: U64
     mark: tuple[Count, ...]
 
 
 @command("", log=123, level=AT_HOME)
-class PageLeft(NamedTuple):
-    """A page's connection is gone. Without `mark` all stays as `PageOpen` found it. Reply: 1 if it has no newer one."""
+class WebClientLeft(NamedTuple):
+    """A page's connection is gone. Without `mark` all stays as `WebClientOpen` found it.
 
-    page: Name
+    Reply: 1 if it has no newer one.
+    """
+
+    web_client: Name
     socket: Name
     mark: tuple[Count, ...] = ()
     digests: tuple[Count, ...] | None = None
 
 
 @command("", log=124, level=AT_HOME)
-class PagesAt(NamedTuple):
+class WebClientsAt(NamedTuple):
     """All pages of a node's life that were opened up to `number` have come as far as `mark`. Reply: 1."""
 
     origin: U64
@@ -119,9 +122,9 @@ class PagesAt(NamedTuple):
     mark: tuple[Count, ...]
 
 
-@command("", log=125, level=AT_HOME, work=lambda it: 1 + len(it.pages), is_followed=True)
-class PagesLost(NamedTuple):
+@command("", log=125, level=AT_HOME, work=lambda it: 1 + len(it.web_clients), is_followed=True)
+class WebClientsLost(NamedTuple):
     """A life of a node is over, and these were its pages. Reply: how many of them have no other node yet."""
 
     origin: U64
-    pages: tuple[Name, ...]
+    web_clients: tuple[Name, ...]

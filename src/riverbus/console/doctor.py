@@ -42,7 +42,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 class Trouble(NamedTuple):
     name: str
-    look: Callable[[Facts], Iterator[Fields]]
+    poll: Callable[[Facts], Iterator[Fields]]
     what: str
     effect: str
     cure: str
@@ -54,7 +54,7 @@ def examine(facts: Facts) -> list[Finding]:
     found = []
     full = {node for node, machine in facts.machines.items() if machine.why_disk_full}
     for row in TROUBLES:
-        cases = [it for it in row.look(facts) if row.name not in _SYMPTOMS_OF_FULL_DISK or it["node"] not in full]
+        cases = [it for it in row.poll(facts) if row.name not in _SYMPTOMS_OF_FULL_DISK or it["node"] not in full]
         for fields in cases if "{number}" in row.cure else _joined(cases):  # such a command is for one node at a time
             number = str(fields.get("node")).partition(".")[0]  # commands take the 3 of node 3.1
             texts = [text.format(number=number, **fields) for text in (row.what, row.effect, row.cure)]

@@ -1,16 +1,16 @@
 """What whoever looks after a cluster is told of it: the facts that `riverbus doctor` judges and `riverbus top` shows.
 
-Each node tells its own part, by topics (core/delivery/reports.py). Topics that are not here stand beside what they tell:
-`clients`, `busiest` and `gaps` in core/sessions/clients.py, `groups` in core/local/groups.py.
+Each node tells its own part, by topics (core/delivery/reports.py). Topics that are not here stand beside what they
+tell: `clients`, `busiest` and `gaps` in core/sessions/clients.py, `groups` in core/local/groups.py.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-from riverbus.core.local.groups import GroupTold
+from riverbus.core.local.groups import GroupReport
 from riverbus.core.model.status import GatewayStatus, LostEdge
-from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
+from riverbus.core.sessions.clients import Busiest, ClientReport, GapReport
 
 
 class Pace(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,6 +90,6 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     older: list[str] = []  # nodes whose release does not know all of this
     machines: dict[str, Machine] = {}
     busiest: dict[str, Busiest] = {}
-    late: dict[str, list[ClientTold]] = {}  # clients that are behind, who has least time first
-    groups: list[GroupTold] = []
-    gaps: list[GapTold] = []
+    late: dict[str, list[ClientReport]] = {}  # clients that are behind, who has least time first
+    groups: list[GroupReport] = []
+    gaps: list[GapReport] = []

@@ -21,7 +21,7 @@ from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.state.channels.history import View
 from riverbus.limits import (
-    HISTORY_LOOKED_MAX,
+    HISTORY_EXAMINED_MAX,
     HISTORY_SHOWN_MAX,
     QUANTUM_US,
     TEXT_SHOWN_BYTES,
@@ -52,7 +52,7 @@ def read(registry: Registry, given: Given) -> Task[object]:
     last = id_of(given["before"]).previous() if "before" in given else ID_MAX
     first = id_of(given["after"]).next() if "after" in given else ID_MIN
     found: list[Message] = []
-    slots, most = number_of(given, "slots", 0, _SLOTS_MAX), HISTORY_LOOKED_MAX if text else limit + 1
+    slots, most = number_of(given, "slots", 0, _SLOTS_MAX), HISTORY_EXAMINED_MAX if text else limit + 1
     view, looked = (yield from fetching(volume, partial(_frozen_view, registry, name))), 0
     for page in () if view is None else view.pages(volume, first, last, most, reverse=True):
         if isinstance(page, int):

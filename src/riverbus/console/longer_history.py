@@ -13,14 +13,14 @@ from msgspec.structs import replace
 from riverbus.core.delivery.reports import name_of_text
 from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import COMMANDED, CONFIGURED, UNLIMITED, ChannelRule
-from riverbus.core.sessions.clients import GapTold
+from riverbus.core.sessions.clients import GapReport
 from riverbus.quoting import redis_word
 from riverbus.units import format_bytes, format_duration
 
 _UNLESS = "unless a client has trimmed or erased them, or a warning says that history is cut"
 
 
-def cure_of(gap: GapTold) -> str:
+def cure_of(gap: GapReport) -> str:
     if (rule := gap.rule) is None:
         return f"{_UNLESS}, raise the limits of the channel's rule (BUS.RULE LIST), and keep its other fields"
     if gap.needed_s * 1000 > rule.age_ms:

@@ -24,13 +24,13 @@ class Second(msgspec.Struct):
 
 
 class Pulse:
-    """Call `look` about once a second."""
+    """Call `poll` about once a second."""
 
     def __init__(self) -> None:
         self._seconds: deque[Second] = deque(maxlen=PULSE_SECONDS)
         self._before: tuple[float, Status] | None = None
 
-    def look(self, status: Status, now: float, wall_ms: int) -> None:
+    def poll(self, status: Status, now: float, wall_ms: int) -> None:
         if self._before is not None and (passed := now - self._before[0]) > 0:
             self._seconds.append(between(self._before[1], status, passed, wall_ms))
         self._before = now, status

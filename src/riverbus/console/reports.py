@@ -8,7 +8,7 @@ from riverbus.console import channels, groups, history
 from riverbus.core.sessions.registry import Registry
 
 
-def add_topics(registry: Registry) -> None:
+def add_reports(registry: Registry) -> None:
     """Each function's docstring says what may be asked, and what is told."""
     tells = {
         "channels": channels.find,
@@ -16,5 +16,5 @@ def add_topics(registry: Registry) -> None:
         "history": history.read,
         "group": groups.describe,
     }
-    for topic, tell in tells.items():
-        registry.topics.add(topic, partial(tell, registry))
+    for report_name, tell in tells.items():
+        registry.reports.add(report_name, partial(tell, registry))

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from riverbus.console.facts import Facts, Machine
 from riverbus.console.longer_history import cure_of
 from riverbus.core.delivery.reports import name_of_text
-from riverbus.core.local.groups import GroupTold
+from riverbus.core.local.groups import GroupReport
 from riverbus.core.state.streams.apart import MIXED
 from riverbus.quoting import redis_word
 
@@ -209,12 +209,12 @@ def unwritten(facts: Facts) -> Iterator[Fields]:
 def warned(subject: str, has_names: bool = False) -> Callable[[Facts], Iterator[Fields]]:
     """A warning that says what is wrong, and after a colon what mends it. A name may have a colon too."""
 
-    def look(facts: Facts) -> Iterator[Fields]:
+    def poll(facts: Facts) -> Iterator[Fields]:
         if (found := _warnings(facts).get(subject)) is not None:
             what, _, cure = found[0].rpartition(": ") if has_names else found[0].partition(": ")
             yield {"what": what, "cure": cure}
 
-    return look
+    return poll
 
 
 def other_warnings(facts: Facts) -> Iterator[Fields]:
@@ -231,12 +231,12 @@ def other_warnings(facts: Facts) -> Iterator[Fields]:
 def each(fields: Callable[[Machine], Fields | None]) -> Callable[[Facts], Iterator[Fields]]:
     """A trouble that one node can have by itself. `fields` returns None if it has not."""
 
-    def look(facts: Facts) -> Iterator[Fields]:
+    def poll(facts: Facts) -> Iterator[Fields]:
         for machine in facts.machines.values():
             if (found := fields(machine)) is not None:
                 yield {"node": machine.node, **found}
 
-    return look
+    return poll
 
 
 def flush_stalled(machine: Machine) -> Fields | None:
@@ -314,13 +314,13 @@ def slow_python(machine: Machine) -> Fields | None:
 
 
 def certificates(is_over: bool) -> Callable[[Facts], Iterator[Fields]]:
-    def look(facts: Facts) -> Iterator[Fields]:
+    def poll(facts: Facts) -> Iterator[Fields]:
         for machine in facts.machines.values():
             for setting, left_s in machine.certificates.items():
                 if left_s <= 0 if is_over else 0 < left_s < CERTIFICATE_S:
                     yield {"node": machine.node, "setting": setting, "time": span(abs(left_s))}
 
-    return look
+    return poll
 
 
 # --- workers and edges ------------------------------------------------------------------------------------------------
@@ -344,7 +344,7 @@ def gateways_files(facts: Facts) -> Iterator[Fields]:
 def edges_lost(is_back: bool) -> Callable[[Facts], Iterator[Fields]]:
     """The last loss of each edge. A node that is cut off can't know where its edges have gone."""
 
-    def look(facts: Facts) -> Iterator[Fields]:
+    def poll(facts: Facts) -> Iterator[Fields]:
         linked = {gateway.name for machine in facts.machines.values() for gateway in machine.gateways}
         lost = [(edge, node) for node, each in facts.machines.items() if not each.lacks for edge in each.edges_lost]
         last = {edge.name: (edge, node) for edge, node in sorted(lost, key=lambda each: -each[0].ago_s)}
@@ -352,7 +352,7 @@ def edges_lost(is_back: bool) -> Callable[[Facts], Iterator[Fields]]:
             if (edge.is_back and edge.ago_s < EDGE_BACK_S) if is_back else not (edge.is_back or name in linked):
                 yield {"edge": name, "home": node, "time": span(edge.ago_s), "clients": edge.clients}
 
-    return look
+    return poll
 
 
 def workers_ending(machine: Machine) -> Fields | None:
@@ -364,7 +364,7 @@ def workers_ending(machine: Machine) -> Fields | None:
 # --- traffic ----------------------------------------------------------------------------------------------------------
 
 
-def _group(group: GroupTold) -> Fields:
+def _group(group: GroupReport) -> Fields:
     """Another database may have a stream and a group of the same names."""
     return {
         "group": group.group,

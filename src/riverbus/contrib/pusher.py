@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 import riverbus
-from riverbus.limits import PAGE_EVENT_LENGTH_MAX
+from riverbus.limits import WEB_EVENT_LENGTH_MAX
 from riverbus.messages import MessageId
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, Event, is_target
 
@@ -58,7 +58,7 @@ class App:
         """
         if not is_target(channel):
             raise ValueError(f"{channel!r} is no name of a channel")
-        if not 0 < len(event) <= PAGE_EVENT_LENGTH_MAX or event.startswith(RESERVED_EVENTS):
+        if not 0 < len(event) <= WEB_EVENT_LENGTH_MAX or event.startswith(RESERVED_EVENTS):
             raise ValueError(f"{event!r} is no name for an event")
         if channel.startswith(ENCRYPTED) and not (isinstance(data, Mapping) and {"nonce", "ciphertext"} <= data.keys()):
             raise ValueError(f"encrypt the data for {channel} first: it needs nonce and ciphertext")

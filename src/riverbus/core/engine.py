@@ -15,14 +15,14 @@ from functools import partial
 
 from riverbus import limits
 from riverbus._native import BadMessage, Log
-from riverbus.commands import RosterSet, Transaction
+from riverbus.commands import MembershipSet, Transaction
 from riverbus.core.access.users import USERS_SHARD, Access
-from riverbus.core.cluster.addresses import Places
-from riverbus.core.cluster.changes import ROSTER_SHARD, Change, Changed, Edit
-from riverbus.core.cluster.drain import Leaving
+from riverbus.core.cluster.addresses import ClientAddresses
+from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit
+from riverbus.core.cluster.drain import Drain
 from riverbus.core.cluster.interest import CountSender, CountWatcher
-from riverbus.core.cluster.maintenance import Upkeep
-from riverbus.core.cluster.member_facts import Rows
+from riverbus.core.cluster.maintenance import Maintenance
+from riverbus.core.cluster.member_facts import MemberFacts
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.barriers import last_of
@@ -45,7 +45,7 @@ from riverbus.core.local.state import LocalState, report_replacement
 from riverbus.core.local.warming import Warmer
 from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.model.budget import Capacity
-from riverbus.core.model.membership import Roster, name_of
+from riverbus.core.model.membership import Membership, name_of
 from riverbus.core.model.rules import NONE, Rules
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
@@ -54,7 +54,7 @@ from riverbus.core.observe.health import node_status, snapshot_warnings, unready
 from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.ports.writes import Write, split_by_shard
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
@@ -107,8 +107,8 @@ class Engine:
         self.history = self.local = LocalState(settings.shards, self.shard_of, self.time_ms)
         self.query, self.view = self.local.query, self.local.view
         self.registry = Registry(self, HANDLERS, self.local, settings.storage.reads)
-        self.registry.topics.add("groups", Groups(self, self.local).tell)
-        self.edge = Edge(self.registry, settings.origin)
+        self.registry.reports.add("groups", Groups(self, self.local).tell)
+        self.pusher = PusherService(self.registry, settings.origin)
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal
         self.flushed_batch, self.completed_batch = bootstrap(settings, log)
@@ -132,24 +132,26 @@ class Engine:
         )
         self.mark: Callable[[int], None] = self.turns.mark
         self.deadline = self.turns.deadline
-        self.upkeep = Upkeep(
+        self.maintenance = Maintenance(
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
         self._check_rights()
         self.feeds = Feeds(self, self._reservations, touch)
-        self.upkeep.gateway_origins = self.feeds.lives.origins
-        self._cache = self.upkeep.history.cache
-        is_seated = not settings.is_joining
+        self.maintenance.gateway_origins = self.feeds.liveness.origins
+        self._cache = self.maintenance.history.cache
+        is_caught_up = not settings.is_joining
         self.regrouping = Regrouping(
-            self.members, self.shards, self.upkeep.successors, self.await_read_index, is_seated
+            self.members, self.shards, self.maintenance.successors, self.await_read_index, is_caught_up
         )
         self._look_who_belongs()
-        self.leaving = Leaving(self.members, self.shards, self.upkeep, self.change_members, self.unready)
-        self._places = Places(settings, self.shards, self.upkeep, self.leaving)
-        self.rows = Rows(self.members, self.shards[ROSTER_SHARD], self.upkeep.agreement, self.change_members)
+        self.drain = Drain(self.members, self.shards, self.maintenance, self.change_members, self.unready)
+        self._addresses = ClientAddresses(settings, self.shards, self.maintenance, self.drain)
+        self.listed = MemberFacts(
+            self.members, self.shards[MEMBERSHIP_SHARD], self.maintenance.agreement, self.change_members
+        )
         self._journal.open(settings.journal_bytes, {shard: log.last_index(shard) for shard in range(settings.shards)})
-        self.registry.topics.add("explain", Explain(self.registry, self.shards, self.clocks, log).tell)
+        self.registry.reports.add("explain", Explain(self.registry, self.shards, self.clocks, log).tell)
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
         self._cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
 
@@ -176,14 +178,14 @@ class Engine:
         self.turns.on_tick(self.flushed_batch, self.completed_batch)
         self.clocks.on_tick()
         self.disk.on_tick(now, self.flushed_batch, self.completed_batch, self.log.stalled())
-        self.upkeep.on_tick(self.regrouping.is_seated and not self.disk.is_hanging)
+        self.maintenance.on_tick(self.regrouping.is_caught_up and not self.disk.is_hanging)
         self.regrouping.on_tick(now, self.flushed_batch, self.completed_batch)
-        self.leaving.on_tick(now)
-        self.rows.on_tick(now)
+        self.drain.on_tick(now)
+        self.listed.on_tick(now)
         self._cold = [shard.replica for shard in self.shards if shard.replica.machine.catalog.has_cold]
         self.registry.warming = Warmer(self.local, self.registry.reads) if self._cold else None
-        self.registry.look()
-        self.count_watcher.look()
+        self.registry.poll()
+        self.count_watcher.poll()
         self.feeds.on_tick()
         self._touch()
 
@@ -228,7 +230,7 @@ class Engine:
             case Ask(asked, question):
                 if asked == CLOCK_ASK:
                     self.links.send(peer, Answer(asked, self.clocks.answer(question)))
-                elif (statement := self.upkeep.agreement.on_question(peer, question)) is not None:
+                elif (statement := self.maintenance.agreement.on_question(peer, question)) is not None:
                     self.links.send(peer, Answer(asked, statement))
                 else:
                     self.registry.answer(question, lambda answer: self.questions.answer(peer, asked, answer))
@@ -240,7 +242,7 @@ class Engine:
                 self._shard(number).replica.raft.report(peer, "snapshot_ok" if is_ok else "snapshot_failed")
                 self.replicas.groups.touch(number)
             case StateCopy(number, index):
-                self.upkeep.repair.on_message(peer, self._shard(number), index)
+                self.maintenance.repair.on_message(peer, self._shard(number), index)
             case Received(number, term, index):
                 self._shard(number).memory_acks.on_received(peer, term, index)
             case Held(number, term, index):
@@ -256,7 +258,7 @@ class Engine:
             case SubscriberCounts():
                 self.count_watcher.on_counts(peer, message)
             case Health():
-                self.upkeep.on_health(peer, message)
+                self.maintenance.on_health(peer, message)
             case RaftMessage(number, data):
                 if self.shards[number].on_rare_raft(peer, data):
                     self.mark(number)
@@ -277,16 +279,16 @@ class Engine:
         for shard in self.shards:
             shard.memory_acks.on_link(peer)
         self.turns.on_peer_up(peer)
-        self.upkeep.on_peer_up(peer)
+        self.maintenance.on_peer_up(peer)
         self.feeds.has_news = True
-        self.count_watcher.look()
+        self.count_watcher.poll()
 
     def on_peer_down(self, peer: int) -> None:
         for shard in self.shards:
             shard.replica.on_peer_down(peer)
             shard.memory_acks.on_link(peer)
             self.mark(shard.number)
-        self.upkeep.on_peer_down(peer)
+        self.maintenance.on_peer_down(peer)
         self.feeds.has_news = True
         self.questions.on_peer_down(peer)
         self.count_sender.forget(peer)
@@ -295,14 +297,14 @@ class Engine:
     def configure(self, rules: Rules, stated: Mapping[str, str], capacity: Capacity | None = None) -> None:
         """This node's configuration has changed. Other rules are in force once most nodes ask for them."""
         self.settings = replace(self.settings, rules=rules, stated=stated)
-        self.upkeep.agreement.restate(self.settings, capacity)
-        self.upkeep.on_agreement()
+        self.maintenance.agreement.restate(self.settings, capacity)
+        self.maintenance.on_agreement()
 
     # --- the turn's end ---------------------------------------------------------------------------------------------
 
     def end_turn(self) -> None:
-        if self.leaving.has_begun:
-            self.leaving.on_turn()
+        if self.drain.has_begun:
+            self.drain.on_turn()
         if self._cache.has_turn:
             self._cache.on_turn()
         if self._unapplied:
@@ -377,7 +379,7 @@ class Engine:
                 # Replies come first: a publisher that also subscribes gets its message after the reply.
                 (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch)
             self.registry.applied.on_batch(batch)
-            if shard.number == ROSTER_SHARD and RosterSet in map(type, batch.ops):
+            if shard.number == MEMBERSHIP_SHARD and MembershipSet in map(type, batch.ops):
                 self._look_who_belongs()
         self.registry.applied.on_entry(applied)
         if replica.machine.keyspace.users.changed_index == index:
@@ -408,14 +410,14 @@ class Engine:
         if shard.barriers.known:
             shard.barriers.on_applied()
         if applied.has_new_rules:
-            self.upkeep.on_rules(shard)
+            self.maintenance.on_rules(shard)
             self._on_memory_rules(shard)
 
     def on_rewound(self, replica: Replica, old: StateMachine) -> None:
         self.local.attach(self.machines)
         shard = self.shards[replica.shard]
         shard.keeper.abort()
-        self.upkeep.history.on_replaced(replica.shard, old)
+        self.maintenance.history.on_replaced(replica.shard, old)
         report_replacement(self.registry, replica.shard, old, replica.machine)
         self.feeds.on_state_replaced(replica, is_rewound=True)
         shard.install.free(old)
@@ -423,15 +425,15 @@ class Engine:
 
     def _look_who_belongs(self) -> None:
         """Shard 0 may have another roster."""
-        if (roster := self.shards[ROSTER_SHARD].replica.machine.roster) is not None:
-            self.follow(roster)
+        if (membership := self.shards[MEMBERSHIP_SHARD].replica.machine.membership) is not None:
+            self.follow(membership)
 
-    def follow(self, roster: Roster) -> None:
+    def follow(self, membership: Membership) -> None:
         """The members are these, unless this node knows a newer roster. A peer may know it before the log does."""
-        if self.members.follow(roster):
-            self.upkeep.on_members()
+        if self.members.follow(membership):
+            self.maintenance.on_members()
             self.clocks.on_members()
-            self.count_watcher.look()
+            self.count_watcher.poll()
 
     def change_members(self, edit: Edit, changed: Changed) -> None:
         Change(self, self.members, edit, changed).begin()
@@ -456,7 +458,7 @@ class Engine:
     def on_leader(self, replica: Replica) -> None:
         if replica.leader:
             self._journal.on_leader(replica.shard, replica.term, replica.leader)
-        self.upkeep.on_leader(self.shards[replica.shard])
+        self.maintenance.on_leader(self.shards[replica.shard])
         self.feeds.has_news = True
         self.mark(replica.shard)
 
@@ -464,7 +466,7 @@ class Engine:
         self.local.attach(self.machines)
         shard = self.shards[replica.shard]
         shard.keeper.on_installed(shard.install.index)
-        self.upkeep.history.on_replaced(replica.shard, old)
+        self.maintenance.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()
         self.intake.users_changed = self.shards[USERS_SHARD].replica.applied_index
@@ -512,7 +514,7 @@ class Engine:
         return self.shards[shard].replica.is_leader
 
     def topology(self) -> Topology:
-        return self._places.now()
+        return self._addresses.now()
 
     def peer_nodes(self) -> Sequence[int]:
         return self.members.peers
@@ -555,32 +557,32 @@ class Engine:
 
     def unready(self) -> list[str]:
         """Why this node cannot serve writes now; empty when it can."""
-        rules, is_fitted = self.upkeep.agreement.expected_rules, self.upkeep.agreement.is_budget_fitted
+        rules, is_fitted = self.maintenance.agreement.expected_rules, self.maintenance.agreement.is_budget_fitted
         reasons = unready_reasons(self.settings, self.shards, self.links, rules, is_fitted)
-        return [*self.leaving.unready(), *self.regrouping.unready(), *self.disk.unready(), *reasons]
+        return [*self.drain.unready(), *self.regrouping.unready(), *self.disk.unready(), *reasons]
 
     def is_unfit(self) -> bool:
         """Unlike `unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
-        is_cut_off = self.edge.reach.is_alone or not self.turns.has_majority
-        is_broken = self.disk.unready() or self.upkeep.repair.is_halted
-        return bool(is_cut_off or self.leaving.unready() or self.regrouping.unready() or is_broken)
+        is_cut_off = self.pusher.reach.is_alone or not self.turns.has_majority
+        is_broken = self.disk.unready() or self.maintenance.repair.is_halted
+        return bool(is_cut_off or self.drain.unready() or self.regrouping.unready() or is_broken)
 
     def warnings(self) -> dict[str, str]:
         """What an operator should know, though this node serves. Subjects stay the same while words change."""
-        shortage = self.registry.holdings.shortage(self.timers.now)
+        shortage = self.registry.client_memory.shortage(self.timers.now)
         return {
             **({} if shortage is None else {"clients' memory": shortage}),
             **self.registry.front_warnings,
             **self.registry.reads.warnings,
-            **self.upkeep.agreement.warnings(),
-            **self.upkeep.retention.warnings(),
-            **self.upkeep.disk_budget.warnings(),
+            **self.maintenance.agreement.warnings(),
+            **self.maintenance.retention.warnings(),
+            **self.maintenance.disk_budget.warnings(),
             **self.clocks.warnings(),
             **self.count_watcher.warnings(),
-            **self.leaving.warnings(),
+            **self.drain.warnings(),
             **self.disk.warnings(),
-            **self.upkeep.history.warnings(),
-            **self.upkeep.repair.warnings(),
+            **self.maintenance.history.warnings(),
+            **self.maintenance.repair.warnings(),
             **snapshot_warnings(self.shards),
             **mixed_warnings((each.replica.machine.keyspace, self.time_ms(each.number)) for each in self.shards),
             **self.noticed,

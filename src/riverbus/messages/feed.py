@@ -11,7 +11,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta, Raw, Struct
 
-from riverbus.commands import Attend, Dismiss, PagesLost
+from riverbus.commands import Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.limits import FAILOVER_WAIT_S
 from riverbus.messages import MessageId
 from riverbus.messages.pusher import App
@@ -54,7 +54,7 @@ class ClientState(Struct, array_like=True):
     database: Annotated[int, Meta(ge=0, lt=16)]
     name: bytes
     library: dict[str, bytes]
-    wishes: list[str]
+    flags: list[str]
     moving_endpoint: str | None
     user_created: int | None = None  # `User.created`, as of the login
 
@@ -289,11 +289,11 @@ class Ephemeral(Record, tag=46):
     is_event: bool
 
 
-class Attended(Record, tag=47):
-    """What an `Attend` has done in the channels whose members the gateway follows."""
+class PresenceUpdated(Record, tag=47):
+    """What an `PresenceUpdate` has done in the channels whose members the gateway follows."""
 
     shard: Number
-    command: Attend
+    command: PresenceUpdate
     is_full: bool
 
 
@@ -301,8 +301,8 @@ class UserDismissed(Record, tag=48):
     command: Dismiss
 
 
-class PlacesLost(Record, tag=49):
-    command: PagesLost
+class OffsetsLost(Record, tag=49):
+    command: WebClientsLost
 
 
 class Outcome(Record, tag=50):
@@ -386,9 +386,9 @@ ToGateway: TypeAlias = (
     | Fed
     | Passed
     | Ephemeral
-    | Attended
+    | PresenceUpdated
     | UserDismissed
-    | PlacesLost
+    | OffsetsLost
     | Outcome
     | Unproposed
     | Skipped

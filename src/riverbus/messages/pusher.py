@@ -13,17 +13,17 @@ from typing import NamedTuple, TypeAlias, TypeVar
 import msgspec
 
 from riverbus.limits import (
-    PAGE_CHANNEL_LENGTH_MAX,
-    PAGE_EVENT_BYTES_MAX,
-    PAGE_EVENTS_PER_SECOND,
-    PAGE_GRACE_S,
-    PAGE_MEMBERS_MAX,
-    PAGE_USER_LENGTH_MAX,
+    WEB_CHANNEL_LENGTH_MAX,
+    WEB_EVENT_BYTES_MAX,
+    WEB_EVENTS_PER_SECOND,
+    WEB_GRACE_S,
+    WEB_MEMBERS_MAX,
+    WEB_USER_LENGTH_MAX,
 )
 from riverbus.messages import MessageId
 
 RESERVED_EVENTS = ("pusher:", "pusher_internal:")  # names that begin like this belong to the server
-CHANNEL_NAME = re.compile(rf"[A-Za-z0-9_\-=@,.;]{{1,{PAGE_CHANNEL_LENGTH_MAX}}}")
+CHANNEL_NAME = re.compile(rf"[A-Za-z0-9_\-=@,.;]{{1,{WEB_CHANNEL_LENGTH_MAX}}}")
 SOCKET_ID = re.compile(r"[0-9]{1,20}\.[0-9]{1,20}")  # the id of a page's connection
 TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 USER_CHANNEL = "#server-to-user-"  # the user's id follows: the channel has the events of one user
@@ -35,7 +35,7 @@ Decoded = TypeVar("Decoded")
 def is_target(name: str) -> bool:
     """Can an event go to a channel of this name? Whatever id a page can sign in with, its backend can reach it."""
     if name.startswith(USER_CHANNEL):
-        return 0 < len(name) - len(USER_CHANNEL) <= PAGE_USER_LENGTH_MAX
+        return 0 < len(name) - len(USER_CHANNEL) <= WEB_USER_LENGTH_MAX
     return CHANNEL_NAME.fullmatch(name) is not None
 
 
@@ -64,7 +64,12 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
     batch: int = 1  # events in one request
 
 
-class App(msgspec.Struct, frozen=True, kw_only=True):
+class App(
+    msgspec.Struct,
+    frozen=True,
+    kw_only=True,
+    rename={"web_clients_max": "pages_max", "web_clients_per_second": "pages_per_second"},
+):
     """One [[app]] of the configuration, which says what its fields are for."""
 
     id: str
@@ -77,14 +82,14 @@ class App(msgspec.Struct, frozen=True, kw_only=True):
     has_client_events: bool = True
     is_enabled: bool = True
     has_counts: bool = False  # are pages told how many subscribers a channel has?
-    members_max: int = PAGE_MEMBERS_MAX  # in one presence channel
-    data_max: int = PAGE_EVENT_BYTES_MAX  # the bytes of an event's data
-    client_events_per_second: int = PAGE_EVENTS_PER_SECOND  # for each page
+    members_max: int = WEB_MEMBERS_MAX  # in one presence channel
+    data_max: int = WEB_EVENT_BYTES_MAX  # the bytes of an event's data
+    client_events_per_second: int = WEB_EVENTS_PER_SECOND  # for each page
     # At each node; 0: no limit.
-    pages_max: int = 0
-    pages_per_second: int = 0  # new pages from one address
+    web_clients_max: int = 0
+    web_clients_per_second: int = 0  # new pages from one address
     events_per_second: int = 0  # for the app's backends
-    grace_s: float = PAGE_GRACE_S  # for a member whose last page is gone
+    grace_s: float = WEB_GRACE_S  # for a member whose last page is gone
     webhooks: tuple[Webhook, ...] = ()
     is_local: bool = False  # the built-in one: only for pages and programs of this machine
 
@@ -161,7 +166,7 @@ class SparingFrames(bytes):
 # --- what they are told -----------------------------------------------------------------------------------------------
 
 
-class Told(msgspec.Struct, frozen=True):
+class Notice(msgspec.Struct, frozen=True):
     """A frame to one page. `data` is an object, which pages get as JSON text."""
 
     event: str

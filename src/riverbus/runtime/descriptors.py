@@ -15,7 +15,7 @@ RESERVED = 256  # or half of all, where there are few
 _OWN = 40  # about so many files a node has open itself
 NEWCOMERS_RESERVED = 8  # connections without a login that each port may have then
 SESSIONS_USUAL = 1000
-_STRANGERS = limits.LINGERING_MAX + limits.EDGE_REQUESTS_MAX + limits.TLS_HANDSHAKES_MAX
+_STRANGERS = limits.LINGERING_MAX + limits.API_REQUESTS_MAX + limits.TLS_HANDSHAKES_MAX
 _COUNT_S = 0.02  # the time between two counts while there is no room: older kernels take milliseconds
 _COUNT_AGAIN_S = 1.0
 

@@ -43,7 +43,7 @@ from riverbus.runtime.turn import Histogram
 from riverbus.runtime.turning import Turning
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 
 
 class Driver(Turning):
@@ -147,8 +147,8 @@ class Driver(Turning):
     def _configure_clients(self, engine: Engine, clients: ClientServer) -> None:
         config, registry = self.config, engine.registry
         clients.configure(self._sessions_max(), config.limits.connections_per_address, rates_of(config))
-        registry.holdings.budget_bytes = client_memory_of(config)
-        registry.fanout.remote.budget_bytes = registry.holdings.budget_bytes // limits.REMOTE_COUNTS_PART
+        registry.client_memory.budget_bytes = client_memory_of(config)
+        registry.fanout.remote.budget_bytes = registry.client_memory.budget_bytes // limits.REMOTE_COUNTS_PART
         engine.deadline.wait_s = config.limits.failover_wait / 1000
         engine.count_watcher.is_on = config.resp.publish_count == "cluster"
         registry.users.failures.failures_max = config.limits.failed_logins
@@ -261,7 +261,7 @@ class Driver(Turning):
         self._set_tick()
 
     def _act_on_tick(self, engine: Engine) -> None:
-        if (slept_s := self._sleep.look()) and not system.counts_suspension(self.loop):
+        if (slept_s := self._sleep.poll()) and not system.counts_suspension(self.loop):
             engine.clocks.on_slept(slept_s)
         if engine.disk.is_tight:
             self._measure_disk(engine)
@@ -271,8 +271,8 @@ class Driver(Turning):
 
     def _look_around(self, engine: Engine) -> None:
         """Once a second: count the channels' traffic anew, set the pace of snapshots, and see if the disk is full."""
-        self._look_at = self.loop.time() + _LOOK_S
-        engine.fanout.traffic.look(self.loop.time())
+        self._look_at = self.loop.time() + _POLL_S
+        engine.fanout.traffic.poll(self.loop.time())
         engine.registry.gateways.ask_for_reports()
         is_idle = engine.applied_entries - self._applied_entries <= limits.IDLE_ENTRIES_PER_S
         self._applied_entries = engine.applied_entries
@@ -285,8 +285,10 @@ class Driver(Turning):
             return
         disk = os.statvfs(self.data)
         room = room_of(self.data, disk, self.config.limits.disk_reserve)
-        engine.disk.on_look(shortage_of(disk, room.reserve_bytes - room.temporary_bytes))  # snapshots may borrow it
-        engine.disk.on_room(room, [machine.memory_bytes for machine in engine.machines], engine.upkeep.history.room())
+        engine.disk.on_poll(shortage_of(disk, room.reserve_bytes - room.temporary_bytes))  # snapshots may borrow it
+        engine.disk.on_room(
+            room, [machine.memory_bytes for machine in engine.machines], engine.maintenance.history.room()
+        )
         if self._snapshot_store is not None:
             self._snapshot_store.log_room_bytes = engine.disk.log_room_bytes
 

@@ -23,7 +23,7 @@ from riverbus.runtime.config.machine import client_memory_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import descriptor_budget
 from riverbus.runtime.feeds.link import Link
-from riverbus.runtime.pusher.server import EdgeServer
+from riverbus.runtime.pusher.server import PusherServer
 from riverbus.runtime.security.tls import NodeCertificates
 from riverbus.runtime.turning import Turning
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
@@ -61,10 +61,10 @@ class GatewayDriver(Turning):
         self._is_running = True
         encoders = Resp2Encoder(), Resp3Encoder()
         self.clients = ClientServer(
-            self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection, tally=self.gateway.edge.tally
+            self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection, tally=self.gateway.pusher.tally
         )
-        self.edge = EdgeServer(self.gateway, self.turn, 0, config.http.proxies, posts_hooks=False)
-        self.gateway.on_apps = self.edge.configure
+        self.pusher = PusherServer(self.gateway, self.turn, 0, config.http.proxies, posts_hooks=False)
+        self.gateway.on_apps = self.pusher.configure
 
     # --- start and end ------------------------------------------------------------------------------------------------
 
@@ -78,15 +78,15 @@ class GatewayDriver(Turning):
         """Use these limits from now on. Users, rules and apps come from the home."""
         self.config = config
         self.turn.enter()
-        self.edge.pages_max = sessions_max = descriptor_budget(config.limits.sessions, self.processes)
+        self.pusher.web_clients_max = sessions_max = descriptor_budget(config.limits.sessions, self.processes)
         self.clients.configure(sessions_max, config.limits.connections_per_address, rates_of(config))
-        self.gateway.registry.holdings.budget_bytes = client_memory_of(config)
+        self.gateway.registry.client_memory.budget_bytes = client_memory_of(config)
 
     async def listen(self) -> None:
         """Opens the ports for Redis clients and for browsers. Raises OSError."""
         http = self.config.http
         await self.clients.listen(self.config.resp.listen, self.certificates.get("tls"))
-        await self.edge.start(http.listen, self.certificates.get("http.tls"), http.shared)
+        await self.pusher.start(http.listen, self.certificates.get("http.tls"), http.shared)
 
     async def drain(self, others: Callable[[], Sequence[Address]] | None = None) -> None:
         """Lets nobody in any more, and returns when the clients are gone. The caller sets the deadline.
@@ -95,7 +95,7 @@ class GatewayDriver(Turning):
         """
         leaving = [send_away(self.clients, others)]
         if others is None or others():
-            leaving.append(self.edge.send_away(self.config.http.drain / 1000))
+            leaving.append(self.pusher.send_away(self.config.http.drain / 1000))
         await asyncio.gather(*leaving)
 
     def stop(self) -> None:
@@ -107,7 +107,7 @@ class GatewayDriver(Turning):
         self.stop()
         self.certificates.close()
         if self._is_running:
-            await asyncio.gather(self.edge.close(), self.clients.close())
+            await asyncio.gather(self.pusher.close(), self.clients.close())
             await asyncio.sleep(0)  # the last turn
         self._is_running = False
         self._cancel_timers()
@@ -118,7 +118,7 @@ class GatewayDriver(Turning):
     def fail(self, error: BaseException) -> None:
         self._is_running = False
         self.clients.abort()
-        self.edge.http.drain()
+        self.pusher.http.drain()
         if not self.stopped.done():
             is_worded = isinstance(error, GatewayFailure)
             self.stopped.set_exception(error if is_worded else GatewayFailure(f"{type(error).__name__}: {error}"))

@@ -88,7 +88,7 @@ class HttpServer:
 
     async def serve(self, listening: socket.socket, gate: Gate | None = None) -> None:
         loop, accept = asyncio.get_running_loop(), self.arrival(gate)
-        self._listeners.append(await loop.create_server(accept, sock=listening, backlog=limits.EDGE_BACKLOG))
+        self._listeners.append(await loop.create_server(accept, sock=listening, backlog=limits.HTTP_BACKLOG))
 
     def drain(self) -> None:
         """Stop accepting connections, and close each open one after its next response. Idempotent."""

@@ -26,7 +26,7 @@ async def listen_at_first(address: Address, is_shared: bool = False) -> socket.s
         if is_shared:
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         listening.bind(name)
-        listening.listen(limits.EDGE_BACKLOG)  # two processes that start together can both bind, but only one listens
+        listening.listen(limits.HTTP_BACKLOG)  # two processes that start together can both bind, but only one listens
     except OSError as error:
         listening.close()
         raise cannot_listen(address, error) from error

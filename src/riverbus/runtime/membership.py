@@ -1,11 +1,11 @@
 """A node's place in its cluster: how it gets in, how it follows the members, and how it lets others in.
 
 A node founds the cluster together with the others that its configuration names (disk/identity.py), or it knocks at
-members until they let it in (runtime/peers/joining.py). An empty disk does not say which of the two is right: the cluster may
-be there, and have replaced or removed this node. So it also knocks while it waits for the founding. A member knocks if
-it has moved, if it has no links, or if the others have finished an upgrade without it.
+members until they let it in (runtime/peers/joining.py). An empty disk does not say which of the two is right: the
+cluster may be there, and have replaced or removed this node. So it also knocks while it waits for the founding. A
+member knocks if it has moved, if it has no links, or if the others have finished an upgrade without it.
 
-Once a second `look` brings links and disk in line with the roster.
+Once a second `poll` brings links and disk in line with the roster.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ import structlog
 
 from riverbus._native import Log
 from riverbus.core.engine import Engine
-from riverbus.core.model.levels import ROSTER, Levels
-from riverbus.core.model.membership import NodeFacts, Refusal, Roster, founded, node_of, to_bytes
+from riverbus.core.model.levels import MEMBERSHIP, Levels
+from riverbus.core.model.membership import Membership, NodeFacts, Refusal, founded, node_of, to_bytes
 from riverbus.messages import BusError
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address, parse_address
 from riverbus.runtime.disk.log import open_log
-from riverbus.runtime.peers.joining import Knocking, Removed
+from riverbus.runtime.peers.joining import Joiner, Removed
 from riverbus.runtime.peers.links import PeerLinks
-from riverbus.wire.peers.frame_types import Hello, Knock, Known, Waits
+from riverbus.wire.peers.frame_types import Hello, JoinRequest, Known, Waits
 from riverbus.wire.peers.frame_types import Refusal as Code
 
 log = structlog.get_logger("riverbus.members")
@@ -35,7 +35,7 @@ log = structlog.get_logger("riverbus.members")
 _ALONE_S = 3.0  # without any link a node looks for the others itself
 
 
-class Place:
+class LocalMember:
     """`fail` is called if the cluster will never take this node back."""
 
     def __init__(self, config: Config, links: PeerLinks, fail: Callable[[Removed], None]) -> None:
@@ -44,7 +44,7 @@ class Place:
         self._identity = links.identity
         self._fail = fail
         self._loop = asyncio.get_running_loop()
-        self._knocking: Knocking | None = None
+        self._joiner: Joiner | None = None
         self._task: asyncio.Task[None] | None = None
         self._linked_at = self._loop.time()
         self._departing: set[int] | None = None
@@ -55,27 +55,27 @@ class Place:
     async def take(self, durable_log: Log) -> Log:
         """Returns when the node belongs to a cluster, with the log to use from then on. Raises Removed, OSError."""
         known = asyncio.ensure_future(self._links.wait_bootstrapped())
-        knocked: asyncio.Future[Roster] | None = None
+        knocked: asyncio.Future[Membership] | None = None
         try:
             if not self._config.node.join:  # a founder has no need to knock: the others dial it, or it dials them
                 await asyncio.wait([known], timeout=_ALONE_S)
             if self._identity.is_bootstrapped:
                 return durable_log
-            knocked = asyncio.ensure_future(self._knock())
+            knocked = asyncio.ensure_future(self._request_to_join())
             await asyncio.wait([known, knocked], return_when=asyncio.FIRST_COMPLETED)
             if self._identity.is_bootstrapped:
                 return durable_log
-            roster = knocked.result()
+            membership = knocked.result()
             durable_log.close()  # it has what a founder begins with
             shutil.rmtree(self._identity.path / "log")
-            assert self._knocking is not None
-            self._links.join(roster, self._knocking.shards)
+            assert self._joiner is not None
+            self._links.join(membership, self._joiner.shards)
             return open_log(self._identity.path, self._identity, self._identity.shards)
         finally:
             known.cancel()
             if knocked is not None:
                 knocked.cancel()
-            self._knocking = None
+            self._joiner = None
 
     def on_refused(self, code: int) -> None:
         self._is_behind = self._is_behind or code == Code.VERSION
@@ -83,14 +83,14 @@ class Place:
     @property
     def trouble(self) -> str | None:
         """Why the node is not let in. None while it may still found the cluster."""
-        return None if self._knocking is None else self._knocking.trouble
+        return None if self._joiner is None else self._joiner.trouble
 
-    async def _knock(self) -> Roster:
-        knock = Knock(self.facts.address, self.facts.client_address, self.facts.release)
+    async def _request_to_join(self) -> Membership:
+        request_to_join = JoinRequest(self.facts.address, self.facts.client_address, self.facts.release)
         founds = not self._identity.is_bootstrapped and not self._config.node.join
         learns_shards = not self._identity.is_bootstrapped and self._config.node.shards is None
-        self._knocking = Knocking(self._links, knock, self._doors, founds, learns_shards)
-        return await self._knocking.run()
+        self._joiner = Joiner(self._links, request_to_join, self._doors, founds, learns_shards)
+        return await self._joiner.run()
 
     @property
     def facts(self) -> NodeFacts:
@@ -110,65 +110,69 @@ class Place:
 
     def _doors(self) -> list[Address]:
         """The addresses of all that may be members."""
-        config, roster = self._config, self._identity.roster
+        config, membership = self._config, self._identity.membership
         others = [address for node, address in config.node.cluster.items() if node != config.node.id]
-        rows = () if roster is None else roster.members
-        found = [parse_address(row.address) for row in rows if row.address and row.peer != self._identity.peer]
+        listed = () if membership is None else membership.members
+        found = [
+            parse_address(member.address) for member in listed if member.address and member.peer != self._identity.peer
+        ]
         return list(dict.fromkeys((*config.node.join, *others, *found)))
 
     # --- following the members ----------------------------------------------------------------------------------------
 
     @property
-    def roster(self) -> Roster:
+    def membership(self) -> Membership:
         """The roster that the node knows when its engine starts."""
-        roster = self._identity.roster
-        assert roster is not None, "it belongs to a cluster"
-        if roster.version:
-            return roster
+        membership = self._identity.membership
+        assert membership is not None, "it belongs to a cluster"
+        if membership.version:
+            return membership
         return founded(self._identity.incarnations, {node: str(each) for node, each in self._config.members.items()})
 
-    def look(self, engine: Engine) -> None:
+    def poll(self, engine: Engine) -> None:
         """Call it once a second."""
-        roster = engine.members.roster
+        membership = engine.members.membership
         departing = self._must_stay(engine)
-        is_news = roster is not self._identity.roster or self._identity.is_behind
-        if roster.version and (is_news or departing != self._departing):
+        is_news = membership is not self._identity.membership or self._identity.is_behind
+        if membership.version and (is_news or departing != self._departing):
             self._departing = departing
-            self._links.follow(roster, departing)
-        if engine.regrouping.has_all_shards and not engine.regrouping.is_seated:
+            self._links.follow(membership, departing)
+        if engine.regrouping.has_all_shards and not engine.regrouping.is_caught_up:
             self._take_seat(engine)
         engine.disk.identity_failure = self._identity.failure
         now = self._loop.time()
         if not engine.members.peers or any(map(self._links.is_up, engine.members.peers)):
             self._linked_at = now
-        row = next((row for row in roster.members if row.peer == self._identity.peer), None)
-        has_moved = row is not None and row.address not in ("", str(self._address))
-        is_lost = roster.level >= ROSTER and (has_moved or now - self._linked_at > _ALONE_S)
+        member = next((member for member in membership.members if member.peer == self._identity.peer), None)
+        has_moved = member is not None and member.address not in ("", str(self._address))
+        is_lost = membership.level >= MEMBERSHIP and (has_moved or now - self._linked_at > _ALONE_S)
         if self._task is None and (is_lost or self._is_behind):
             self._task = self._loop.create_task(self._be_found(), name="knocking")
 
     def _take_seat(self, engine: Engine) -> None:
         """Writes down that the node has all shards. Once that is on the disk, the node may vote."""
         self._identity.seat()
-        if self._identity.is_seated:
-            engine.regrouping.is_seated = True
+        if self._identity.is_caught_up:
+            engine.regrouping.is_caught_up = True
             log.info("this node has all shards", node=self._identity.node_id)
 
     @staticmethod
     def _must_stay(engine: Engine) -> set[int] | None:
         """Peers that were removed, and on whose votes a shard still counts. None if this node can't know."""
-        if not engine.regrouping.is_seated:
+        if not engine.regrouping.is_caught_up:
             return None
-        return {peer for peer in engine.regrouping.departing if engine.members.roster.row_of(node_of(peer)) is None}
+        return {
+            peer for peer in engine.regrouping.departing if engine.members.membership.member_of(node_of(peer)) is None
+        }
 
     async def _be_found(self) -> None:
         """Tell the others where this node is now. If it was removed, it learns that here."""
         try:
-            self._links.follow(await self._knock())
+            self._links.follow(await self._request_to_join())
         except Removed as removed:
             self._fail(removed)
         finally:
-            self._knocking = self._task = None
+            self._joiner = self._task = None
             self._is_behind = False
             self._linked_at = self._loop.time()
 
@@ -178,53 +182,60 @@ class Place:
 
     # --- letting others in --------------------------------------------------------------------------------------------
 
-    def on_knock(self, engine: Engine, theirs: Hello, knock: Knock, answer: Callable[[Known | Waits], None]) -> None:
+    def on_join_request(
+        self, engine: Engine, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
+    ) -> None:
         visitors = self._links.visitors
         is_news = False  # a member that was cut off knocks too, and is where it was
         if theirs.is_bootstrapped:
-            self._links.addresses.found_at(theirs.peer, parse_address(knock.address))
+            self._links.addresses.found_at(theirs.peer, parse_address(request_to_join.address))
 
-        def enter(roster: Roster) -> Roster:
+        def enter(membership: Membership) -> Membership:
             nonlocal is_news
-            row = roster.row_of(theirs.node_id)
-            is_known = row is not None and (row.incarnation, row.address) == (theirs.incarnation, knock.address)
+            member = membership.member_of(theirs.node_id)
+            is_known = member is not None and (member.incarnation, member.address) == (
+                theirs.incarnation,
+                request_to_join.address,
+            )
             is_news = is_news or not is_known
             if not theirs.is_bootstrapped:
-                self._check_is_new(engine, roster, theirs)
-            if self._admits(roster, theirs):
-                roster = roster.invite(theirs.node_id)
-            return roster.enter(
-                theirs.node_id, theirs.incarnation, NodeFacts(*knock, Levels(theirs.oldest, theirs.newest))
+                self._check_is_new(engine, membership, theirs)
+            if self._admits(membership, theirs):
+                membership = membership.invite(theirs.node_id)
+            return membership.enter(
+                theirs.node_id, theirs.incarnation, NodeFacts(*request_to_join, Levels(theirs.oldest, theirs.newest))
             )
 
-        def changed(outcome: Roster | Refusal | BusError) -> None:
-            if isinstance(outcome, Roster):
+        def changed(outcome: Membership | Refusal | BusError) -> None:
+            if isinstance(outcome, Membership):
                 if is_news:
-                    log.info("let a node in", node=theirs.node_id, address=knock.address)
+                    log.info("let a node in", node=theirs.node_id, address=request_to_join.address)
                 visitors.let_in(theirs.node_id)
                 answer(Known(to_bytes(outcome)))
             else:
-                visitors.refuse(theirs.node_id, knock.address, str(outcome), engine.members.roster.version)
+                visitors.refuse(
+                    theirs.node_id, request_to_join.address, str(outcome), engine.members.membership.version
+                )
                 answer(Waits(str(outcome)))
 
         engine.change_members(enter, changed)
 
-    def _admits(self, roster: Roster, theirs: Hello) -> bool:
+    def _admits(self, membership: Membership, theirs: Hello) -> bool:
         """Whether a new node needs no invitation, because it knows the secret.
 
         A node that waits for a founding needs one: with a wrong address it may ask another cluster with the same
         secret.
         """
         founds = len(theirs.members) > 1
-        is_unknown = all(node_of(row.peer) != theirs.node_id for row in roster.rows)
+        is_unknown = all(node_of(member.peer) != theirs.node_id for member in membership.listed)
         return self._config.node.admit == "secret" and is_unknown and not founds
 
-    def _check_is_new(self, engine: Engine, roster: Roster, theirs: Hello) -> None:
+    def _check_is_new(self, engine: Engine, membership: Membership, theirs: Hello) -> None:
         """An old copy of a directory has forgotten how its node voted."""
-        row = roster.row_of(theirs.node_id)
-        if row is None or row.incarnation != theirs.incarnation:
+        member = membership.member_of(theirs.node_id)
+        if member is None or member.incarnation != theirs.incarnation:
             return
-        if any(row.peer in half for shard in engine.shards for half in shard.replica.electorate.halves):
+        if any(member.peer in half for shard in engine.shards for half in shard.replica.electorate.halves):
             raise Refusal(
                 f"node {theirs.node_id} votes already, and does not know it: its data directory is an old copy. "
                 f"Give it an empty one, and run `riverbus member replace {theirs.node_id}`"

@@ -26,22 +26,22 @@ import riverbus
 from riverbus import limits
 from riverbus.console.groups import claim_of
 from riverbus.console.pulse import Pulse
-from riverbus.console.reports import add_topics
+from riverbus.console.reports import add_reports
 from riverbus.console.signs import REPLICAS
 from riverbus.core.cluster.changes import Edit
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import BOOTSTRAP_TERM
-from riverbus.core.delivery.reports import Told, joined
+from riverbus.core.delivery.reports import NodeReport, joined
 from riverbus.core.engine import Engine
 from riverbus.core.model.levels import KNOWN_GUARDS
-from riverbus.core.model.membership import NodeFacts, Roster
+from riverbus.core.model.membership import Membership, NodeFacts
 from riverbus.core.model.status import BasicStatus, Status
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import publishing
 from riverbus.messages import ErrorReply, MessageId, NotAccepted
 from riverbus.runtime.admin import logs
-from riverbus.runtime.admin.answers import Membership, Upgrade
-from riverbus.runtime.admin.guards import Door
+from riverbus.runtime.admin.answers import MembersAnswer, Upgrade
+from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.logs import WarningLog
 from riverbus.runtime.admin.machine import MachineWatch
 from riverbus.runtime.admin.members import Seen, members_of
@@ -67,12 +67,12 @@ from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import fitting_bytes
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.feeds.port import FeedPort
-from riverbus.runtime.membership import Place
+from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.notify import ServiceManager
 from riverbus.runtime.peers.connection import report_failure
 from riverbus.runtime.peers.joining import Removed
 from riverbus.runtime.peers.links import PeerLinks
-from riverbus.runtime.pusher.server import EdgeServer
+from riverbus.runtime.pusher.server import PusherServer
 from riverbus.runtime.reload import Reloaded, changed, merged
 from riverbus.runtime.security.accounts import read_secret
 from riverbus.runtime.security.tls import NodeCertificates
@@ -80,7 +80,7 @@ from riverbus.runtime.stalls import StallWatch
 from riverbus.runtime.tracing.recorder import Recorder
 from riverbus.runtime.tracing.tracing import Tracing
 from riverbus.runtime.workers.workers import Workers
-from riverbus.wire.peers.frame_types import Hello, Knock, Known, Refusal, Waits
+from riverbus.wire.peers.frame_types import Hello, JoinRequest, Known, Refusal, Waits
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.protocol import parse_forwarded
 
@@ -106,8 +106,8 @@ class Node(Driver):
         self._machine = MachineWatch(self.stalls, config)
         self.certificates = NodeCertificates(config)
         self.links: PeerLinks | None = None
-        self.place: Place | None = None
-        self.edge: EdgeServer | None = None
+        self.place: LocalMember | None = None
+        self.pusher: PusherServer | None = None
         self.workers: Workers | None = None
         self._worker_count = workers_of(config)
         self._edges = FeedPort(self)
@@ -135,9 +135,9 @@ class Node(Driver):
         metrics = Metrics(
             self.status, histograms, lambda: None if self.engine is None else self.engine.registry.counters
         )
-        door = Door(_secret_text(config.admin.token), _secret_text(config.admin.operator_token))
-        self._admin = AdminServer(self, metrics.render, door)
-        self._socket = AdminServer(self, metrics.render, Door(is_private=True))
+        guard = Guard(_secret_text(config.admin.token), _secret_text(config.admin.operator_token))
+        self._admin = AdminServer(self, metrics.render, guard)
+        self._socket = AdminServer(self, metrics.render, Guard(is_private=True))
 
     # --- start and end ------------------------------------------------------------------------------------------------
 
@@ -172,7 +172,7 @@ class Node(Driver):
         )
         self._opened.push_async_callback(links.wait_closed)
         self._opened.callback(links.close)
-        place = self.place = Place(config, links, self._on_removed)
+        place = self.place = LocalMember(config, links, self._on_removed)
         self._opened.callback(place.close)
         if peers or identity.others or config.node.secret_file:  # without a secret nobody can join a node that is alone
             await links.start(founds=not config.node.join or config.node.id in config.node.cluster)
@@ -188,12 +188,12 @@ class Node(Driver):
             if taking.result() is not durable_log:
                 durable_log, self._shards = taking.result(), identity.shards
                 self._opened.callback(durable_log.close)
-        members = Members(identity.peer, place.roster)
-        is_joining = not identity.is_seated
+        members = Members(identity.peer, place.membership)
+        is_joining = not identity.is_caught_up
         self._open_engine(members, durable_log, links, snapshots, self._secret, is_joining, place.facts)
-        self._add_topics()
+        self._add_reports()
         self._note_guards()
-        self._open_edge()  # before the feeds, whose first view must have the apps
+        self._open_pusher()  # before the feeds, whose first view must have the apps
         self._start_feeds(identity.cluster_id)
         if not members.peers:
             self.campaign()
@@ -223,7 +223,7 @@ class Node(Driver):
             await self.workers.listen(config.resp.listen)
         if self.engine is not None:
             await self._open_sentinel(self.engine)
-            await self._listen_for_pages()
+            await self._listen_for_web_clients()
         self._opened.callback(self._edges.close)
         await self._edges.start(cluster_id, self.certificates.get("gateway.tls"))
         self._takes_clients = True
@@ -238,19 +238,19 @@ class Node(Driver):
             self._opened.push_async_callback(self._sentinel.close)
             await self._sentinel.clients.listen(address, self.certificates.get("tls"))
 
-    def _open_edge(self) -> None:
+    def _open_pusher(self) -> None:
         config, http = self.config, self.config.http
-        self.edge = EdgeServer(self._ready_engine(), self.turn, self._sessions_max(), http.proxies)
-        self._opened.push_async_callback(self.edge.close)
-        self.edge.configure(apps_of(config.app, http.listen.is_loopback))
+        self.pusher = PusherServer(self._ready_engine(), self.turn, self._sessions_max(), http.proxies)
+        self._opened.push_async_callback(self.pusher.close)
+        self.pusher.configure(apps_of(config.app, http.listen.is_loopback))
 
-    async def _listen_for_pages(self) -> None:
+    async def _listen_for_web_clients(self) -> None:
         """Opens the browsers' port. Failing is fatal only if the configuration both names the port and uses it."""
         config, http = self.config, self.config.http
-        assert self.edge is not None
+        assert self.pusher is not None
         try:
             if self.workers is None:
-                await self.edge.start(http.listen, self.certificates.get("http.tls"), http.shared)
+                await self.pusher.start(http.listen, self.certificates.get("http.tls"), http.shared)
             else:
                 await self.workers.listen_for_http(http.listen, http.shared)
         except OSError as error:
@@ -283,7 +283,7 @@ class Node(Driver):
 
     async def _leave(self, engine: Engine) -> None:
         has_handed_over = asyncio.Event()
-        self.take(engine.leaving.begin, self.loop.time(), has_handed_over.set)
+        self.take(engine.drain.begin, self.loop.time(), has_handed_over.set)
         try:
             async with asyncio.timeout(self.config.node.leave / 1000):
                 await has_handed_over.wait()
@@ -297,7 +297,7 @@ class Node(Driver):
         with suppress(TimeoutError):
             async with asyncio.timeout(self.config.node.leave / 1000):
                 await self._send_away(engine)
-        self.take(engine.upkeep.on_leave)
+        self.take(engine.maintenance.on_leave)
 
     def _on_removed(self, removed: Removed) -> None:
         if self._retiring is None or self._retiring.done():
@@ -308,8 +308,8 @@ class Node(Driver):
     async def _send_away(self, engine: Engine) -> None:
         assert self.clients is not None
         leaving = [send_away(self.clients, lambda: self._places(engine))]
-        if self.edge is not None and self._places(engine):
-            leaving += [self.edge.send_away(self.config.http.drain / 1000), self._edges.send_away()]
+        if self.pusher is not None and self._places(engine):
+            leaving += [self.pusher.send_away(self.config.http.drain / 1000), self._edges.send_away()]
         if self.workers is not None:
             leaving.append(self.workers.drain(lambda: self._places(engine)))
         await asyncio.gather(*leaving)
@@ -362,7 +362,7 @@ class Node(Driver):
 
     def reload(self) -> Reloaded:
         """Read certificates and configuration again. Raises ConfigError: the old settings then go on."""
-        self.certificates.look(True)
+        self.certificates.poll(True)
         if self._reread is None or self.engine is None or self.clients is None:
             raise ConfigError(["this node is still starting" if self._reread else "there is nothing to read it from"])
         try:
@@ -387,8 +387,8 @@ class Node(Driver):
             self._sentinel.configure(config)
         if self.workers is not None:
             self.workers.configure(config)
-        if self.edge is not None:
-            self.edge.configure(apps_of(config.app, config.http.listen.is_loopback))
+        if self.pusher is not None:
+            self.pusher.configure(apps_of(config.app, config.http.listen.is_loopback))
         if any(name.startswith("log.") for name in reloaded.taken):
             logs.configure(config.log.level, config.log.format)
         log.info("the configuration was read again", taken=reloaded.taken, needs_restart=reloaded.needs_restart)
@@ -397,7 +397,7 @@ class Node(Driver):
     def _act_on_tick(self, engine: Engine) -> None:
         super()._act_on_tick(engine)
         if self._sentinel is not None:
-            self._sentinel.registry.look()
+            self._sentinel.registry.poll()
         if self.workers is not None:
             self.workers.on_tick()
         if self._opening is not None:
@@ -419,7 +419,7 @@ class Node(Driver):
         return await backup.begin(self._on_backup)
 
     def _guards(self) -> tuple[str, ...] | None:
-        return guards_of(self.config) if self._ready_engine().members.roster.level >= KNOWN_GUARDS else None
+        return guards_of(self.config) if self._ready_engine().members.membership.level >= KNOWN_GUARDS else None
 
     def _note_guards(self) -> None:
         if (guards := self._guards()) is not None and guards != self._noted_guards:
@@ -434,18 +434,18 @@ class Node(Driver):
         """Once a second, tell the log what has changed."""
         super()._look_around(engine)
         if self.place is not None:
-            self.place.look(engine)
+            self.place.poll(engine)
         if engine.regrouping.is_removed and self._retiring is None:
             self._retiring = self.loop.create_task(self._retire(engine), name="retiring")
             self._retiring.add_done_callback(partial(report_failure, self.loop))
         self._note_guards()
         status, now = self._engine_status(engine), engine.time()
-        self._warnings.look(status.warnings_by_subject)
-        self._watch.look(status, now, engine.registry.users.log, engine.registry.counters.last_dropped)
-        self._pulse.look(status, now, engine.wall_ms())
-        self._machine.look(status, engine.flushed_batch)
-        self._patrol.look(engine)
-        self._rule_watch.look(engine, self.config)
+        self._warnings.poll(status.warnings_by_subject)
+        self._watch.poll(status, now, engine.registry.users.log, engine.registry.counters.last_dropped)
+        self._pulse.poll(status, now, engine.wall_ms())
+        self._machine.poll(status, engine.flushed_batch)
+        self._patrol.poll(engine)
+        self._rule_watch.poll(engine, self.config)
 
     # --- the links tell (PeerHandler) ---------------------------------------------------------------------------------
 
@@ -458,17 +458,19 @@ class Node(Driver):
         elif self.place is not None:
             self.place.on_refused(code)
 
-    def on_roster(self, roster: Roster) -> None:
+    def on_membership(self, membership: Membership) -> None:
         if self.engine is not None:
-            self.take(self.engine.follow, roster)
+            self.take(self.engine.follow, membership)
         elif self.links is not None:
-            self.links.follow(roster)
+            self.links.follow(membership)
 
-    def on_knock(self, theirs: Hello, knock: Knock, answer: Callable[[Known | Waits], None]) -> None:
+    def on_join_request(
+        self, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
+    ) -> None:
         if self.engine is None or self.place is None:
             answer(Waits(f"node {self.config.node.id} is starting"))
         else:
-            self.take(self.place.on_knock, self.engine, theirs, knock, answer)
+            self.take(self.place.on_join_request, self.engine, theirs, request_to_join, answer)
 
     # --- the admin endpoints ask (StatusSource) -----------------------------------------------------------------------
 
@@ -510,7 +512,7 @@ class Node(Driver):
         reasons = self.engine.unready() or ([] if self.workers is None else self.workers.unready())
         return [*reasons, *self.links.troubles()] if reasons and self.links is not None else reasons
 
-    def members(self) -> Membership:
+    def members(self) -> MembersAnswer:
         links = self.links
         return members_of(self._ready_engine(), lambda peer: "" if links is None else links.trouble_with(peer))
 
@@ -523,25 +525,27 @@ class Node(Driver):
         return upgrade_of(self._ready_engine())
 
     def facts(self) -> Mapping[int, NodeFacts]:
-        return self._ready_engine().upkeep.agreement.facts
+        return self._ready_engine().maintenance.agreement.facts
 
-    def _add_topics(self) -> None:
+    def _add_reports(self) -> None:
         engine, clients, links = self._ready_engine(), self.clients, self.links
         assert clients is not None
         assert links is not None
         registry = engine.registry
-        registry.topics.add("status", lambda _: self.status())
-        registry.topics.add("members", lambda _: self._seen())
-        registry.topics.add("pulse", self._pulse.tell)
-        registry.topics.add("replicas", lambda _: replicas_of(engine, 0 if links.bulk is None else links.bulk.bytes_in))
+        registry.reports.add("status", lambda _: self.status())
+        registry.reports.add("members", lambda _: self._seen())
+        registry.reports.add("pulse", self._pulse.tell)
+        registry.reports.add(
+            "replicas", lambda _: replicas_of(engine, 0 if links.bulk is None else links.bulk.bytes_in)
+        )
         tracing = Tracing(self.loop, engine.settings.node, lambda: Recorder(engine, clients, self.turn, links))
         self._opened.callback(tracing.close)
         for step, tell in (("begin", tracing.begin), ("part", tracing.part), ("end", tracing.end)):
-            registry.topics.add(f"trace {step}", tell)
-        registry.topics.add(
+            registry.reports.add(f"trace {step}", tell)
+        registry.reports.add(
             "machine", lambda _: self._machine.tell(self._engine_status(engine), engine, self.config, links)
         )
-        add_topics(registry)
+        add_reports(registry)
 
     def _seen(self) -> Seen:
         """The facts about this node that the other nodes can't know."""
@@ -550,14 +554,14 @@ class Node(Driver):
         trouble = "its disk is full" if engine.disk.is_full else ""
         if not trouble and self.links is not None and self.links.bulk is not None and self.links.bulk.progress:
             trouble = f"it is fetching {self.links.bulk.progress}"
-        elif failures and not engine.regrouping.is_seated:
+        elif failures and not engine.regrouping.is_caught_up:
             trouble = f"it can't get all shards: {failures[0]}"
         return Seen([] if self.links is None else self.links.visitors.tell(), trouble)
 
-    async def about(self, topic: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
+    async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
         engine = self._ready_engine()
         ask, peers = (engine.registry.ask_this, ()) if is_alone else (engine.registry.ask_all, engine.members.peers)
-        told: list[Told] = await self.turn.told(ask, topic, given)
+        told: list[NodeReport] = await self.turn.told(ask, report_name, given)
         return joined(told, [engine.settings.node, *peers])
 
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:

@@ -17,7 +17,7 @@ from riverbus.core.ports.interfaces import Backend
 from riverbus.runtime.turn import Turn
 
 if TYPE_CHECKING:
-    from riverbus.core.pusher.service import Edge
+    from riverbus.core.pusher.service import PusherService
     from riverbus.core.sessions.registry import Registry
 
 
@@ -28,7 +28,7 @@ class Core(Backend, Protocol):
     def registry(self) -> Registry: ...
 
     @property
-    def edge(self) -> Edge: ...
+    def pusher(self) -> PusherService: ...
 
     def is_unfit(self) -> bool: ...
 

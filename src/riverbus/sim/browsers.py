@@ -2,7 +2,8 @@
 
 A page comes back at once after the codes 4200 to 4299, and otherwise after a second; after 4000 to 4099 never. Then it
 forgets the channel's members, asks its backend to sign, and subscribes again. It asks a node that is silent for 30 s
-whether it lives, and gives it up after 30 s more. presence_checkers.py judges what the pages see. listeners.py has others.
+whether it lives, and gives it up after 30 s more. presence_checkers.py judges what the pages see. listeners.py has
+others.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import sign
-from riverbus.limits import HOOK_ANSWER_S, PAGE_ACTIVITY_S
+from riverbus.limits import HOOK_ANSWER_S, WEB_ACTIVITY_S
 from riverbus.messages.pusher import App, Webhook
 from riverbus.sim.clients import SimSocket
-from riverbus.sim.presence_checkers import Attendee, PresenceChecker
+from riverbus.sim.presence_checkers import PresenceChecker, PresenceMember
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read
 from riverbus.wire.pusher.websocket import WebSocket
@@ -38,7 +39,7 @@ _ENCODERS = {
 }
 _PONG_S = 30.0
 _USERS = 4
-_LOOK_S = 5.0
+_POLL_S = 5.0
 _CONFIGURE_S = 0.5
 _CLOSE, _TEXT, _PING, _PONG = 0x88, 0x81, 0x89, 0x8A
 
@@ -57,13 +58,13 @@ def _split(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
     return frames, data
 
 
-class PageSocket(SimSocket):
+class WebSocketClient(SimSocket):
     """A WebSocket. `on_message` gets each message of the node, and `on_code` the code with which it closes.
 
     `name` is that of a page which resumes by it, or empty.
     """
 
-    session: EdgeSession
+    session: WebSession
 
     def __init__(
         self,
@@ -82,9 +83,9 @@ class PageSocket(SimSocket):
         self._websocket = WebSocket()
         self._frames = b""
         self.sent_code = 0  # with which the session has closed it; that may not arrive
-        edge = node.input().edge
-        self.session = edge.open(
-            self, _ENCODERS[app.id], app, "page", page=name
+        pusher = node.input().pusher
+        self.session = pusher.open(
+            self, _ENCODERS[app.id], app, "page", web_client=name
         )  # as runtime/pusher/connection.py does
         self.session.greet({})
 
@@ -116,8 +117,8 @@ class PageSocket(SimSocket):
 class Backend:
     """Takes webhooks of the app (`Poster` of core/pusher/ports.py), but not always, and not always in time."""
 
-    def __init__(self, pages: Pages, node: SimProcess, random: Random) -> None:
-        self._pages = pages
+    def __init__(self, web_clients: WebClients, node: SimProcess, random: Random) -> None:
+        self._web_clients = web_clients
         self._node = node
         self._life = node.life
         self._random = random
@@ -130,15 +131,15 @@ class Backend:
                 self._node.on_client_bytes(lambda: done(is_taken))
 
         def arrive() -> None:
-            is_up = self._pages.clock.now % 7.0 < 5.0 or self._pages.is_stopped
+            is_up = self._web_clients.clock.now % 7.0 < 5.0 or self._web_clients.is_stopped
             if is_up:
-                self._pages.checker.hooks.on_request(headers["X-Riverbus-Hook"], msgspec.json.decode(body))
-            self._pages.clock.after(HOOK_ANSWER_S if is_lost else delay_s, lambda: answer(is_up and not is_lost))
+                self._web_clients.checker.hooks.on_request(headers["X-Riverbus-Hook"], msgspec.json.decode(body))
+            self._web_clients.clock.after(HOOK_ANSWER_S if is_lost else delay_s, lambda: answer(is_up and not is_lost))
 
-        self._pages.clock.after(delay_s, arrive)
+        self._web_clients.clock.after(delay_s, arrive)
 
 
-class Pages:
+class WebClients:
     """All pages, and their checker."""
 
     def __init__(self, world: SimCluster, random: Random, count: int) -> None:
@@ -172,11 +173,11 @@ class Pages:
     def configure(self, node: SimProcess) -> None:
         """A gateway gets the apps from its home."""
         assert node.core is not None
-        edge = node.core.edge
-        if not edge.apps and node not in self._gateways:
+        pusher = node.core.pusher
+        if not pusher.apps and node not in self._gateways:
             node.input()
-            edge.hooks.poster = Backend(self, node, Random(self._random.getrandbits(64)))
-            edge.configure([APP, OTHER_APP])
+            pusher.hooks.poster = Backend(self, node, Random(self._random.getrandbits(64)))
+            pusher.configure([APP, OTHER_APP])
 
     def stop(self) -> None:
         self.is_stopped = True
@@ -189,36 +190,36 @@ class PusherJs:
 
     kind = "pusher-js"
 
-    def __init__(self, pages: Pages, name: str, random: Random, app: App = APP, path: str = "") -> None:
+    def __init__(self, web_clients: WebClients, name: str, random: Random, app: App = APP, path: str = "") -> None:
         """`path` is the name by which it resumes."""
-        self.pages = pages
-        self.clock = pages.clock
+        self.web_clients = web_clients
+        self.clock = web_clients.clock
         self.name = name
         self.random = random
         self.app = app
         self.path = path
-        self.socket: PageSocket | None = None
+        self.socket: WebSocketClient | None = None
         self.has_left = False  # for good
         self._code = 0
         self._heard_at = 0.0
         self._is_pinging = False
         self.clock.after(random.uniform(0.0, 0.5), self._connect)
         self.clock.after(random.uniform(2.0, 10.0), self._wander)
-        self.clock.after(_LOOK_S, self._look)
+        self.clock.after(_POLL_S, self._poll)
 
     # --- what the user does -------------------------------------------------------------------------------------------
 
-    def choose(self, socket: PageSocket) -> None:
+    def choose(self, socket: WebSocketClient) -> None:
         """Reload, go away for a while, lose the network, or stop reading."""
 
     def _wander(self) -> None:
-        if self.pages.is_stopped:
+        if self.web_clients.is_stopped:
             return
         self.clock.after(self.random.uniform(1.0, 12.0), self._wander)
         if self.socket is not None:
             self.choose(self.socket)
 
-    def do(self, what: str, socket: PageSocket) -> None:
+    def do(self, what: str, socket: WebSocketClient) -> None:
         match what:
             case "reload":
                 socket.hang_up()
@@ -247,12 +248,12 @@ class PusherJs:
         """Connects to any node or gateway that takes clients, as a load balancer would."""
         if self.has_left or self.socket is not None:
             return
-        serving = self.pages.servers()
+        serving = self.web_clients.servers()
         if not serving:
             self.clock.after(1.0, self._connect)
             return
         node = self.random.choice(serving)
-        socket: PageSocket
+        socket: WebSocketClient
 
         def on_closed() -> None:
             if self.socket is socket:
@@ -264,10 +265,10 @@ class PusherJs:
             if self.socket is socket:
                 self._on_message(socket, message)
 
-        self.pages.configure(node)
+        self.web_clients.configure(node)
         self._code, self._heard_at, self._is_pinging = 0, self.clock.now, False
         known = self.clock, self.random, node, self.app, self.path
-        socket = PageSocket(*known, on_message, self._on_code, on_closed)
+        socket = WebSocketClient(*known, on_message, self._on_code, on_closed)
         self.socket = socket
 
     def _on_code(self, code: int) -> None:
@@ -280,19 +281,19 @@ class PusherJs:
         self.on_lost()
         self.clock.after(away_s, self._connect)
 
-    def _look(self) -> None:
-        self.clock.after(_LOOK_S, self._look)
+    def _poll(self) -> None:
+        self.clock.after(_POLL_S, self._poll)
         socket, silent_s = self.socket, self.clock.now - self._heard_at
-        if socket is None or silent_s < PAGE_ACTIVITY_S:
+        if socket is None or silent_s < WEB_ACTIVITY_S:
             return
         if not self._is_pinging:
             self._is_pinging = True
             socket.say("pusher:ping", {})
-        elif silent_s >= PAGE_ACTIVITY_S + _PONG_S:
+        elif silent_s >= WEB_ACTIVITY_S + _PONG_S:
             socket.vanish()
             self._lose(0.0)
 
-    def _on_message(self, socket: PageSocket, message: dict[str, Any]) -> None:
+    def _on_message(self, socket: WebSocketClient, message: dict[str, Any]) -> None:
         self._heard_at, self._is_pinging = self.clock.now, False
         if message["event"] == "pusher:ping":
             socket.say("pusher:pong", {})
@@ -302,7 +303,7 @@ class PusherJs:
             data = msgspec.json.decode(data)
         self.on_message(socket, message, data)
 
-    def subscribe(self, socket: PageSocket, channel: str, signed: str = "", **more: object) -> None:
+    def subscribe(self, socket: WebSocketClient, channel: str, signed: str = "", **more: object) -> None:
         """`signed` is further text that the signature covers."""
         if self.socket is socket:
             auth = f"{self.app.key}:{sign(self.app.secret, f'{socket.session.socket_id}:{channel}{signed}')}"
@@ -310,20 +311,20 @@ class PusherJs:
 
     # --- for those who are more than that -----------------------------------------------------------------------------
 
-    def on_message(self, socket: PageSocket, message: dict[str, Any], data: Any) -> None: ...
+    def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None: ...
 
     def on_lost(self) -> None: ...
 
 
-class Browser(PusherJs, Attendee):
+class Browser(PusherJs, PresenceMember):
     """A page of one user in the presence channel. Other pages may be the same user's."""
 
-    def __init__(self, pages: Pages, name: str, user: str, random: Random) -> None:
-        super().__init__(pages, name, random)
+    def __init__(self, web_clients: WebClients, name: str, user: str, random: Random) -> None:
+        super().__init__(web_clients, name, random)
         self.user = user
-        self.checker = pages.checker
+        self.checker = web_clients.checker
 
-    def choose(self, socket: PageSocket) -> None:
+    def choose(self, socket: WebSocketClient) -> None:
         what = self.random.choice(("reload", "reload", "vanish", "away", "doze", "unsubscribe"))
         self.do(what, socket)
         if what == "unsubscribe" and self.is_subscribed:
@@ -334,11 +335,11 @@ class Browser(PusherJs, Attendee):
     def on_lost(self) -> None:
         self.checker.on_lost(self)
 
-    def _join(self, socket: PageSocket) -> None:
+    def _join(self, socket: WebSocketClient) -> None:
         data = msgspec.json.encode({"user_id": self.user, "user_info": {"name": self.user}}).decode()
         self.subscribe(socket, ROOM, f":{data}", channel_data=data)
 
-    def on_message(self, socket: PageSocket, message: dict[str, Any], data: Any) -> None:
+    def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None:
         match message["event"].partition(":")[2]:
             case "connection_established":  # then its backend signs
                 self.clock.after(self.random.uniform(0.005, 0.1), lambda: self._join(socket))

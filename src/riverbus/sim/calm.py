@@ -21,7 +21,7 @@ from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.process import SimProcess
 
-_LOOK_S = 0.1
+_POLL_S = 0.1
 _LONG_S = 4.0  # trouble that lasts so long may make a gateway send pages elsewhere, as it may a node
 
 
@@ -57,12 +57,12 @@ class Calm:
         """For how long it has had calm."""
         if not self._has_calm(server) or self._terms_if_well() != self._terms:
             return 0.0
-        return self._clock.now - max(self._disturbed_at, self._troubled_at.get(server.id, 0.0) + _LOOK_S)
+        return self._clock.now - max(self._disturbed_at, self._troubled_at.get(server.id, 0.0) + _POLL_S)
 
     def since_long_trouble_s(self, gateway: SimGateway) -> float:
         return self._clock.now - self._long_troubled_at.get(gateway.id, -1e9)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Call it once. It goes on by itself."""
         now, terms = self._clock.now, self._terms_if_well()
         is_well, self._terms = terms is not None and terms == self._terms, terms
@@ -73,7 +73,7 @@ class Calm:
             self._troubled_at[server.id] = now
             if now - self._calm_at.get(server.id, 0.0) >= _LONG_S:
                 self._long_troubled_at[server.id] = now
-        self._clock.after(_LOOK_S, self.look)
+        self._clock.after(_POLL_S, self.poll)
 
     def _has_calm(self, server: SimProcess) -> bool:
         if isinstance(server, SimNode):

@@ -109,7 +109,8 @@ class SimSocket:
             self._is_blocked = False
             self.node.on_client_bytes(self.session.on_writable)
 
-    # --- the node's side (core/ports/interfaces.py Output) -----------------------------------------------------------------------
+    # --- the node's side (core/ports/interfaces.py Output)
+    # -----------------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
         """Bytes of the session, at the end of a turn."""

@@ -21,7 +21,7 @@ from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Observer
 from riverbus.sim.operator import Operator
 from riverbus.sim.process import SimProcess
-from riverbus.sim.swarm import LEAVING_KINDS, Swarm, Weather, Window, draw, with_gateways
+from riverbus.sim.swarm import DRAIN_KINDS, Swarm, Weather, Window, draw, with_gateways
 from riverbus.sim.time_checker import TimeChecker
 from riverbus.sim.transaction_checker import Audit
 from riverbus.sim.wait_checker import WaitChecker
@@ -80,7 +80,7 @@ class SimCluster:
         self.handed_out = self.group_acked = 0
         self.published = self.acked = self.refused = self.delivered = self.gaps = self.reads = 0
         self.memory_losses: list[float] = []  # when a majority lost its memory at once
-        self._has_only_leavers = self.swarm.fault_kinds == LEAVING_KINDS
+        self._has_only_leavers = self.swarm.fault_kinds == DRAIN_KINDS
         self.violations: list[Violation] = []
         durability = MEMORY if self.swarm.is_memory else QUORUM
         strays = min(self.swarm.strays, (self.swarm.nodes - 1) // 2)  # options may have changed the number of nodes
@@ -177,7 +177,7 @@ class SimCluster:
         """A gap may name only messages outside the window, never the channel's newest ones."""
         self.gaps += 1
         window = self.swarm.window
-        if until in self.observer.tears:
+        if until in self.observer.restore_gaps:
             return
         if window.is_memory_short or window.age_ms is not None:
             return

@@ -217,7 +217,7 @@ def collection_clients(world: SimCluster, random: Random) -> Iterator[Reconnecti
             yield Consumer(world, f"c{number}-{key}", random, key)
 
 
-def _look(engine: Engine, line: str, key: str) -> object:
+def _poll(engine: Engine, line: str, key: str) -> object:
     """Asks a replica directly, at the time of its last entry."""
     read, reader = command_of(_words(line, key)), hiredis.Reader()
     reader.feed(RESP2.encode(engine.machine(keys_of(read)[0]).query(read, 0)))
@@ -225,14 +225,14 @@ def _look(engine: Engine, line: str, key: str) -> object:
 
 
 def are_queues_empty(engines: Sequence[Engine]) -> bool:
-    return not any(_look(engine, "EXISTS $k", key) for engine in engines for key in QUEUES)
+    return not any(_poll(engine, "EXISTS $k", key) for engine in engines for key in QUEUES)
 
 
 def compare_replicas(world: SimCluster, engines: Sequence[Engine]) -> Iterator[Violation]:
     """C27: replicas that have applied the same entries have the same contents, order and TTLs. It is the last read."""
     now = world.clock.now
     for key, kind in (_CHECKED | _BRIEF).items():
-        first, *others = [[_look(engine, line, key) for line in ("PEXPIRETIME $k", *kind.reads)] for engine in engines]
+        first, *others = [[_poll(engine, line, key) for line in ("PEXPIRETIME $k", *kind.reads)] for engine in engines]
         if any(other != first for other in others):
             yield Violation("C27", key, "the replicas differ")
         if key in _CHECKED:

@@ -11,7 +11,7 @@ from riverbus.sim.node import SimNode
 def wrong_counts(nodes: Sequence[SimNode]) -> Iterator[str]:
     engines = {node.id: node.engine for node in nodes if node.is_serving and node.engine is not None}
     for node, engine in engines.items():
-        peers = engine.members.peers if engine.members.roster.level >= CLUSTER_COUNTS else ()
+        peers = engine.members.peers if engine.members.membership.level >= CLUSTER_COUNTS else ()
         true = {
             (peer, space, name, engines[peer].fanout.count_in(space, name))
             for peer in peers

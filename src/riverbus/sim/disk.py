@@ -11,7 +11,7 @@ from __future__ import annotations
 from random import Random
 
 from riverbus._native import Log, SimTrees
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.membership import Membership
 from riverbus.sim.identity import SimIdentity
 
 SECTOR_BYTES = 512
@@ -21,8 +21,10 @@ FAST_S = (0.0001, 0.002)
 class Disk:
     def __init__(self, node: int, random: Random) -> None:
         self.identity = SimIdentity(node, random)
-        self.is_seated = True  # like Identity.is_seated in runtime/disk/identity.py
-        self.roster: Roster | None = None  # as the node knew it last; None while nobody has changed the founders
+        self.is_caught_up = True  # like Identity.is_seated in runtime/disk/identity.py
+        self.membership: Membership | None = (
+            None  # as the node knew it last; None while nobody has changed the founders
+        )
         self.log = Log.in_memory(random.getrandbits(64))
         self.snapshots: dict[tuple[int, int], list[bytes]] = {}
         self.trees = SimTrees()
@@ -35,11 +37,11 @@ class Disk:
         self.is_damaged = False  # bits were flipped: its node may refuse to go on, and no more than that
         self.durable_batch = 0
 
-    def join(self, founded: SimIdentity, roster: Roster) -> None:
+    def join(self, founded: SimIdentity, membership: Membership) -> None:
         """Its node was let into a cluster."""
         self.identity.record = dict(founded.record)
-        self.roster = roster
-        self.is_seated = False
+        self.membership = membership
+        self.is_caught_up = False
 
     def heal(self) -> None:
         """The device works again. Damaged data stays damaged."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from riverbus.limits import PAGE_AWAY_MS
+from riverbus.limits import WEB_AWAY_MS
 from riverbus.messages import MessageId
 from riverbus.messages.pusher import Event
 from riverbus.sim.browsers import PusherJs
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from riverbus.sim.observer import Observer
 
 _SOCKETS = 4  # a node remembers eight, also of connections that ended before their pages knew them
-_REMEMBERED_S = 0.8 * PAGE_AWAY_MS / 1000  # clocks drift
+_REMEMBERED_S = 0.8 * WEB_AWAY_MS / 1000  # clocks drift
 
 
 class _Kept(NamedTuple):
@@ -77,81 +77,85 @@ class Receiver(PusherJs):
 class EventChecker:
     def __init__(self, clock: Clock, observer: Observer, on_gap: Callable[[str, MessageId], None]) -> None:
         """`on_gap` checks that a gap names nothing that the channel still has."""
-        self.pages: list[Receiver] = []
+        self.web_clients: list[Receiver] = []
         self.violations: list[Violation] = []
         self._clock = clock
         self._observer = observer
         self._on_gap = on_gap
         self._logs: dict[bytes, _Log] = {}
 
-    def _log(self, page: Receiver, channel: str) -> _Log:
-        name = page.app.prefix + channel.encode()
+    def _log(self, web_client: Receiver, channel: str) -> _Log:
+        name = web_client.app.prefix + channel.encode()
         if (log := self._logs.get(name)) is None:
             log = self._logs[name] = _Log()
             self._observer.watched[name] = log.raw
         return log
 
-    def watch(self, page: Receiver) -> None:
-        for channel in page.heard:
-            self._log(page, channel)
-        self.pages.append(page)
+    def watch(self, web_client: Receiver) -> None:
+        for channel in web_client.heard:
+            self._log(web_client, channel)
+        self.web_clients.append(web_client)
 
-    def on_greeted(self, page: Receiver) -> None:
+    def on_greeted(self, web_client: Receiver) -> None:
         """Its connection is open. One that was away for too long is not remembered."""
-        if page.kind == "plain" or (page.kind == "name" and self._clock.now - page.seen_at > _REMEMBERED_S):
-            page.sockets.clear()
-            for heard in page.heard.values():
+        if web_client.kind == "plain" or (
+            web_client.kind == "name" and self._clock.now - web_client.seen_at > _REMEMBERED_S
+        ):
+            web_client.sockets.clear()
+            for heard in web_client.heard.values():
                 heard.due = None
 
-    def on_subscribed(self, page: Receiver, channel: str) -> None:
-        heard = page.heard[channel]
+    def on_subscribed(self, web_client: Receiver, channel: str) -> None:
+        heard = web_client.heard[channel]
         heard.last = -1
         if heard.due is None:  # an event that nobody has applied yet comes later than this answer
-            heard.due = len(self._log(page, channel).events())
+            heard.due = len(self._log(web_client, channel).events())
 
-    def on_event(self, page: Receiver, channel: str, text: str) -> None:
-        log, heard = self._log(page, channel), page.heard[channel]
-        if not text.startswith(f"{page.app.id} {channel} "):
-            self._say("E7", page, channel, f"got {text!r}")
+    def on_event(self, web_client: Receiver, channel: str, text: str) -> None:
+        log, heard = self._log(web_client, channel), web_client.heard[channel]
+        if not text.startswith(f"{web_client.app.id} {channel} "):
+            self._say("E7", web_client, channel, f"got {text!r}")
             return
         events, at = log.events(), log.place(text)
         if at is None:
-            self._say("E5", page, channel, f"got {text!r}, which the log does not have")
+            self._say("E5", web_client, channel, f"got {text!r}, which the log does not have")
             return
-        if events[at].socket in page.sockets[-_SOCKETS:]:
-            self._say("E6", page, channel, f"got {text!r}, which spares its socket {events[at].socket}")
+        if events[at].socket in web_client.sockets[-_SOCKETS:]:
+            self._say("E6", web_client, channel, f"got {text!r}, which spares its socket {events[at].socket}")
         due = at if heard.due is None else heard.due
-        if at <= (heard.newest if page.kind == "resume.js" else heard.last):
-            self._say("E5", page, channel, f"got {text!r} again, or too late")
-        if missing := self._missing(page, channel, due, at):
-            self._say("E5", page, channel, f"got {text!r} without {missing[:3]}")
+        if at <= (heard.newest if web_client.kind == "resume.js" else heard.last):
+            self._say("E5", web_client, channel, f"got {text!r} again, or too late")
+        if missing := self._missing(web_client, channel, due, at):
+            self._say("E5", web_client, channel, f"got {text!r} without {missing[:3]}")
         heard.last, heard.newest, heard.due = at, max(at, heard.newest), max(due, at + 1)
 
-    def _missing(self, page: Receiver, channel: str, start: int, end: int) -> list[str]:
-        events = self._log(page, channel).events()[start:end]
-        return [event.text for event in events if event.socket is None or event.socket not in page.all_sockets]
+    def _missing(self, web_client: Receiver, channel: str, start: int, end: int) -> list[str]:
+        events = self._log(web_client, channel).events()[start:end]
+        return [event.text for event in events if event.socket is None or event.socket not in web_client.all_sockets]
 
-    def on_gap(self, page: Receiver, channel: str, until: MessageId) -> None:
-        self._on_gap(page.app.prefix.decode() + channel, until)
-        heard, events = page.heard[channel], self._log(page, channel).events()
+    def on_gap(self, web_client: Receiver, channel: str, until: MessageId) -> None:
+        self._on_gap(web_client.app.prefix.decode() + channel, until)
+        heard, events = web_client.heard[channel], self._log(web_client, channel).events()
         behind = sum(event.id <= until for event in events)
         heard.due = max(heard.due or 0, behind)
 
-    def on_trespass(self, page: PusherJs, what: object) -> None:
-        self._say("E7", page, "", f"may hear nothing, and got {what}")
+    def on_trespass(self, web_client: PusherJs, what: object) -> None:
+        self._say("E7", web_client, "", f"may hear nothing, and got {what}")
 
-    def _say(self, rule: str, page: PusherJs, channel: str, text: str) -> None:
-        self.violations.append(Violation(rule, channel, f"at {self._clock.now:.3f} {page.name} ({page.kind}) {text}"))
+    def _say(self, rule: str, web_client: PusherJs, channel: str, text: str) -> None:
+        self.violations.append(
+            Violation(rule, channel, f"at {self._clock.now:.3f} {web_client.name} ({web_client.kind}) {text}")
+        )
 
     # --- peace --------------------------------------------------------------------------------------------------------
 
     def _late(self) -> list[str]:
         return [
-            f"{page.name} ({page.kind}) misses {missing[:3] or 'everything'} in {channel}"
-            for page in self.pages
-            if not page.has_left
-            for channel, heard in page.heard.items()
-            if (missing := self._missing(page, channel, heard.due or 0, 10**9)) or heard.due is None
+            f"{web_client.name} ({web_client.kind}) misses {missing[:3] or 'everything'} in {channel}"
+            for web_client in self.web_clients
+            if not web_client.has_left
+            for channel, heard in web_client.heard.items()
+            if (missing := self._missing(web_client, channel, heard.due or 0, 10**9)) or heard.due is None
         ]
 
     def is_settled(self) -> bool:

@@ -137,7 +137,7 @@ class Faults:
 
     def _stop(self, random: Random) -> str:
         node = self._pick(random)
-        if not node.takes_clients or node.is_leaving:
+        if not node.takes_clients or node.is_draining:
             return f"node {node.id} is not stopped: it does not serve, or was told to"
         closes_s, away_s = random.uniform(0.001, 0.1), random.uniform(0.15, 4.0)
         if random.random() < 0.5:
@@ -148,7 +148,7 @@ class Faults:
     def _leave(self, random: Random) -> str:
         """Tell some nodes to stop, but never all: if all are told to, none waits for another."""
         linked_from = self._world.clock.now - _LINKED_S
-        nodes = [each for each in self._world.nodes if each.takes_clients and not each.is_leaving]
+        nodes = [each for each in self._world.nodes if each.takes_clients and not each.is_draining]
         nodes = [each for each in nodes if each.resumed_at < linked_from]
         told = random.sample(nodes, random.randint(0, max(len(nodes) - 1, 0)))
         said = [self._tell_to_leave(node, random.uniform(0.001, 0.1), random.uniform(0.15, 4.0)) for node in told]

@@ -110,7 +110,7 @@ class SimGateway(SimProcess):
         return any(map(self.may_choose, self.possible_homes))
 
     def may_choose(self, node: SimNode) -> bool:
-        return self.parent in (None, node) and _takes_gateways(node) and not node.is_leaving
+        return self.parent in (None, node) and _takes_gateways(node) and not node.is_draining
 
     @property
     def live_home(self) -> SimNode | None:

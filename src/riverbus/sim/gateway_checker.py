@@ -85,13 +85,13 @@ class GatewayChecker:
                 left = "that it never had a subscriber of" if until is None else f"whose subscriber left at {until:.3f}"
                 self.say("G4", gateway, f"{end.process} sends it a channel {left}")
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Call it once. It goes on by itself. A turn trims the ring, so it is looked at between turns."""
         for node in self._nodes:
             held = 0 if node.engine is None or not node.is_between_turns else node.engine.feeds.ring.held_bytes
             if held > limits.FEED_RING_BYTES:
                 self.say("G5", node, f"its ring has {held} bytes")
-        self._clock.after(1.0, self.look)
+        self._clock.after(1.0, self.poll)
 
     def unsettled(self) -> Iterator[Violation]:
         """In peace each gateway has one home, and no other node keeps a feed or a proxy session for it."""

@@ -99,7 +99,7 @@ class Watcher(AtGateway):
         else:
             observer = self.world.observer
             for channel in self._channels_of(name):
-                self._due[channel] = max([observer.last_id(channel.encode()), *observer.tears])
+                self._due[channel] = max([observer.last_id(channel.encode()), *observer.restore_gaps])
                 self._record("subscribe", channel, None, self._due[channel])
 
     def _channels_of(self, name: bytes) -> list[str]:

@@ -130,7 +130,7 @@ class HistoryChecker:
 
     def _check_memory(self, engine: Engine) -> None:
         """What waits for a flush can't be evicted, and has a bound of its own. A channel moves to the disk whole."""
-        cache, size = engine.upkeep.history.cache, engine.settings.storage.cache_bytes
+        cache, size = engine.maintenance.history.cache, engine.settings.storage.cache_bytes
         resident, unwritten = cache.resident_bytes, cache.unwritten_bytes
         is_over = resident - unwritten > size + _SPARE_BYTES
         self._checks_over = self._checks_over + 1 if is_over else 0
@@ -149,7 +149,9 @@ class HistoryChecker:
         if _is_erasing(engine):
             yield Violation("D3", node, "an erasure does not end")
         pages = sum(max(0, archive.cached_bytes - _PAGE_BYTES) for archive in archives)
-        if (held := engine.upkeep.history.cache.resident_bytes + pages) > size + limits.FLUSH_BYTES_MIN + _SPARE_BYTES:
+        if (
+            held := engine.maintenance.history.cache.resident_bytes + pages
+        ) > size + limits.FLUSH_BYTES_MIN + _SPARE_BYTES:
             yield Violation("D4", node, f"{held} bytes stay in a cache of {size}")
 
     def finish(self, engine: Engine) -> None:
@@ -162,4 +164,4 @@ class HistoryChecker:
 
 
 def _is_erasing(engine: Engine) -> bool:
-    return engine.upkeep.history.is_erasing or bool(engine.upkeep.cleaning.waiting)
+    return engine.maintenance.history.is_erasing or bool(engine.maintenance.cleaning.waiting)

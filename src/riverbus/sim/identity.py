@@ -10,7 +10,7 @@ from __future__ import annotations
 from random import Random
 
 from riverbus.core.model.levels import LEVEL
-from riverbus.core.model.membership import Roster, founded
+from riverbus.core.model.membership import Membership, founded
 
 
 class SimIdentity:
@@ -34,17 +34,17 @@ class SimIdentity:
         self.record = {each.node: each.incarnation for each in (self, *others)}
 
 
-def founders(identity: SimIdentity) -> Roster:
+def founders(identity: SimIdentity) -> Membership:
     """The members until somebody changes them."""
     return founded({node: f"{incarnation:032x}" for node, incarnation in identity.record.items()}, {}, identity.level)
 
 
-def are_members(one: SimIdentity, other: SimIdentity, peers: tuple[int, int], roster: Roster) -> bool:
+def are_members(one: SimIdentity, other: SimIdentity, peers: tuple[int, int], membership: Membership) -> bool:
     """Like `may_link`, once the members have changed: the newer of the rosters that they know has both directories.
 
     One that was removed still votes until all shards can do without it. Then the simulated operator ends it.
     """
-    known = {row.peer: row.incarnation for row in roster.rows}
+    known = {each.peer: each.incarnation for each in membership.listed}
     if any(known.get(peer) != f"{each.incarnation:032x}" for peer, each in zip(peers, (one, other), strict=True)):
         return False
     for fresh, member in ((one, other), (other, one)):

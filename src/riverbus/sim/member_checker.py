@@ -46,7 +46,7 @@ class MemberChecker:
         def watched(shard: Shard, error: BusError | None) -> None:
             take_step(shard, error)
             key = shard.number, engine.log.last_index(shard.number)
-            self._wanted.setdefault(key, []).append(set(engine.members.roster.voters))
+            self._wanted.setdefault(key, []).append(set(engine.members.membership.voters))
 
         engine.regrouping._take_step = watched  # type: ignore[method-assign]
 

@@ -264,9 +264,9 @@ class Network:
         self.clock.after(WATCH_S, self.watch)
 
     def _greet(self, pair: _Pair, first: SimNode, second: SimNode) -> None:
-        rosters = [node.disk.roster for node in (first, second) if node.disk.roster is not None]
+        rosters = [node.disk.membership for node in (first, second) if node.disk.membership is not None]
         if rosters:
-            newest = max(rosters, key=lambda roster: roster.version)
+            newest = max(rosters, key=lambda membership: membership.version)
             are_able = newest.level <= min(first.runs.high, second.runs.high)
             identities = first.disk.identity, second.disk.identity
             if not are_able or not are_members(*identities, (first.id, second.id), newest):

@@ -16,7 +16,7 @@ from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.model.levels import CLUSTER_COUNTS, OURS, ROSTER
+from riverbus.core.model.levels import CLUSTER_COUNTS, MEMBERSHIP, OURS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
@@ -98,9 +98,9 @@ class SimNode(SimProcess):
         return self.engine is not None and self.engine.regrouping.is_removed
 
     @property
-    def is_leaving(self) -> bool:
+    def is_draining(self) -> bool:
         """The node was told to stop, and may still serve."""
-        return self.engine is not None and self.engine.leaving.is_asked
+        return self.engine is not None and self.engine.drain.is_asked
 
     def configure(self, rules: Rules) -> None:
         """Change its configuration. A running node reads it again."""
@@ -125,8 +125,8 @@ class SimNode(SimProcess):
         swarm, observer = self._swarm, self._observer
         flush_s = swarm.flush_s * self._storages.uniform(0.3, 1.0) if swarm.stored_bytes else math.inf
         settings = Settings(
-            members=Members(self.id, self.disk.roster or founders(self.disk.identity)),
-            is_joining=not self.disk.is_seated,
+            members=Members(self.id, self.disk.membership or founders(self.disk.identity)),
+            is_joining=not self.disk.is_caught_up,
             shards=swarm.shards,
             rules=self._rules,
             origin=self.random.getrandbits(64),
@@ -179,7 +179,7 @@ class SimNode(SimProcess):
 
     def leave(self, on_done: Callable[[], None]) -> None:
         """SIGTERM: the node hands over its shards. Then it may `stop` (runtime/node.py)."""
-        self.while_running(lambda: self.input().leaving.begin(self.monotonic_s(), on_done))
+        self.while_running(lambda: self.input().drain.begin(self.monotonic_s(), on_done))
 
     def stop(self) -> None:
         """Clients' connections close first, while the node still applies and delivers."""
@@ -190,11 +190,11 @@ class SimNode(SimProcess):
         """It was removed: its clients go, and it says so (runtime/node.py)."""
         self.send_away()
         if not self.connections:
-            self.input().upkeep.on_leave()
+            self.input().maintenance.on_leave()
 
     def finish_stop(self) -> None:
         """The process ends, if it was told to. Its disk has everything."""
-        if self.is_stopping or self.is_leaving:
+        if self.is_stopping or self.is_draining:
             if not self.is_paused and not self.disk.is_stuck:
                 self.disk.sync()
             self.crash()
@@ -283,12 +283,12 @@ class SimNode(SimProcess):
 
     def _on_tick(self) -> None:
         engine = self.input()
-        if (roster := engine.members.roster).version:
-            self.disk.roster = roster
-        if not engine.regrouping.is_seated and engine.regrouping.has_all_shards:
-            self.disk.is_seated = True
-            engine.regrouping.is_seated = True
-        engine.disk.on_look("the log's disk is full" if self.disk.is_full else "")
+        if (membership := engine.members.membership).version:
+            self.disk.membership = membership
+        if not engine.regrouping.is_caught_up and engine.regrouping.has_all_shards:
+            self.disk.is_caught_up = True
+            engine.regrouping.is_caught_up = True
+        engine.disk.on_poll("the log's disk is full" if self.disk.is_full else "")
         engine.on_tick()
         if engine.checker is not None:
             engine.checker.on_tick(engine)
@@ -323,7 +323,9 @@ class SimNode(SimProcess):
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
         if self.engine is None:
             return
-        if self.runs.high < ROSTER and any(type(each) is Health and (each.stage or each.linked) for each in messages):
+        if self.runs.high < MEMBERSHIP and any(
+            type(each) is Health and (each.stage or each.linked) for each in messages
+        ):
             self._observer.on_newer(self.id, "a stage of a node's life, or its links,")
         if self.runs.high < CLUSTER_COUNTS and any(type(each) in (WatchCounts, SubscriberCounts) for each in messages):
             self._observer.on_newer(self.id, "a frame of subscriber counts")

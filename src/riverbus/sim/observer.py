@@ -19,13 +19,13 @@ import msgspec
 import xxhash
 
 from riverbus._native import LEADER, Log
-from riverbus.commands import Attend, LevelSet, RosterSet, Tear
+from riverbus.commands import LevelSet, MarkRestore, MembershipSet, PresenceUpdate
 from riverbus.core.access.users import Access
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
-from riverbus.core.model.levels import ROSTER
+from riverbus.core.model.levels import MEMBERSHIP
 from riverbus.core.ports.interfaces import Links, Snapshots
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.machine import StateMachine
@@ -92,7 +92,7 @@ class Observer:
         self.reference = Reference()
         self.elections = 0
         self.snapshots_installed = 0
-        self.tears: set[MessageId] = set()
+        self.restore_gaps: set[MessageId] = set()
         # (shard, index) -> hash, term, the node that had it first
         self._entries: dict[tuple[int, int], tuple[bytes, int | None, int]] = {}
         self.time_ms: dict[int, int] = {}  # by shard: the latest time of an applied entry
@@ -139,10 +139,10 @@ class Observer:
             self.time_ms[shard] = max(applied.time_ms, self.time_ms.get(shard, 0))
             for batch in applied.results:
                 for op, outcome in zip(batch.ops, batch.outcomes, strict=True):
-                    if type(op) is Attend:
+                    if type(op) is PresenceUpdate:
                         self.on_members(outcome)
-                    if type(op) is Tear:
-                        self.tears.add(MessageId(applied.time_ms - 1, 0))
+                    if type(op) is MarkRestore:
+                        self.restore_gaps.add(MessageId(applied.time_ms - 1, 0))
                 if not was_early:
                     self._note_runs(batch.appended.select())
             return
@@ -255,7 +255,7 @@ class ObservedEngine(Engine):
         self.checker = checker
         self._blocking_reads = 0  # before the entry that is being applied
         self._observer = observer
-        self._is_old = settings.facts.levels.high < ROSTER
+        self._is_old = settings.facts.levels.high < MEMBERSHIP
         self._groups: dict[int, Electorate] = {}  # by shard: the group after the last applied entry
         self._held: dict[int, int] = {}  # by shard: see MemoryAcks
         super().__init__(settings, log, links, snapshots, access, touch)
@@ -330,7 +330,7 @@ class ObservedEngine(Engine):
 
 
 def _is_after_first_release(op: object) -> bool:
-    return type(op) in (LevelSet, RosterSet) or (type(op) in CODES and refusal_at(1, op) is not None)
+    return type(op) in (LevelSet, MembershipSet) or (type(op) in CODES and refusal_at(1, op) is not None)
 
 
 def log_state(replica: Replica, batch: int) -> LogState:

@@ -1,8 +1,8 @@
 """An operator of the simulated cluster, who changes its members while everything else goes on.
 
-New nodes come with empty disks and knock, as runtime/membership.py and runtime/peers/joining.py do it. A node whose directory was
-wiped is replaced by its next life. One that was removed ends when no shard's group has it any more. All changes go
-through the production code: the roster, its log entry, and the steps of the shards' leaders.
+New nodes come with empty disks and knock, as runtime/membership.py and runtime/peers/joining.py do it. A node whose
+directory was wiped is replaced by its next life. One that was removed ends when no shard's group has it any more. All
+changes go through the production code: the roster, its log entry, and the steps of the shards' leaders.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from random import Random
 
 from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.consensus.members import Electorate
-from riverbus.core.model.membership import NodeFacts, Refusal, Roster, Wish, node_of
+from riverbus.core.model.membership import Membership, NodeFacts, Refusal, TargetRole, node_of
 from riverbus.limits import CHANGE_DEADLINE_S
 from riverbus.messages import BusError
 from riverbus.sim.clock import Clock
@@ -21,7 +21,7 @@ from riverbus.sim.network import Network
 from riverbus.sim.node import REMOVED, REPLACED, SimNode
 
 _PACE_S = (2.0, 12.0)
-_LOOK_S = 0.5
+_POLL_S = 0.5
 _NODES_MAX = 7
 _REPAIRED_PER_LOOK = 0.1
 
@@ -44,12 +44,12 @@ class Operator:
         self._random = random
         self._make_node = make_node
         self._is_stopped = False
-        self._knocking: dict[int, SimNode] = {}  # by node: it has an empty disk, and no peer's id yet
+        self._joiner: dict[int, SimNode] = {}  # by node: it has an empty disk, and no peer's id yet
         self._unanswered: dict[object, float] = {}  # changes that may come into force until then
-        self._confirmed: dict[int, Roster] = {}  # by version
+        self._confirmed: dict[int, Membership] = {}  # by version
         self.conflicts: list[str] = []  # M7: of two changes that began with the same roster, one may have an effect
         clock.after(random.uniform(*_PACE_S), self._act)
-        clock.after(_LOOK_S, self._look)
+        clock.after(_POLL_S, self._poll)
 
     def stop(self) -> None:
         """No change begins any more. What has begun goes on."""
@@ -67,13 +67,13 @@ class Operator:
     def _change_something(self) -> None:
         if (serving := self._serving()) is None:
             return
-        roster = serving.input().members.roster
-        present = [node_of(row.peer) for row in roster.rows if row.wish != "gone"]
+        membership = serving.input().members.membership
+        present = [node_of(member.peer) for member in membership.listed if member.role != "gone"]
         change = self._random.choice(("add", "remove", "promote", "demote", "drain"))
         node = self._random.choice(present)
         if change == "add" and len(present) < _NODES_MAX:
-            wish: Wish = "learner" if self._random.random() < 0.3 else "voter"
-            self._add(max(*present, *self._knocking, 0) + 1, wish)
+            role: TargetRole = "learner" if self._random.random() < 0.3 else "voter"
+            self._add(max(*present, *self._joiner, 0) + 1, role)
         elif change == "remove" and len(present) > 1:
             self._change(lambda r: r.remove(node))
         elif change in ("promote", "demote"):
@@ -88,8 +88,8 @@ class Operator:
         for node in range(2, size + 1):
             self._add(node, "voter")
 
-    def _add(self, node: int, wish: Wish) -> None:
-        self._change(lambda r: r.invite(node, wish))
+    def _add(self, node: int, role: TargetRole) -> None:
+        self._change(lambda r: r.invite(node, role))
         self._come(node)
 
     def _replace(self, lost: SimNode) -> None:
@@ -98,21 +98,21 @@ class Operator:
             lost.crash()
 
         def changed(outcome: object) -> None:
-            if isinstance(outcome, Roster) and lost.lost_because != REPLACED:
+            if isinstance(outcome, Membership) and lost.lost_because != REPLACED:
                 lost.lost_because = REPLACED
                 self._come(node)
 
         self._change(lambda r: r.replace(node), changed)
 
     def _come(self, node: int) -> None:
-        self._knocking[node] = self._make_node(node, Random(self._random.getrandbits(64)))
+        self._joiner[node] = self._make_node(node, Random(self._random.getrandbits(64)))
 
-    def _change(self, edit: Callable[[Roster], Roster], changed: Changed = lambda _: None) -> None:
-        def careful(roster: Roster) -> Roster:
-            edited = edit(roster)
+    def _change(self, edit: Callable[[Membership], Membership], changed: Changed = lambda _: None) -> None:
+        def careful(membership: Membership) -> Membership:
+            edited = edit(membership)
             if not _is_outlived(edited.voters, self._casualties):
                 raise Refusal("too many of these voters have lost their disks")
-            if not _is_outlived([row.peer for row in edited.members], self._wrong_clocks):
+            if not _is_outlived([member.peer for member in edited.members], self._wrong_clocks):
                 raise Refusal("too many of these members have a wrong clock")
             return edited
 
@@ -125,9 +125,9 @@ class Operator:
         asked = object()
         self._unanswered[asked] = self._clock.now + CHANGE_DEADLINE_S + 1.0  # a member that dies never answers
 
-        def heard(outcome: Roster | Refusal | BusError) -> None:
+        def heard(outcome: Membership | Refusal | BusError) -> None:
             del self._unanswered[asked]
-            if isinstance(outcome, Roster) and self._confirmed.setdefault(outcome.version, outcome) != outcome:
+            if isinstance(outcome, Membership) and self._confirmed.setdefault(outcome.version, outcome) != outcome:
                 self.conflicts.append(f"two changes were confirmed as version {outcome.version} of the roster")
             changed(outcome)
 
@@ -144,7 +144,7 @@ class Operator:
 
     def can_bear(self, wrong: Set[int]) -> bool:
         """Would most of the members still have right clocks?"""
-        return _is_outlived([row.peer for row in self._newest.members], wrong)
+        return _is_outlived([member.peer for member in self._newest.members], wrong)
 
     @property
     def _wrong_clocks(self) -> set[int]:
@@ -156,11 +156,11 @@ class Operator:
 
     # --- what nodes do by themselves ----------------------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """A lost disk is replaced, newcomers knock again, and removed nodes learn that they are removed."""
-        self._clock.after(_LOOK_S, self._look)
-        for number, newcomer in list(self._knocking.items()):
-            self._knock(number, newcomer)
+        self._clock.after(_POLL_S, self._poll)
+        for number, newcomer in list(self._joiner.items()):
+            self._request_to_join(number, newcomer)
         for node in self._nodes:
             if node.is_removed and not node.is_paused:
                 node.retire()
@@ -175,24 +175,26 @@ class Operator:
                 self._replace(node)
                 return
 
-    def _knock(self, number: int, newcomer: SimNode) -> None:
-        if (member := self._serving()) is None:
+    def _request_to_join(self, number: int, newcomer: SimNode) -> None:
+        if (serving := self._serving()) is None:
             return
         incarnation = f"{newcomer.disk.identity.incarnation:032x}"
 
         def entered(outcome: object) -> None:
-            if isinstance(outcome, Roster) and self._knocking.get(number) is newcomer:
-                row = outcome.row_of(number)
-                assert row is not None
-                del self._knocking[number]
-                self._let_in(newcomer, row.peer, outcome)
+            if isinstance(outcome, Membership) and self._joiner.get(number) is newcomer:
+                member = outcome.member_of(number)
+                assert member is not None
+                del self._joiner[number]
+                self._let_in(newcomer, member.peer, outcome)
 
-        self._ask(member, lambda r: r.enter(number, incarnation, NodeFacts("sim:1")), entered)
+        self._ask(serving, lambda r: r.enter(number, incarnation, NodeFacts("sim:1")), entered)
 
-    def _let_in(self, newcomer: SimNode, peer: int, roster: Roster) -> None:
+    def _let_in(self, newcomer: SimNode, peer: int, membership: Membership) -> None:
         """The cluster knows it as this peer from now on."""
         newcomer.id = peer
-        newcomer.disk.join(next(node.disk.identity for node in self._nodes if node.disk.identity.is_founded), roster)
+        newcomer.disk.join(
+            next(node.disk.identity for node in self._nodes if node.disk.identity.is_founded), membership
+        )
         self._network.add(newcomer)
         self._nodes.append(newcomer)
         for node in self._nodes:
@@ -201,18 +203,18 @@ class Operator:
 
     def _is_out(self, node: SimNode) -> bool:
         """Does no member need the node, as far as the nodes with all groups know? A removed node may not have heard."""
-        members = {row.peer for row in self._newest.members}
+        members = {member.peer for member in self._newest.members}
         engines = [each.engine for each in self._nodes if each.id in members and each.engine is not None]
-        seated = [engine for engine in engines if engine.regrouping.is_seated]
+        seated = [engine for engine in engines if engine.regrouping.is_caught_up]
         if node.id in members or not seated:
             return False
         return all(node.id not in shard.replica.relied_on for engine in seated for shard in engine.shards)
 
     @property
-    def _newest(self) -> Roster:
-        rosters = [node.disk.roster or founders(node.disk.identity) for node in self._nodes]
-        rosters += [node.engine.members.roster for node in self._nodes if node.engine is not None]
-        return max(rosters, key=lambda roster: roster.version)
+    def _newest(self) -> Membership:
+        rosters = [node.disk.membership or founders(node.disk.identity) for node in self._nodes]
+        rosters += [node.engine.members.membership for node in self._nodes if node.engine is not None]
+        return max(rosters, key=lambda membership: membership.version)
 
     def _electorates(self) -> list[Electorate]:
         engines = [node.engine for node in self._nodes if node.engine is not None]
@@ -221,18 +223,18 @@ class Operator:
     # --- at the end ---------------------------------------------------------------------------------------------------
 
     def describe(self) -> str:
-        return f"wanted: {[(row.peer, row.wish, bool(row.incarnation)) for row in self._newest.rows]}"
+        return f"wanted: {[(member.peer, member.role, bool(member.incarnation)) for member in self._newest.listed]}"
 
     def is_settled(self) -> bool:
         """M5: all invited nodes have come, and each shard's group and the running nodes are what the roster says."""
         if any(
-            row.wish != "gone" and not row.incarnation and node_of(row.peer) in self._knocking
-            for row in self._newest.rows
+            member.role != "gone" and not member.incarnation and node_of(member.peer) in self._joiner
+            for member in self._newest.listed
         ):
             return False
         nodes = [node for node in self._nodes if not node.is_former]
         engines = [node.engine for node in nodes if node.engine is not None]
-        if len(engines) < len(nodes) or {node.id for node in nodes} != {row.peer for row in self._newest.members}:
+        if len(engines) < len(nodes) or {node.id for node in nodes} != {member.peer for member in self._newest.members}:
             return False
         return all(engine.regrouping.is_as_wanted(shard) for engine in engines for shard in engine.shards)
 

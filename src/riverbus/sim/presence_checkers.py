@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
-from riverbus.limits import DEPARTED_S, PAGE_GRACE_S
+from riverbus.limits import DEPARTED_S, WEB_GRACE_S
 from riverbus.sim.checkers import Violation
 
 if TYPE_CHECKING:
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
     from riverbus.sim.network import Network
     from riverbus.sim.node import SimNode
 
-_LOOK_S = 0.5
-_UNREACHED_S = DEPARTED_S - 2 * _LOOK_S
+_POLL_S = 0.5
+_UNREACHED_S = DEPARTED_S - 2 * _POLL_S
 _RIPPLE_S = 5.0  # what a leader wrote about an unreached node comes into force so long after it is back
 _TOLERANCE_S = 0.2
 
 
-class Attendee:
+class PresenceMember:
     """What the checker knows of a browser in the presence channel."""
 
     name: str
@@ -121,7 +121,7 @@ class PresenceChecker:
         network: Network,
         nodes: Sequence[SimNode],
         gateways: Sequence[SimGateway],
-        browsers: Sequence[Attendee],
+        browsers: Sequence[PresenceMember],
     ) -> None:
         """`nodes` and `browsers` are all there are, also those that come later."""
         self._clock = clock
@@ -145,25 +145,25 @@ class PresenceChecker:
                     self._linked_at[one.id, life, other.id] = now
                 elif now - self._linked_at.setdefault((one.id, life, other.id), now) >= _UNREACHED_S:
                     self._unreached_until[one.id, life] = now + _RIPPLE_S
-        self._clock.after(_LOOK_S, self.begin)
+        self._clock.after(_POLL_S, self.begin)
 
     def _are_linked(self, one: SimNode, other: SimNode) -> bool:
         return one is other or self._network.is_up(one.id, other.id)
 
     # --- a page is told -----------------------------------------------------------------------------------------------
 
-    def on_list(self, browser: Attendee, members: list[str]) -> None:
+    def on_list(self, browser: PresenceMember, members: list[str]) -> None:
         if browser.user not in members or len(set(members)) < len(members):
             self._say("E1", f"{browser.name} of {browser.user} got the list {members}")
         browser.members = set(members)
 
-    def on_added(self, browser: Attendee, member: str) -> None:
+    def on_added(self, browser: PresenceMember, member: str) -> None:
         self._on_change(browser, member, has_come=True)
 
-    def on_removed(self, browser: Attendee, member: str) -> None:
+    def on_removed(self, browser: PresenceMember, member: str) -> None:
         self._on_change(browser, member, has_come=False)
 
-    def _on_change(self, browser: Attendee, member: str, has_come: bool) -> None:
+    def _on_change(self, browser: PresenceMember, member: str, has_come: bool) -> None:
         members = browser.members
         if members is None:  # it has unsubscribed, and the node does not know yet
             return
@@ -172,11 +172,11 @@ class PresenceChecker:
             self._say("E1", f"{browser.name} of {browser.user}, who sees {sorted(members)}, is told that {what}")
         members.symmetric_difference_update([member])
 
-    def on_left(self, browser: Attendee) -> None:
+    def on_left(self, browser: PresenceMember) -> None:
         """The page has unsubscribed."""
         browser.members, browser.left_at = None, -1e9
 
-    def on_lost(self, browser: Attendee) -> None:
+    def on_lost(self, browser: PresenceMember) -> None:
         """The page's connection is gone."""
         if browser.members is not None:
             browser.members, browser.left_at = None, self._clock.now
@@ -185,12 +185,14 @@ class PresenceChecker:
         """The log has members who came or went. Called once for each entry."""
         now = self._clock.now
         for change in changes:
-            pages = [browser for browser in self.browsers if browser.user.encode() == change.member]
-            for page in pages if not change.has_come else ():
-                seen_at = now if page.is_subscribed else page.left_at
-                is_unreached = now < self._unreached_until.get(page.subscribed_at, 0.0)
-                if now - seen_at < PAGE_GRACE_S - _TOLERANCE_S and not is_unreached:
-                    self._say("E3", f"{page.user} is gone, and {page.name} was there {now - seen_at:.2f} s before")
+            web_clients = [browser for browser in self.browsers if browser.user.encode() == change.member]
+            for web_client in web_clients if not change.has_come else ():
+                seen_at = now if web_client.is_subscribed else web_client.left_at
+                is_unreached = now < self._unreached_until.get(web_client.subscribed_at, 0.0)
+                if now - seen_at < WEB_GRACE_S - _TOLERANCE_S and not is_unreached:
+                    self._say(
+                        "E3", f"{web_client.user} is gone, and {web_client.name} was there {now - seen_at:.2f} s before"
+                    )
 
     def _say(self, rule: str, text: str) -> None:
         self.violations.append(Violation(rule, "presence-room", f"at {self._clock.now:.3f} {text}"))
@@ -205,7 +207,9 @@ class PresenceChecker:
         return is_told and all(browser.members == present for browser in staying)
 
     def describe(self) -> str:
-        pages = [f"{each.name} of {each.user} sees {each.members and sorted(each.members)}" for each in self.browsers]
+        web_clients = [
+            f"{each.name} of {each.user} sees {each.members and sorted(each.members)}" for each in self.browsers
+        ]
         gone = [browser.name for browser in self.browsers if browser.has_left]
         told = f"webhooks say {sorted(self.hooks.present)}, and not {sorted(self.hooks.unposted)}"
-        return "; ".join([*pages, told, f"gone: {gone}"])
+        return "; ".join([*web_clients, told, f"gone: {gone}"])

@@ -20,7 +20,7 @@ from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.loop.timers import Timers
-    from riverbus.core.pusher.service import Edge
+    from riverbus.core.pusher.service import PusherService
     from riverbus.core.sessions.registry import Registry
 
 TURNS_PER_CHECK = 32  # invariants are checked so seldom: each turn would be a tenth of all work
@@ -37,7 +37,7 @@ class Core(Protocol):
     def registry(self) -> Registry: ...
 
     @property
-    def edge(self) -> Edge: ...
+    def pusher(self) -> PusherService: ...
 
     @property
     def timers(self) -> Timers: ...

@@ -37,7 +37,7 @@ FAULT_KINDS = (
 )
 ORDERLY_KINDS = ("stop",)  # drawn last, so that a seed's other draws stay what they were
 BACKUP = "backup"  # drawn after all the rest
-LEAVING_KINDS = ("leave",)  # half of what `stop` does: for worlds in which nothing else may happen; never drawn
+DRAIN_KINDS = ("leave",)  # half of what `stop` does: for worlds in which nothing else may happen; never drawn
 # They cost a node for the rest of the run, so they are rare: else few runs would keep all nodes.
 LASTING = ("bit_rot", "wipe", "rotten_tree")
 HISTORY_KINDS = ("failing_trees", "rotten_tree")

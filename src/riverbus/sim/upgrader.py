@@ -68,8 +68,8 @@ class Upgrader:
             self._ask_to_finish()
 
     def _go_back(self, node: SimNode) -> None:
-        rosters = [each.engine.members.roster for each in self._nodes if each.engine is not None]
-        is_possible = all(roster.level == 1 for roster in rosters) and node.disk.roster is None
+        rosters = [each.engine.members.membership for each in self._nodes if each.engine is not None]
+        is_possible = all(membership.level == 1 for membership in rosters) and node.disk.membership is None
         if is_possible and self._clock.now - self._asked_at > _BACK_AFTER_S:
             self.returns += 1
             self._install(node, FIRST)
@@ -77,7 +77,7 @@ class Upgrader:
     def _install(self, node: SimNode, levels: Levels) -> None:
         """Installs a release. It counts from the node's next start on."""
         node.levels = levels
-        if node.takes_clients and (self._is_in_haste or not node.is_leaving):
+        if node.takes_clients and (self._is_in_haste or not node.is_draining):
             self._restart(node, self._is_in_haste)
 
     def _ask_to_finish(self) -> None:
@@ -90,7 +90,7 @@ class Upgrader:
 
         def ask() -> None:
             engine = asked.input()
-            without = [node for node in lost if engine.members.roster.row_of(node) is not None]
-            engine.change_members(lambda r: r.finalize(engine.upkeep.agreement.facts, without), lambda _: None)
+            without = [node for node in lost if engine.members.membership.member_of(node) is not None]
+            engine.change_members(lambda r: r.finalize(engine.maintenance.agreement.facts, without), lambda _: None)
 
         asked.while_running(ask)

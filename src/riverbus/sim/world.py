@@ -17,7 +17,7 @@ from random import Random
 
 from riverbus import limits
 from riverbus.sim.backups import Saved, first_states, inherited, restore, reused
-from riverbus.sim.browsers import Pages
+from riverbus.sim.browsers import WebClients
 from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.cluster import Options as Options
@@ -56,7 +56,7 @@ SAVED_S = 1.0  # then a node has saved how far a durable subscriber has come, an
 SETTLED_S = 90.0  # for erasures and compactions, which back off after failures
 COUNTED_S = 3 * limits.COUNTS_WATCH_S  # to notice a lost frame, and to resync
 RESTORED_S = 5.0  # the time of faults in a cluster that was restored from a backup
-BEHIND_MS_MAX = limits.TEAR_AHEAD_MS - 1000  # so much may its clock be behind the ids that were given
+BEHIND_MS_MAX = limits.RESTORE_GAP_AHEAD_MS - 1000  # so much may its clock be behind the ids that were given
 
 
 @dataclass
@@ -110,11 +110,11 @@ class World(SimCluster):
             self.upgrader = Upgrader(self.nodes, self.clock, random, self.faults.restart)
         self.clients: list[Reconnecting] = []
         random = Random(options.seed * 2)  # apart, as the operator's
-        self.pages = Pages(self, random, self.swarm.browsers)
-        self.observer.on_members = self.pages.checker.on_changes
+        self.web_clients = WebClients(self, random, self.swarm.browsers)
+        self.observer.on_members = self.web_clients.checker.on_changes
         has_names = self.time_checker is not None and self.upgrader is None
         random = Random(options.seed * 2 + 3)
-        known = self.pages, random, self.observer, self.on_gap
+        known = self.web_clients, random, self.observer, self.on_gap
         self.listeners = Listeners(*known, count=self.swarm.browsers, has_names=has_names)
 
     # --- the run ----------------------------------------------------------------------------------------------------
@@ -128,10 +128,10 @@ class World(SimCluster):
             self.violations.append(Violation("C15", "", f"not founded and led within {FOUNDING_S} s"))
         for gateway in self.gateways:
             gateway.start()
-        self.calm.look()
+        self.calm.poll()
         self.waits.poll()
         if self.gateways:
-            self.gateway_checker.look()
+            self.gateway_checker.poll()
 
     def run(self) -> Report:
         """Python's collector is off meanwhile, or it would decide when a tree in a reference cycle is let go."""
@@ -196,7 +196,7 @@ class World(SimCluster):
 
     def observed(self) -> list[Violation]:
         """What the checkers that watch the run have found so far. The others judge the history at its end."""
-        found = [*self.observer.violations, *self.pages.checker.violations, *self.listeners.checker.violations]
+        found = [*self.observer.violations, *self.web_clients.checker.violations, *self.listeners.checker.violations]
         found += [*self.gateway_checker.violations, *self.waits.violations]
         if self.time_checker is not None:
             found += self.time_checker.violations.values()
@@ -274,7 +274,7 @@ class World(SimCluster):
         self.clients += gateway_clients(self, Random(f"clients of gateways of {self.options.seed}"))
         if swarm.has_administrator:
             self.clients.append(Administrator(self, "a", Random(f"administrator of {self.options.seed}")))
-        self.pages.begin()
+        self.web_clients.begin()
         self.listeners.begin()
 
     # --- peace ------------------------------------------------------------------------------------------------------
@@ -303,7 +303,7 @@ class World(SimCluster):
         self.faults.heal(self.nodes)
         for client in self.clients:
             client.stop()
-        self.pages.stop()
+        self.web_clients.stop()
         self.listeners.stop()
         if self.upgrader is not None:
             self.upgrader.finish()
@@ -322,7 +322,7 @@ class World(SimCluster):
                 CALM_S, partial(self._inspect, self._have_followers_all), "a subscriber did not get the last message"
             )
             self._reconnect_in_peace()
-        checker = self.pages.checker
+        checker = self.web_clients.checker
         if not self.clock.run_until(self.clock.now + SEEN_S, checker.is_settled):
             self.violations.append(Violation("E2", "", f"after {SEEN_S} s {checker.describe()}"))
         if not self.clock.run_until(self.clock.now + CALM_S, self.listeners.checker.is_settled):

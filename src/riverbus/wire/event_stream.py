@@ -1,4 +1,4 @@
-"""What a browser's `EventSource` gets: server-sent events (`EdgeEncoder` in core/pusher/ports.py).
+"""What a browser's `EventSource` gets: server-sent events (`WebEncoder` in core/pusher/ports.py).
 
 https://html.spec.whatwg.org/multipage/server-sent-events.html
 
@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import msgspec
 
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
-from riverbus.messages.pusher import Failure, Told
+from riverbus.messages.pusher import Failure, Notice
 from riverbus.wire.pusher.encoder import read_event, text_of
 
 _COMMENT = b":\n\n"
@@ -28,7 +28,7 @@ class EventStreamEncoder:
 
     # --- to one listener ----------------------------------------------------------------------------------------------
 
-    def tell(self, told: Told) -> bytes:
+    def tell(self, told: Notice) -> bytes:
         """It knows no events of the protocol: it gets the id where its subscription begins, or a sign of life."""
         return _COMMENT if told.id is None else b"id: %b\n\n" % told.id.to_bytes()
 

@@ -17,7 +17,7 @@ EVENTS = ("news", "client-hello")
 heard: queue.Queue[Any] = queue.Queue()
 
 
-def open_page(edge: list[str]) -> Any:
+def open_web_client(edge: list[str]) -> Any:
     """Subscribed."""
     ready: queue.Queue[None] = queue.Queue()
     page = pysher.Pusher("app-key", secure=False, secret="app-secret", custom_host=edge[0], port=int(edge[1]))
@@ -34,13 +34,13 @@ def open_page(edge: list[str]) -> Any:
     return page
 
 
-first = open_page(EDGES[0])
+first = open_web_client(EDGES[0])
 found = []
 pusher.Pusher("1", "app-key", "app-secret", ssl=False, host=EDGES[2][0], port=int(EDGES[2][1])).trigger(
     CHANNEL, "news", "from the backend"
 )
 found.append(heard.get(timeout=20))
-second = open_page(EDGES[1])
+second = open_web_client(EDGES[1])
 second.channel(CHANNEL).trigger("client-hello", {"from": "another page"})
 found.append(heard.get(timeout=20))
 print(json.dumps(found))

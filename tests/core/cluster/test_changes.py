@@ -14,7 +14,9 @@ from riverbus.messages import NotAccepted, OutcomeUnknown
 def test_a_change_that_may_be_in_the_log_is_not_called_refused_when_the_majority_is_lost() -> None:
     backend, changed, unknown = Mock(), Mock(), OutcomeUnknown("the leader is gone")
     backend.time.return_value = 0.0
-    change = Change(backend, Mock(roster=founded({1: "1" * 32}, {}, LEVEL)), lambda roster: roster.invite(2), changed)
+    change = Change(
+        backend, Mock(membership=founded({1: "1" * 32}, {}, LEVEL)), lambda membership: membership.invite(2), changed
+    )
     change.begin()
     backend.await_read_index.call_args.args[1](None)
     backend.submit.call_args.args[0].fail(unknown)

@@ -36,7 +36,7 @@ def through_wire(frame):
 
 class Node:
     def __init__(self, mesh, number):
-        self.members = SimpleNamespace(peers=[each for each in NODES if each != number], roster=mesh.roster)
+        self.members = SimpleNamespace(peers=[each for each in NODES if each != number], membership=mesh.membership)
         self.links = FakeLinks(*self.members.peers)
         self.registry = Delivery(SimpleNamespace(time=lambda: mesh.now, schedule=lambda *_: None))
         self.fanout = self.registry.fanout
@@ -60,7 +60,7 @@ class Mesh:
     """Three nodes. Frames stay in `flying` until a test lets them arrive."""
 
     def __init__(self, level=CLUSTER_COUNTS):
-        self.now, self.roster = 0.0, SimpleNamespace(level=level)
+        self.now, self.membership = 0.0, SimpleNamespace(level=level)
         self.nodes = {number: Node(self, number) for number in NODES}
         self.one, self.two, self.three = self.nodes.values()
         self.flying = defaultdict(deque)
@@ -93,7 +93,7 @@ class Mesh:
     def tick(self):
         self.now += limits.COUNTS_WATCH_S
         for node in self.nodes.values():
-            node.watcher.look()
+            node.watcher.poll()
 
     def wait(self, seconds):
         for _ in range(int(seconds)):
@@ -220,7 +220,7 @@ def test_nothing_is_sent_until_the_level_is_raised():
     mesh.two.subscribe("channel", b"a")
     mesh.wait(3)
     assert (mesh.sent, mesh.one.count(b"a")) == ([], 0)
-    mesh.roster.level = CLUSTER_COUNTS
+    mesh.membership.level = CLUSTER_COUNTS
     mesh.wait(1)
     assert mesh.one.count(b"a") == 1
 
@@ -244,7 +244,7 @@ def test_a_removed_member_counts_no_more_though_its_link_is_up():
     mesh.settle()
     assert mesh.one.count(b"a") == 3
     mesh.one.members.peers.remove(2)
-    mesh.one.watcher.look()
+    mesh.one.watcher.poll()
     assert mesh.one.count(b"a") == 1
     mesh.settle()
     assert list(mesh.one.fanout.remote.globs) == [b"a*"]

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from riverbus.core.engine import Engine
-from riverbus.core.model.membership import NodeFacts, Roster
+from riverbus.core.model.membership import Membership, NodeFacts
 from riverbus.sim.swarm import Weather
 from riverbus.sim.world import Options, World
 
 CHANGES = {"weather": Weather(), "has_operator": False, "has_upgrade": False, "turn_s": 0.001}
 
 
-def roster_of(world: World) -> Roster:
+def roster_of(world: World) -> Membership:
     """The one that all nodes agree on."""
-    rosters = [engine.members.roster for engine in engines(world)]
+    rosters = [engine.members.membership for engine in engines(world)]
     assert rosters == [rosters[0]] * len(world.nodes)
     return rosters[0]
 
@@ -26,7 +26,7 @@ def test_nodes_that_start_together_are_entered_at_once_and_again_only_with_news(
     world.begin()
     begun = roster_of(world).version
     assert world.clock.run_until(
-        30.0, lambda: all(row.address == "sim:1" for row in engines(world)[0].members.roster.rows)
+        30.0, lambda: all(row.address == "sim:1" for row in engines(world)[0].members.membership.rows)
     )
     world.clock.run_until(world.clock.now + 5.0)
     settled = roster_of(world)

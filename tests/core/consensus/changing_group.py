@@ -157,7 +157,7 @@ class World:
             if progress.state == "snapshot" and draw.random() < 0.5:
                 leader.raft.report(peer, draw.choice(["snapshot_ok", "snapshot_failed"]))
         fit = {peer for peer, replica in self.replicas.items() if replica.is_up and peer not in self.cut}
-        self.follow_wishes(leader, group, leader.ripeness.look(group, fit))
+        self.follow_wishes(leader, group, leader.ripeness.poll(group, fit))
 
     def follow_wishes(self, leader: Replica, group: RaftGroup, ripe: frozenset[int]) -> None:
         step = next_step(group, self.wants, ripe)
@@ -184,17 +184,17 @@ class World:
         elif choice < 0.6:
             self.cut = set(draw.sample(list(self.replicas), draw.randint(0, len(self.replicas) // 2)))
         elif choice < 0.8:
-            self.wish()
+            self.role()
         elif self.may_lose(peer):
             self.lose(peer)
 
-    def wish(self) -> None:
+    def role(self) -> None:
         """Some places are to vote, and perhaps others to learn."""
         voters, learners = self.draw.choice([1, 3, 3, 5]), self.draw.randint(0, 2)
-        peers = [self.life_of(place) for place in self.draw.sample(PLACES, voters + learners)]
+        peers = [self.incarnation_of(place) for place in self.draw.sample(PLACES, voters + learners)]
         self.wants = {peer: "voter" if at < voters else "learner" for at, peer in enumerate(peers)}
 
-    def life_of(self, place: int) -> int:
+    def incarnation_of(self, place: int) -> int:
         """A place that was not wanted returns as it was, or with another disk."""
         peer = self.lives[place] * LIFE + place
         if peer not in self.replicas or (peer not in self.wants and self.draw.random() < 0.3):
@@ -208,7 +208,7 @@ class World:
         del self.replicas[peer]
         want = self.wants.pop(peer, None)
         if want is not None:
-            self.wants[self.life_of(peer % LIFE)] = want
+            self.wants[self.incarnation_of(peer % LIFE)] = want
 
     def heal(self) -> None:
         self.is_healed, self.cut = True, set()

@@ -44,7 +44,7 @@ def test_who_speaks_before_this_node_knows_it_as_a_member_is_asked_again() -> No
 
 
 def test_a_voter_alone_decides_though_a_learner_is_lost() -> None:
-    members = Members(1, Members.founding(1, (1, 2)).roster.turn(2, "learner"))
+    members = Members(1, Members.founding(1, (1, 2)).membership.turn(2, "learner"))
     assert members.voters == (1,)
     asked = agreement_of(members, NodeFacts())
     assert asked.rules == asked.expected_rules == Rules()

@@ -125,22 +125,22 @@ def test_a_peer_is_ripe_when_three_looks_in_a_row_find_it_caught_up() -> None:
     ripeness, start = Ripeness(), group([1, 2, 3], [4])
     start.progress[3] = Progress(0, "probe")
     start.progress[4] = Progress(60, "snapshot", 80)
-    assert [ripeness.look(start, {2, 3, 4}) for _ in range(3)] == [frozenset(), frozenset(), frozenset({2})]
-    assert ripeness.look(start, {3}) == frozenset()  # node 2 has lost its link
-    assert ripeness.look(start, {2}) == frozenset()
+    assert [ripeness.poll(start, {2, 3, 4}) for _ in range(3)] == [frozenset(), frozenset(), frozenset({2})]
+    assert ripeness.poll(start, {3}) == frozenset()  # node 2 has lost its link
+    assert ripeness.poll(start, {2}) == frozenset()
 
 
 def test_who_is_far_behind_is_not_ripe_and_a_new_leader_looks_anew() -> None:
     ripeness, start = Ripeness(), replace(group([1, 2, 3]), last=150)
     start.progress[2] = Progress(49, "replicate")
-    assert [ripeness.look(start, {2, 3}) for _ in range(3)][-1] == {3}
-    assert ripeness.look(replace(start, term=start.term + 1), {2, 3}) == frozenset()
+    assert [ripeness.poll(start, {2, 3}) for _ in range(3)][-1] == {3}
+    assert ripeness.poll(replace(start, term=start.term + 1), {2, 3}) == frozenset()
 
 
 def test_a_peer_that_has_all_is_ripe_though_an_idle_group_never_replicates_to_it() -> None:
     ripeness, start = Ripeness(), group([1], [2])
     start.progress[2] = Progress(100, "probe")
-    assert [ripeness.look(start, {2}) for _ in range(3)][-1] == {2}
+    assert [ripeness.poll(start, {2}) for _ in range(3)][-1] == {2}
 
 
 def test_any_group_comes_to_any_wish_by_safe_steps() -> None:

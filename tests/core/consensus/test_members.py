@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from riverbus.core.consensus.members import Members
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.membership import Membership
 
-PINNED = Members.founding(1, (1, 2, 3)).roster.pin(0, 3)
+PINNED = Members.founding(1, (1, 2, 3)).membership.pin(0, 3)
 
 
 @pytest.mark.parametrize(
@@ -21,5 +21,5 @@ PINNED = Members.founding(1, (1, 2, 3)).roster.pin(0, 3)
         (PINNED.pin(0, None), 1),
     ],
 )
-def test_who_was_given_a_shard_leads_it_while_it_may_lead(roster: Roster, leader: int) -> None:
-    assert Members(1, roster).preferred_leader(0) == leader
+def test_who_was_given_a_shard_leads_it_while_it_may_lead(membership: Membership, leader: int) -> None:
+    assert Members(1, membership).preferred_leader(0) == leader

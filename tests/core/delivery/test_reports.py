@@ -8,17 +8,17 @@ import msgspec
 import pytest
 from hypothesis import given, strategies
 
-from riverbus.core.delivery.reports import Told, Topics, joined, name_of_text, shown, text_of
+from riverbus.core.delivery.reports import NodeReport, Reports, joined, name_of_text, shown, text_of
 from riverbus.limits import ANSWER_BYTES_MAX
 
 
-def told(topics: Topics, topic: str, given: Mapping[str, str]) -> Told:
-    steps = topics.tell(7, topic, given)
+def told(reports: Reports, topic: str, given: Mapping[str, str]) -> NodeReport:
+    steps = reports.tell(7, topic, given)
     while True:
         try:
             next(steps)
         except StopIteration as end:
-            answer: Told = end.value
+            answer: NodeReport = end.value
             return answer
 
 
@@ -33,33 +33,33 @@ def test_a_user_whose_name_is_no_text_can_be_shown() -> None:
 
 
 def test_a_topic_may_take_steps_refuse_and_be_unknown() -> None:
-    topics = Topics()
+    reports = Reports()
 
     def in_steps(given: Mapping[str, str]) -> Generator[int, None, list[int]]:
         yield 1
         return [int(given["from"])]
 
-    topics.add("steps", in_steps)
-    topics.add("long", lambda _: "x" * ANSWER_BYTES_MAX)
-    topics.add("bytes", lambda _: b"\xff".decode(errors="surrogateescape"))
-    assert told(topics, "steps", {"from": "3"}) == Told(7, b"[3]")
-    assert "invalid literal" in told(topics, "steps", {"from": "x"}).refusal
-    assert told(topics, "long", {}).refusal == "the answer is too long"
-    assert "surrogates not allowed" in told(topics, "bytes", {}).refusal
-    assert "knows nothing about nosuch" in told(topics, "nosuch", {}).refusal
+    reports.add("steps", in_steps)
+    reports.add("long", lambda _: "x" * ANSWER_BYTES_MAX)
+    reports.add("bytes", lambda _: b"\xff".decode(errors="surrogateescape"))
+    assert told(reports, "steps", {"from": "3"}) == NodeReport(7, b"[3]")
+    assert "invalid literal" in told(reports, "steps", {"from": "x"}).refusal
+    assert told(reports, "long", {}).refusal == "the answer is too long"
+    assert "surrogates not allowed" in told(reports, "bytes", {}).refusal
+    assert "knows nothing about nosuch" in told(reports, "nosuch", {}).refusal
 
 
 def test_a_mistake_in_a_topic_ends_no_node() -> None:
-    topics = Topics()
-    topics.add("wrong", lambda given: given["not there"])
-    assert told(topics, "wrong", {}).refusal.startswith("a mistake in Riverbus: KeyError('not there') at <lambda>:")
+    reports = Reports()
+    reports.add("wrong", lambda given: given["not there"])
+    assert told(reports, "wrong", {}).refusal.startswith("a mistake in Riverbus: KeyError('not there') at <lambda>:")
 
 
 def test_answers_are_joined_and_silent_nodes_named() -> None:
-    found = joined([Told(1, b"[1]"), Told(2, refusal="too old")], [1, 2, 3])
+    found = joined([NodeReport(1, b"[1]"), NodeReport(2, refusal="too old")], [1, 2, 3])
     assert msgspec.json.decode(msgspec.json.encode(found)) == {
         "nodes": {"1": [1]},
         "silent": {"2": "too old", "3": "no answer in time"},
     }
     with pytest.raises(ValueError, match="what is this"):
-        joined([Told(1, refusal="what is this")], [1, 2])
+        joined([NodeReport(1, refusal="what is this")], [1, 2])

@@ -7,7 +7,7 @@ from riverbus.core.delivery.traffic import CHANNELS_MAX, PERIOD_S, ChannelTraffi
 
 def test_the_busiest_channels_are_found_among_many() -> None:
     traffic = Traffic()
-    traffic.look(100.0)
+    traffic.poll(100.0)
     for number in range(20 * CHANNELS_MAX):
         traffic.tally.add(b"%d" % number, 1, 100)
         if not number % 100:
@@ -23,12 +23,12 @@ def test_the_busiest_channels_are_found_among_many() -> None:
 
 def test_rates_are_those_of_the_last_whole_period() -> None:
     traffic = Traffic()
-    traffic.look(10.0)
+    traffic.poll(10.0)
     traffic.tally.add(b"a", 50, 500)
-    traffic.look(10.0 + PERIOD_S / 2)
-    traffic.look(10.0 + PERIOD_S)
+    traffic.poll(10.0 + PERIOD_S / 2)
+    traffic.poll(10.0 + PERIOD_S)
     traffic.tally.add(b"b", 1, 1)
     per_second = ChannelTraffic(50 / PERIOD_S, 500 / PERIOD_S)
     assert traffic.busiest(11.0 + PERIOD_S, 9) == (per_second, [(b"a", per_second)])
-    traffic.look(10.0 + 2 * PERIOD_S)
+    traffic.poll(10.0 + 2 * PERIOD_S)
     assert [name for name, _ in traffic.busiest(11.0 + 2 * PERIOD_S, 9)[1]] == [b"b"]

@@ -46,7 +46,7 @@ class Home(LoneNode):
         self.is_touched = False
         super().__init__(rules or Rules(), shards, self.access, touch=self.touch, **settings)
         self.registry = self.engine.registry
-        self.engine.edge.configure([APP])
+        self.engine.pusher.configure([APP])
         self.engine.feeds.start(parse_forwarded, (RESP2, RESP3), "cluster", limits.FEED_KEEP_S)
 
     def touch(self) -> None:
@@ -108,7 +108,7 @@ class Linked:
         self.home = home
         self.gateway = Gateway(next(_origins), CATEGORIES, bytes, lambda: None, journal_bytes)
         self.gateway.is_worker = is_worker
-        self.registry, self.edge = self.gateway.registry, self.gateway.edge
+        self.registry, self.pusher = self.gateway.registry, self.gateway.pusher
         self.feed = None
         self.begin_turn()
 
@@ -144,7 +144,7 @@ class Linked:
         return Client(self.home, self.registry, GatewayProtocol(), version)
 
     def browser(self) -> Browser:
-        return Browser(self.edge)
+        return Browser(self.pusher)
 
 
 def _pass(pipe: Pipe, take) -> bool:

@@ -26,7 +26,7 @@ def _visit(home, linked):
     for client in clients[3:]:
         client.disconnect()
     browser.session.on_closed()
-    home.advance(limits.PAGE_GRACE_S + 2 * limits.GATEWAY_LEASE_S + 1)
+    home.advance(limits.WEB_GRACE_S + 2 * limits.GATEWAY_LEASE_S + 1)
 
 
 def test_clients_and_links_that_have_gone_leave_nothing(home, linked):

@@ -8,7 +8,7 @@ from riverbus import limits
 from riverbus.core.journal import journal
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.observe.explain.following import Answers, counts_of
-from riverbus.core.observe.explain.timeline import Life, life_of
+from riverbus.core.observe.explain.timeline import Timeline, timeline_of
 from tests.core.gateway.one_server import Server, named
 from tests.core.gateway.rig import Client
 
@@ -25,12 +25,12 @@ def _publish(client: Client, count: int = 1, channel: str = "news") -> list[str]
     return ids
 
 
-def _life(server: Server, id_: str, channel: str = "news") -> Life:
-    return life_of(channel, id_, server.about("explain", channel=channel, id=id_))
+def _life(server: Server, id_: str, channel: str = "news") -> Timeline:
+    return timeline_of(channel, id_, server.about("explain", channel=channel, id=id_))
 
 
-def _missed(life: Life) -> dict[str, str]:
-    return {each.who.name: each.what for each in life.missed}
+def _missed(timeline: Timeline) -> dict[str, str]:
+    return {each.who.name: each.what for each in timeline.missed}
 
 
 def _portions(server: Server, subscriber: str) -> list[tuple[object, object]]:
@@ -48,13 +48,13 @@ def test_a_message_is_followed_from_one_gateway_to_the_subscribers_of_all(server
     named(server.edge, "slow", "PSUBSCRIBE 1:*").session.on_blocked()
     [id_] = _publish(named(server.two, "shop"), channel="1:news")
     named(server.two, "late", "SUBSCRIBE 1:news")
-    life = _life(server, id_, "1:news")
-    assert life.deliveries == {"1": {"at_once": 5, "waiting": 1}}
-    assert _missed(life) == {"early": "gone", "late": "not_yet", "slow": "waiting"}
-    assert [step.what for step in life.steps][:2] == ["received", "proposed"]
-    assert life.steps[0].text.startswith("client shop (")
-    assert life.steps[0].text.endswith(", at worker-2) published it")
-    assert not life.remarks
+    timeline = _life(server, id_, "1:news")
+    assert timeline.deliveries == {"1": {"at_once": 5, "waiting": 1}}
+    assert _missed(timeline) == {"early": "gone", "late": "not_yet", "slow": "waiting"}
+    assert [step.what for step in timeline.steps][:2] == ["received", "proposed"]
+    assert timeline.steps[0].text.startswith("client shop (")
+    assert timeline.steps[0].text.endswith(", at worker-2) published it")
+    assert not timeline.remarks
 
 
 def test_the_newest_messages_name_their_publishers(server: Server) -> None:
@@ -115,8 +115,8 @@ def test_what_a_silent_or_dead_gateway_delivered_is_not_known(server: Server) ->
     named(server.one, "billing", "SUBSCRIBE news")
     [id_] = _publish(publisher := named(server, "shop"))
     server.edge.down.is_stalled = True
-    life = _life(server, id_)
-    assert (life.summary, life.is_settled) == (
+    timeline = _life(server, id_)
+    assert (timeline.summary, timeline.is_settled) == (
         "delivered to 1 subscriber, and perhaps to more at node 1/edge paris",
         False,
     )
@@ -132,9 +132,9 @@ def test_a_gateway_that_is_behind_says_so(server: Server, monkeypatch: pytest.Mo
     named(server.edge, "billing", "SUBSCRIBE news")
     monkeypatch.setattr(server.edge.feed.cursor, "read", lambda _: False)
     [id_] = _publish(named(server, "shop"))
-    life = _life(server, id_)
-    assert (_missed(life), life.is_settled) == ({"billing": "waiting"}, False)
-    assert life.remarks == ["node 1/edge paris has not applied the message yet"]
+    timeline = _life(server, id_)
+    assert (_missed(timeline), timeline.is_settled) == ({"billing": "waiting"}, False)
+    assert timeline.remarks == ["node 1/edge paris has not applied the message yet"]
     assert _portions(server, "billing") == [(1, "waiting")]
 
 

@@ -7,10 +7,10 @@ from functools import partial
 import pytest
 
 from riverbus import limits
-from riverbus.console.reports import add_topics
-from riverbus.core.model.counters import PAGE_SILENT, LostHistory
+from riverbus.console.reports import add_reports
+from riverbus.core.model.counters import WEB_SILENT, LostHistory
 from riverbus.core.model.status import Usage
-from riverbus.core.observe.health import tell_apps
+from riverbus.core.observe.health import report_apps
 from riverbus.messages.feed import Reported
 from riverbus.runtime.admin.metrics import Metrics
 from tests.core.gateway.one_server import Server, info, named
@@ -55,18 +55,18 @@ def test_totals_outlast_a_worker_and_what_it_had_ends_with_it(server: Server) ->
     server.one.gateway.reporter.usage = lambda: Usage(1000, 2.0, 0.5)
     named(server.one, "a", "PUBLISH news 1", "GET k")
     server.one.browser()
-    server.one.registry.counters.drop(PAGE_SILENT, "a page")
+    server.one.registry.counters.drop(WEB_SILENT, "a page")
     server.advance(1.3)
     before = server.engine.status()
     assert (before.sessions.connected, before.sessions.browsers, before.apps["1"]["connected"]) == (1, 1, 1)
     assert (before.gateways.workers_memory_bytes, before.gateways.workers_processor_s) == (1000, 2.5)
-    assert server.registry.counters.last_dropped == {PAGE_SILENT: "a page"}
+    assert server.registry.counters.last_dropped == {WEB_SILENT: "a page"}
     server.one.cut()
     server.advance(1.3)
     after = server.engine.status()
     assert (after.sessions.connected, after.sessions.browsers, after.apps["1"]["connected"]) == (0, 0, 0)
     assert (after.sessions.opened, after.sessions.published_messages, after.apps["1"]["opened"]) == (1, 1, 1)
-    assert after.sessions.dropped[PAGE_SILENT] == 1
+    assert after.sessions.dropped[WEB_SILENT] == 1
     assert (after.gateways.workers, after.gateways.workers_ended, after.gateways.workers_processor_s) == (1, 1, 2.5)
 
 
@@ -131,10 +131,10 @@ def test_a_report_that_cannot_be_read_ends_the_link(server: Server) -> None:
 
 
 def test_clients_of_gateways_are_listed_once_and_can_be_disconnected(server: Server) -> None:
-    add_topics(server.registry)
-    server.registry.topics.add("apps", partial(tell_apps, server.engine.edge))
+    add_reports(server.registry)
+    server.registry.reports.add("apps", partial(report_apps, server.engine.edge))
     for each in server.gateways:
-        each.registry.topics.add("apps", partial(tell_apps, each.edge))
+        each.registry.reports.add("apps", partial(report_apps, each.edge))
     named(server.one, "durable:kept", "SUBSCRIBE news")
     listener, writer = named(server.edge, "listener", "GET k", "SUBSCRIBE 1:news"), named(server.two, "writer", "GET k")
     page = server.two.browser()

@@ -115,12 +115,12 @@ def test_each_node_has_all_fields_that_a_sentinel_of_redis_gives_it(node: FakeNo
 def test_subscribers_are_told_of_another_master(node: FakeNode, client: FakeClient) -> None:
     ask(client, "SENTINEL get-master-addr-by-name orders")
     ask(client, "SUBSCRIBE +switch-master")
-    node.registry.look()
+    node.registry.poll()
     node.nodes.remove(THIRD)
-    node.registry.look()
+    node.registry.poll()
     assert client.read() == []
     node.nodes.remove(SECOND)
-    node.registry.look()
+    node.registry.poll()
     node.end_turn()
     assert client.read() == [
         [b"message", b"+switch-master", name + b" 10.0.0.2 6380 10.0.0.1 6380"] for name in (b"mymaster", b"orders")

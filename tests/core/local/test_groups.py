@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from riverbus.commands import XGroupCreate, XReadGroup
-from riverbus.core.local.groups import Groups, GroupTold
+from riverbus.core.local.groups import GroupReport, Groups
 from riverbus.core.loop.steps import whole
 from riverbus.messages import ID_MIN
 from tests.core.fakes import FakeNode, ask, xadd
@@ -16,8 +16,8 @@ def read(stream: bytes, consumer: bytes, limit: int) -> XReadGroup:
     return XReadGroup(b"g", consumer, (stream,), (None,), limit, None)
 
 
-def groups(node: FakeNode) -> list[GroupTold]:
-    found: list[GroupTold] = told(node, "groups", list[GroupTold])
+def groups(node: FakeNode) -> list[GroupReport]:
+    found: list[GroupReport] = told(node, "groups", list[GroupReport])
     return found
 
 
@@ -33,7 +33,7 @@ def test_a_group_tells_what_waits_and_who_has_the_oldest_entry(node: FakeNode) -
     jobs, idle = groups(node)
     assert (jobs.stream, jobs.group, jobs.consumers, jobs.pending, jobs.lag) == ("jobs", "g", 2, 3, 2)
     assert (jobs.waits_s, jobs.silent_s, jobs.oldest_s, jobs.oldest_consumer) == (25, 5, 15, "first")
-    assert idle == GroupTold("idle", "g", 0, 0, 0, None, None, None)
+    assert idle == GroupReport("idle", "g", 0, 0, 0, None, None, None)
 
     ask(client, f"XACK jobs g {ids[0].decode()}")
     assert (groups(node)[0].oldest_s, groups(node)[0].oldest_consumer) == (5, "second")

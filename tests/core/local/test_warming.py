@@ -113,7 +113,7 @@ def test_a_stuck_disk_refuses_a_write_before_the_log(name):
     applied = [machine.applied_index for machine in node.machines]
     client.do(*LOOKING.get(name, [eval_of("INCR n", "XRANGE j - +")]))
     for _ in range(limits.COLD_STALL_TICKS):
-        node.registry.look()
+        node.registry.poll()
     replies = client.do()
     assert error_text(replies[-1] if isinstance(replies, list) else replies).startswith("CLUSTERDOWN this node's disk")
     node.is_reading = True

@@ -207,7 +207,7 @@ def test_a_durable_pattern_finds_its_cold_channels(node, client, monkeypatch):
 
 
 def test_a_page_resumes_from_disk_and_its_waiting_subscriptions_are_limited(node, monkeypatch):
-    monkeypatch.setattr(limits, "PAGE_CHANNELS_MAX", 2)
+    monkeypatch.setattr(limits, "WEB_CHANNELS_MAX", 2)
     browser = Browser(edge_of(node))
     say(node, "news", "a", "b", "c")
     node.settle()

@@ -9,17 +9,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus.commands import LevelSet, RosterSet
+from riverbus.commands import LevelSet, MembershipSet
 from riverbus.core.model import levels
 from riverbus.core.model.levels import LEVEL, Levels
 from riverbus.core.model.membership import (
     NODE_BITS,
+    Membership,
     NodeFacts,
     Refusal,
-    Roster,
     founded,
     from_bytes,
-    life_of,
+    incarnation_of,
     name_of,
     node_of,
     peer_of,
@@ -35,16 +35,16 @@ THREE = founded({node: f"{node:032x}" for node in (1, 2, 3)}, {node: f"node-{nod
 FIRST_LIFE, SECOND_LIFE = peer_of(3, 1), peer_of(3, 2)
 
 
-def entered(roster: Roster, node: int, incarnation: int = 99) -> Roster:
-    return roster.enter(node, f"{incarnation:032x}", NodeFacts(f"node-{node}:7100", release="0.1.0"))
+def entered(membership: Membership, node: int, incarnation: int = 99) -> Membership:
+    return membership.enter(node, f"{incarnation:032x}", NodeFacts(f"node-{node}:7100", release="0.1.0"))
 
 
 def test_a_node_is_invited_enters_and_votes() -> None:
     invited = THREE.invite(4)
     assert invited.version == THREE.version + 1
-    assert invited.wishes == THREE.wishes, "no shard looks at an invitation"
+    assert invited.roles == THREE.roles, "no shard looks at an invitation"
     there = entered(invited, 4)
-    assert there.wishes == {1: "voter", 2: "voter", 3: "voter", 4: "voter"}
+    assert there.roles == {1: "voter", 2: "voter", 3: "voter", 4: "voter"}
     assert entered(there, 4) is there, "it may ask again"
     with pytest.raises(Refusal, match="member replace 4"):
         entered(there, 4, incarnation=100)
@@ -52,22 +52,22 @@ def test_a_node_is_invited_enters_and_votes() -> None:
 
 def test_a_lost_disk_is_a_new_life_with_another_id() -> None:
     replaced = THREE.replace(3)
-    assert replaced.wishes == {1: "voter", 2: "voter"}
+    assert replaced.roles == {1: "voter", 2: "voter"}
     assert replaced.replace(3) is replaced
     there = entered(replaced, 3)
-    assert there.wishes == {1: "voter", 2: "voter", FIRST_LIFE: "voter"}
+    assert there.roles == {1: "voter", 2: "voter", FIRST_LIFE: "voter"}
     assert name_of(FIRST_LIFE) == "3.1"
-    assert there.replace(3).row_of(3).peer == SECOND_LIFE
+    assert there.replace(3).member_of(3).peer == SECOND_LIFE
 
 
 def test_who_was_removed_comes_back_as_another_life() -> None:
     again = THREE.remove(3).invite(3)
-    assert [row.peer for row in again.rows] == [1, 2, 3, FIRST_LIFE]
+    assert [member.peer for member in again.listed] == [1, 2, 3, FIRST_LIFE]
     assert THREE.remove(3).remove(3).version == 1, "to repeat it changes nothing"
 
 
 def test_an_invitation_is_taken_back_without_a_trace() -> None:
-    assert THREE.invite(4).remove(4).rows == THREE.rows
+    assert THREE.invite(4).remove(4).listed == THREE.listed
 
 
 @pytest.mark.parametrize(
@@ -98,11 +98,11 @@ def test_what_cannot_be_done_is_refused_with_the_reason(change: object, reason: 
 
 
 def test_a_cluster_has_a_bounded_number_of_nodes() -> None:
-    roster = THREE
+    membership = THREE
     for node in range(4, NODES_MAX + 1):
-        roster = roster.invite(node)
+        membership = membership.invite(node)
     with pytest.raises(Refusal, match="at most"):
-        roster.invite(NODES_MAX + 1)
+        membership.invite(NODES_MAX + 1)
 
 
 def test_a_node_alone_may_always_leave() -> None:
@@ -111,10 +111,10 @@ def test_a_node_alone_may_always_leave() -> None:
 
 def test_of_two_changes_of_one_roster_one_has_an_effect() -> None:
     machine = StateMachine(Rules())
-    for index, roster in enumerate((THREE.invite(4), THREE.invite(5), THREE.invite(4).invite(5)), 1):
-        machine.apply(index, entry_of(index, RosterSet(to_bytes(roster))))
-    assert machine.roster == THREE.invite(4).invite(5)
-    assert machine.roster.version == 2
+    for index, membership in enumerate((THREE.invite(4), THREE.invite(5), THREE.invite(4).invite(5)), 1):
+        machine.apply(index, entry_of(index, MembershipSet(to_bytes(membership))))
+    assert machine.membership == THREE.invite(4).invite(5)
+    assert machine.membership.version == 2
 
 
 OLD, NEW = NodeFacts(levels=Levels(1, 1)), NodeFacts("moved:7100", "moved:6380", "0.1.0", Levels(1, 2))
@@ -140,14 +140,14 @@ def test_a_node_that_is_down_can_be_left_out_but_none_that_runs_an_old_release()
 
 def test_a_row_is_written_only_if_its_node_says_something_new() -> None:
     corrected = THREE.correct({1: NEW, 3: NEW})
-    assert [row.release for row in corrected.rows] == ["0.1.0", "", "0.1.0"]
+    assert [member.release for member in corrected.listed] == ["0.1.0", "", "0.1.0"]
     assert corrected.correct({1: NEW, 3: NEW}) is corrected
 
 
 @pytest.mark.parametrize(
     "noun",
     [
-        RosterSet(
+        MembershipSet(
             to_bytes(
                 msgspec.structs.replace(
                     THREE.correct({1: NodeFacts(release="0.9", levels=Levels(LEVEL, LEVEL + 1))}), level=LEVEL + 1
@@ -164,7 +164,7 @@ def test_an_entry_of_a_level_that_is_not_known_changes_nothing_and_names_what_to
     ) as caught:
         machine.apply(1, entry_of(1, noun))
     assert isinstance(noun, LevelSet) or "install Riverbus 0.9" in str(caught.value)
-    assert (machine.applied_index, machine.roster, machine.level) == (0, None, 1)
+    assert (machine.applied_index, machine.membership, machine.level) == (0, None, 1)
 
 
 _NODES = st.integers(1, 5)
@@ -178,33 +178,33 @@ _CHANGES = st.one_of(
 
 @given(st.lists(_CHANGES, max_size=40))
 def test_after_any_changes_no_id_comes_twice_and_somebody_votes(changes: list[tuple[str, int]]) -> None:
-    roster = THREE
-    lives: dict[int, str] = {row.peer: row.incarnation for row in THREE.rows}
+    membership = THREE
+    lives: dict[int, str] = {member.peer: member.incarnation for member in THREE.listed}
     for at, change in enumerate(changes):
         name, *arguments = change
-        before = roster
+        before = membership
         try:
             if name == "entered":
-                roster = entered(roster, change[1], at + 100)
+                membership = entered(membership, change[1], at + 100)
             else:
-                roster = getattr(roster, name)(*arguments)
+                membership = getattr(membership, name)(*arguments)
         except Refusal:
             continue
-        assert roster.version == before.version + (roster is not before)
-        assert from_bytes(to_bytes(roster)) == roster
-        assert roster.voters
-        for row in roster.rows:
-            assert lives.setdefault(row.peer, row.incarnation) in ("", row.incarnation), "one id, one disk"
-            lives[row.peer] = row.incarnation
-            assert row.peer == life_of(row.peer) << NODE_BITS | node_of(row.peer)
-        present = [node_of(row.peer) for row in roster.rows if row.wish != "gone"]
+        assert membership.version == before.version + (membership is not before)
+        assert from_bytes(to_bytes(membership)) == membership
+        assert membership.voters
+        for member in membership.listed:
+            assert lives.setdefault(member.peer, member.incarnation) in ("", member.incarnation), "one id, one disk"
+            lives[member.peer] = member.incarnation
+            assert member.peer == incarnation_of(member.peer) << NODE_BITS | node_of(member.peer)
+        present = [node_of(member.peer) for member in membership.listed if member.role != "gone"]
         assert len(present) == len(set(present))
 
 
-_TWICE = Roster(rows=(*THREE.rows, THREE.rows[0]))
+_TWICE = Membership(listed=(*THREE.listed, THREE.listed[0]))
 
 
-@pytest.mark.parametrize("table", [b"", b"\xc0", to_bytes(THREE)[:-1], to_bytes(Roster()), to_bytes(_TWICE)])
+@pytest.mark.parametrize("table", [b"", b"\xc0", to_bytes(THREE)[:-1], to_bytes(Membership()), to_bytes(_TWICE)])
 def test_what_is_no_roster_is_refused(table: bytes) -> None:
     with pytest.raises(ValueError):
         from_bytes(table)

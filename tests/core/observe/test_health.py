@@ -38,8 +38,8 @@ def reasons(members: Members, links: FakeLinks, *shards: Any) -> list[str]:
 
 def test_a_node_with_its_second_disk_is_named_as_operators_know_it() -> None:
     again = peer_of(3, 1)
-    roster = Members.founding(1, (1, 2, 3)).roster.replace(3).enter(3, f"{99:032x}", NodeFacts())
-    members, links, shard = Members(1, roster), FakeLinks(), shard_of((1, 2, again), leader=again)
+    membership = Members.founding(1, (1, 2, 3)).membership.replace(3).enter(3, f"{99:032x}", NodeFacts())
+    members, links, shard = Members(1, membership), FakeLinks(), shard_of((1, 2, again), leader=again)
     assert reasons(members, links, shard)[0] == "no majority: nodes [2, 3.1] are out of reach"
     links.up.add(2)
     assert "no link to node 3.1, which leads" in str(leader_fault(shard.replica, members, links))

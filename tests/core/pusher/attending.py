@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Join, Quit
 from riverbus.wire.pusher.encoder import PusherEncoder
@@ -19,11 +19,11 @@ LISTED = "pusher_internal:subscription_succeeded"
 class Page:
     """A page's connection. `take` gives what it was told since the last call."""
 
-    def __init__(self, edge: Edge, app: App = APP, name: str = "") -> None:
+    def __init__(self, pusher: PusherService, app: App = APP, name: str = "") -> None:
         """With a `name` it resumes by that."""
         self.output = FakeOutput()
         encoders = PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True)
-        self.session = edge.open(self.output, encoders, app, "test", page=name)
+        self.session = pusher.open(self.output, encoders, app, "test", page=name)
         self.app = app
 
     def join(self, channel: str, user: str | int, info: object = None, **more: Any) -> None:
@@ -63,9 +63,9 @@ def _texts(frames: bytes) -> list[bytes]:
     return texts
 
 
-def edge_of(node: FakeNode, *apps: App) -> Edge:
+def edge_of(node: FakeNode, *apps: App) -> PusherService:
     """The edge of a node whose cluster has finished its upgrades."""
     node.finish_upgrade()
-    edge = Edge(node.registry, 7)
-    edge.configure(apps or [APP])
-    return edge
+    pusher = PusherService(node.registry, 7)
+    pusher.configure(apps or [APP])
+    return pusher

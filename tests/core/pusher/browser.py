@@ -8,7 +8,7 @@ import msgspec
 
 from riverbus.commands import Publish
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Join, Said
 from riverbus.wire.pusher.encoder import PusherEncoder
@@ -18,28 +18,28 @@ APP = App(id="1", key="key", secret="secret", prefix=b"1:")
 SUCCEEDED = "pusher_internal:subscription_succeeded"
 
 
-def edge_of(node: FakeNode, *apps: App) -> Edge:
-    edge = Edge(node.registry, id(node))  # no two nodes have the same
-    edge.configure(apps or (APP,))
-    return edge
+def edge_of(node: FakeNode, *apps: App) -> PusherService:
+    pusher = PusherService(node.registry, id(node))  # no two nodes have the same
+    pusher.configure(apps or (APP,))
+    return pusher
 
 
 class Browser:
     """`heard` has the events of its channels: name and data. `connect` makes a new connection, perhaps elsewhere."""
 
-    def __init__(self, edge: Edge, app: App = APP) -> None:
+    def __init__(self, pusher: PusherService, app: App = APP) -> None:
         self.app = app
         self.encoders = PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True)
         self.last: dict[str, str] = {}  # by channel: the id of its newest event
         self.sockets: tuple[str, ...] = ()
         self.heard: list[tuple[str, Any]] = []
         self.ping_frames = 0
-        self.connect(edge)
+        self.connect(pusher)
 
-    def connect(self, edge: Edge) -> None:
-        self.edge = edge
+    def connect(self, pusher: PusherService) -> None:
+        self.pusher = pusher
         self.output = FakeOutput()
-        self.session = edge.open(self.output, self.encoders, self.app, "test")
+        self.session = pusher.open(self.output, self.encoders, self.app, "test")
 
     def say(self, *said: Said) -> None:
         self.session.handle(said)

@@ -27,8 +27,8 @@ def errors(page: Browser) -> list[int]:
 def test_the_others_in_the_channel_get_it_on_all_nodes_and_history_does_not(make_node) -> None:
     here, there = make_node(), make_node()
     here.peers.append(there)
-    edge = edge_of(here)
-    ann, bob, cas = Browser(edge), Browser(edge), Browser(edge_of(there))
+    pusher = edge_of(here)
+    ann, bob, cas = Browser(pusher), Browser(pusher), Browser(edge_of(there))
     for page in (ann, bob, cas):
         page.subscribe("private-room", since=0)
     ann.say(event("private-room"))
@@ -45,15 +45,15 @@ def test_the_others_in_the_channel_get_it_on_all_nodes_and_history_does_not(make
         event("news"),
         event("private-encrypted-room"),
         event("private-other"),
-        event("private-room", "client-" + "x" * limits.PAGE_EVENT_LENGTH_MAX),
-        event("private-room", data=b'"' + b"x" * limits.PAGE_EVENT_BYTES_MAX + b'"'),
+        event("private-room", "client-" + "x" * limits.WEB_EVENT_LENGTH_MAX),
+        event("private-room", data=b'"' + b"x" * limits.WEB_EVENT_BYTES_MAX + b'"'),
     ],
     ids=["public", "encrypted", "not subscribed", "long name", "much data"],
 )
 def test_some_are_refused_and_the_page_goes_on(make_node, refused: ClientEvent) -> None:
     node = make_node()
-    edge = edge_of(node)
-    ann, bob = Browser(edge), Browser(edge)
+    pusher = edge_of(node)
+    ann, bob = Browser(pusher), Browser(pusher)
     for page in (ann, bob):
         page.subscribe("news", "private-encrypted-room", "private-room")
     ann.say(refused)
@@ -71,7 +71,7 @@ def test_a_page_may_send_some_a_second(make_node) -> None:
     page.subscribe("private-room")
     for seconds in (0.0, 1.0):
         node.now += seconds
-        page.say(*[event("private-room")] * (limits.PAGE_EVENTS_PER_SECOND + 2))
+        page.say(*[event("private-room")] * (limits.WEB_EVENTS_PER_SECOND + 2))
         node.settle()
         assert errors(page) == [4301, 4301]
 
@@ -79,9 +79,9 @@ def test_a_page_may_send_some_a_second(make_node) -> None:
 def test_the_others_in_a_presence_channel_learn_who_sent_it_as_his_backend_signed_it(make_node) -> None:
     """Pages compare it with the ids of the members, of which some are numbers."""
     node = make_node()
-    edge = attending.edge_of(node)
+    pusher = attending.edge_of(node)
     for user in (7, "7up"):
-        sender, other = attending.Page(edge), attending.Page(edge)
+        sender, other = attending.Page(pusher), attending.Page(pusher)
         for page, member in ((sender, user), (other, "bob")):
             page.join("presence-room", member)
         node.settle()
@@ -122,8 +122,8 @@ HOOKED = msgspec.structs.replace(APP, webhooks=(WEBHOOK,), client_events_per_sec
 
 def two_pages(node: FakeNode, channel: str) -> tuple[Browser, Browser]:
     """Both are subscribed, in an app with a webhook."""
-    edge = attending.edge_of(node, HOOKED)
-    ann, bob = Browser(edge, HOOKED), Browser(edge, HOOKED)
+    pusher = attending.edge_of(node, HOOKED)
+    ann, bob = Browser(pusher, HOOKED), Browser(pusher, HOOKED)
     for page in (ann, bob):
         page.subscribe(channel)
     node.settle()

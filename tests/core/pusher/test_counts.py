@@ -20,8 +20,8 @@ def counts(page: Page) -> list[int]:
 def test_pages_are_told_the_count_of_all_nodes_when_it_changes(make_node) -> None:
     node, other = make_node(), make_node()
     node.peers = [other]
-    edge, there = edge_of(node), edge_of(other)
-    page, plain = Page(edge, COUNTED), Page(edge)
+    pusher, there = edge_of(node), edge_of(other)
+    page, plain = Page(pusher, COUNTED), Page(pusher)
     page.join("chat", "ann")
     plain.join("other", "ann")
 
@@ -47,8 +47,8 @@ def test_pages_are_told_the_count_of_all_nodes_when_it_changes(make_node) -> Non
 
 def test_a_page_that_takes_the_place_of_another_is_told_the_count(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    old, new = Page(edge, COUNTED), Page(edge, COUNTED)
+    pusher = edge_of(node)
+    old, new = Page(pusher, COUNTED), Page(pusher, COUNTED)
     old.join("chat", "ann")
     node.advance(1.0)
     old.session.on_closed()
@@ -60,8 +60,8 @@ def test_a_page_that_takes_the_place_of_another_is_told_the_count(make_node) -> 
 
 def test_a_large_channel_is_told_less_often(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    pages = [Page(edge, COUNTED) for _ in range(120)]
+    pusher = edge_of(node)
+    pages = [Page(pusher, COUNTED) for _ in range(120)]
     told = []
     for page in pages:
         page.join("chat", "ann")
@@ -76,11 +76,11 @@ def test_the_leader_tells_webhooks_of_new_counts_also_when_it_has_no_page(make_n
     node, other = make_node(), make_node()
     node.peers = [other]
     hooked = msgspec.structs.replace(COUNTED, webhooks=(Webhook(url="https://a.example", events=("subscription_*",)),))
-    edge, there = edge_of(node, hooked), edge_of(other, COUNTED)
-    page, remote = Page(edge, hooked), Page(there, COUNTED)
+    pusher, there = edge_of(node, hooked), edge_of(other, COUNTED)
+    page, remote = Page(pusher, hooked), Page(there, COUNTED)
     page.join("chat", "ann")
     remote.join("chat", "bob")
-    Page(edge, hooked).join("presence-chat", "ann")
+    Page(pusher, hooked).join("presence-chat", "ann")
 
     def told() -> list[tuple[bytes, bytes]]:
         for _ in range(2):
@@ -103,12 +103,12 @@ def test_the_leader_tells_webhooks_of_new_counts_also_when_it_has_no_page(make_n
 def test_channels_that_a_stranger_joins_and_leaves_do_not_pile_up(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "COUNTED_CHANNELS_MAX", 8)
     node = make_node()
-    edge = edge_of(node)
-    page, stranger = Page(edge, COUNTED), Page(edge, COUNTED)
+    pusher = edge_of(node)
+    page, stranger = Page(pusher, COUNTED), Page(pusher, COUNTED)
     page.join("chat", "ann")
     for at in range(100):
         stranger.session.handle([Join(f"news-{at}"), Quit(f"news-{at}")])
-    assert len(edge.counts._told) <= 8
+    assert len(pusher.counts._told) <= 8
     node.advance(1.0)
     node.settle()
     assert counts(page) == [1]

@@ -15,7 +15,7 @@ from riverbus import limits
 from riverbus.commands import Publish
 from riverbus.core.model.counters import HOOK_REFUSED
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.core.state import hook_queue
 from riverbus.limits import HOOKS_AT_ONCE
 from riverbus.messages import Kind
@@ -54,11 +54,11 @@ def node(make_node) -> FakeNode:
     return make_node()
 
 
-def edge_with(node: FakeNode, *webhooks: Webhook) -> tuple[Edge, FakePoster, App]:
+def edge_with(node: FakeNode, *webhooks: Webhook) -> tuple[PusherService, FakePoster, App]:
     app = msgspec.structs.replace(APP, webhooks=webhooks)
-    edge = edge_of(node, app)
-    poster = edge.hooks.poster = FakePoster()
-    return edge, poster, app
+    pusher = edge_of(node, app)
+    poster = pusher.hooks.poster = FakePoster()
+    return pusher, poster, app
 
 
 def waiting(node: FakeNode) -> int:
@@ -77,8 +77,8 @@ def settle_all(node: FakeNode, poster: FakePoster) -> list[dict[str, Any]]:
 
 
 def test_a_webhook_gets_a_signed_request_for_each_event(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL))
-    page = Page(edge, app)
+    pusher, poster, app = edge_with(node, Webhook(url=URL))
+    page = Page(pusher, app)
     page.join("presence-room", 7)
     node.settle()
     [(url, headers, body)] = poster.requests
@@ -102,9 +102,9 @@ def test_a_webhook_gets_a_signed_request_for_each_event(node: FakeNode) -> None:
 
 
 def test_while_a_secret_is_changed_a_refused_hook_comes_again_with_the_other_signature(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL))
-    edge.configure([msgspec.structs.replace(app, secret="new", old_secret="old")])
-    Page(edge, edge.apps[app.key]).join_as("lobby", None)
+    pusher, poster, app = edge_with(node, Webhook(url=URL))
+    pusher.configure([msgspec.structs.replace(app, secret="new", old_secret="old")])
+    Page(pusher, pusher.apps[app.key]).join_as("lobby", None)
     node.settle()
     for pause_s in (1, 2, 4):
         poster.answer(is_taken=False)
@@ -116,8 +116,8 @@ def test_while_a_secret_is_changed_a_refused_hook_comes_again_with_the_other_sig
 
 
 def test_a_webhook_gets_only_what_it_asks_for(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL, events=("channel_*",), channels="chat*"))
-    page = Page(edge, app)
+    pusher, poster, app = edge_with(node, Webhook(url=URL, events=("channel_*",), channels="chat*"))
+    page = Page(pusher, app)
     for channel in ("chat", "other", "presence-chat"):
         page.join(channel, "ann")
     assert [event["channel"] for event in settle_all(node, poster)] == ["chat"]
@@ -125,15 +125,15 @@ def test_a_webhook_gets_only_what_it_asks_for(node: FakeNode) -> None:
 
 
 def test_a_reload_repeats_nothing_to_webhooks_that_stay_and_new_ones_get_what_waits(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL), Webhook(url="https://wrong.example"))
-    Page(edge, app).join_as("lobby", None)
+    pusher, poster, app = edge_with(node, Webhook(url=URL), Webhook(url="https://wrong.example"))
+    Page(pusher, app).join_as("lobby", None)
     node.settle()
     assert [url for url, _, _ in poster.requests] == [URL, "https://wrong.example"]
     poster.requests.clear()
-    edge.configure([msgspec.structs.replace(app, data_max=5)])
+    pusher.configure([msgspec.structs.replace(app, data_max=5)])
     node.advance(2)
     assert poster.requests == []
-    edge.configure([msgspec.structs.replace(app, webhooks=(Webhook(url=URL), Webhook(url=OTHER)))])
+    pusher.configure([msgspec.structs.replace(app, webhooks=(Webhook(url=URL), Webhook(url=OTHER)))])
     node.advance(2)
     assert [url for url, _, _ in poster.requests] == [OTHER]
     poster.answer()
@@ -144,13 +144,13 @@ def test_a_reload_repeats_nothing_to_webhooks_that_stay_and_new_ones_get_what_wa
 
 
 def test_a_webhook_that_is_added_later_knows_of_the_pages_that_are_there(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node)
-    early = Page(edge, app)
+    pusher, poster, app = edge_with(node)
+    early = Page(pusher, app)
     early.join_as("lobby", None)
     node.settle()
-    edge.configure([msgspec.structs.replace(app, webhooks=(Webhook(url=URL),))])
+    pusher.configure([msgspec.structs.replace(app, webhooks=(Webhook(url=URL),))])
     assert settle_all(node, poster) == [{"name": "channel_occupied", "channel": "lobby"}]
-    late = Page(edge, edge.apps[app.key])
+    late = Page(pusher, pusher.apps[app.key])
     late.join_as("lobby", None)
     late.quit("lobby")
     assert settle_all(node, poster) == []
@@ -159,8 +159,8 @@ def test_a_webhook_that_is_added_later_knows_of_the_pages_that_are_there(node: F
 
 
 def test_hooks_of_a_channel_come_in_order_and_a_refused_one_holds_up_only_its_channel(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL, events=("member_*",)))
-    pages = [Page(edge, app) for _ in range(3)]
+    pusher, poster, app = edge_with(node, Webhook(url=URL, events=("member_*",)))
+    pages = [Page(pusher, app) for _ in range(3)]
     for page, user in zip(pages, "abc", strict=True):
         page.join("presence-one", user)
     node.settle()
@@ -178,8 +178,8 @@ def test_hooks_of_a_channel_come_in_order_and_a_refused_one_holds_up_only_its_ch
 
 
 def test_hooks_that_are_ready_share_a_request_and_refused_ones_come_alone(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL, events=("member_*",), batch=5))
-    pages = [Page(edge, app) for _ in range(9)]
+    pusher, poster, app = edge_with(node, Webhook(url=URL, events=("member_*",), batch=5))
+    pages = [Page(pusher, app) for _ in range(9)]
     for at, page in enumerate(pages):
         page.join(f"presence-{at % 3}", f"user-{at}")
     node.settle()
@@ -202,26 +202,26 @@ def test_hooks_that_are_ready_share_a_request_and_refused_ones_come_alone(node: 
 
 
 def test_a_cache_channel_without_an_event_is_told_once_in_some_seconds(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL, events=("cache_miss",)))
+    pusher, poster, app = edge_with(node, Webhook(url=URL, events=("cache_miss",)))
     for _ in range(3):
-        Page(edge, app).join("cache-news", "ann")
+        Page(pusher, app).join("cache-news", "ann")
     assert settle_all(node, poster) == [{"name": "cache_miss", "channel": "cache-news"}]
     node.advance(10.0)
     node.settle()
-    Page(edge, app).join("presence-cache-news", "ann")
-    Page(edge, app).join("cache-news", "ann")
+    Page(pusher, app).join("presence-cache-news", "ann")
+    Page(pusher, app).join("cache-news", "ann")
     assert len(settle_all(node, poster)) == 2
     submit_one(node, None, Publish(b"1:cache-news", Kind.PUBLISH, [b"1"]))
     node.advance(10.0)
     node.settle()
-    Page(edge, app).join("cache-news", "ann")
+    Page(pusher, app).join("cache-news", "ann")
     assert settle_all(node, poster) == []
 
 
 def test_a_hook_that_nobody_takes_is_given_up_in_time(node: FakeNode) -> None:
     secret = "https://ann:secret@a.example/hook?key=secret"
-    edge, poster, app = edge_with(node, Webhook(url=secret, retry_s=10.0), Webhook(url=OTHER))
-    Page(edge, app).join("chat", "ann")
+    pusher, poster, app = edge_with(node, Webhook(url=secret, retry_s=10.0), Webhook(url=OTHER))
+    Page(pusher, app).join("chat", "ann")
     node.settle()
     for _ in range(40):
         for (url, _, _), done in zip(poster.requests, poster.waiting, strict=True):
@@ -236,8 +236,8 @@ def test_a_hook_that_nobody_takes_is_given_up_in_time(node: FakeNode) -> None:
 
 def test_hooks_for_which_the_log_has_no_room_are_counted(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hook_queue, "HOOKS_MAX", 3)
-    edge, poster, app = edge_with(node, Webhook(url=URL))
-    page = Page(edge, app)
+    pusher, poster, app = edge_with(node, Webhook(url=URL))
+    page = Page(pusher, app)
     for _ in range(5):
         page.join("chat", "ann")
         node.settle()
@@ -248,9 +248,9 @@ def test_hooks_for_which_the_log_has_no_room_are_counted(node: FakeNode, monkeyp
 
 
 def test_a_new_leader_posts_what_the_log_has(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL))
+    pusher, poster, app = edge_with(node, Webhook(url=URL))
     node.is_leader = False
-    Page(edge, app).join("chat", "ann")
+    Page(pusher, app).join("chat", "ann")
     node.settle()
     node.advance(1.0)
     assert poster.take() == []
@@ -269,8 +269,8 @@ def test_a_new_leader_posts_what_the_log_has(node: FakeNode) -> None:
 
 
 def test_a_webhook_gets_a_bounded_number_of_requests_at_once_and_one_while_it_fails(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL))
-    page = Page(edge, app)
+    pusher, poster, app = edge_with(node, Webhook(url=URL))
+    page = Page(pusher, app)
     for number in range(40):
         page.join(f"chat-{number}", "ann")
     node.settle()
@@ -282,8 +282,8 @@ def test_a_webhook_gets_a_bounded_number_of_requests_at_once_and_one_while_it_fa
 
 
 def test_channels_for_which_a_webhook_hangs_hold_up_no_others(node: FakeNode) -> None:
-    edge, poster, app = edge_with(node, Webhook(url=URL, retry_s=300.0))
-    page = Page(edge, app)
+    pusher, poster, app = edge_with(node, Webhook(url=URL, retry_s=300.0))
+    page = Page(pusher, app)
     for number in range(20):
         page.join(f"hangs-{number}", "ann")
     hung: list[tuple[float, Callable[[bool], None]]] = []
@@ -321,8 +321,8 @@ STEPS = st.one_of(
 @given(st.sampled_from(SHAPES), st.lists(STEPS, max_size=60), st.integers(1, 4))
 def test_whatever_a_webhook_answers_it_gets_each_hook_in_order(shape, steps: list[tuple[str, int]], batch: int) -> None:
     node = FakeNode(None, *shape)
-    edge, poster, app = edge_with(node, Webhook(url=URL, events=("channel_*",), batch=batch))
-    page = Page(edge, app)
+    pusher, poster, app = edge_with(node, Webhook(url=URL, events=("channel_*",), batch=batch))
+    page = Page(pusher, app)
     inside: set[int] = set()
     made: dict[str, list[str]] = {}
     with pytest.MonkeyPatch.context() as patched:

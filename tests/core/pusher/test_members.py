@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus import limits
-from riverbus.commands import Attend, Attendee, Publish
+from riverbus.commands import PresenceMember, PresenceUpdate, Publish
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.member_info import read_member
 from riverbus.core.pusher.members import ADDED, REMOVED, members_of
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.core.state import presence
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown
 from tests.core.fakes import FakeNode
@@ -33,12 +33,12 @@ def node(make_node) -> FakeNode:
 
 
 @pytest.fixture
-def edge(node: FakeNode) -> Edge:
+def pusher(node: FakeNode) -> PusherService:
     return edge_of(node)
 
 
-def joined(node: FakeNode, edge: Edge, user: str | int, info: object = None) -> Page:
-    page = Page(edge)
+def joined(node: FakeNode, pusher: PusherService, user: str | int, info: object = None) -> Page:
+    page = Page(pusher)
     page.join(ROOM, user, info)
     node.settle()
     return page
@@ -49,16 +49,16 @@ def hang_up(node: FakeNode, page: Page) -> None:
     node.settle()
 
 
-def write(node: FakeNode, noun: Attend) -> None:
+def write(node: FakeNode, noun: PresenceUpdate) -> None:
     """As another node would."""
     submit_one(node, node.shard_of(CHANNEL), noun)
     node.settle()
 
 
-def test_a_page_gets_the_list_and_then_the_changes(node: FakeNode, edge: Edge) -> None:
-    ann = joined(node, edge, 7, {"name": "Ann"})
+def test_a_page_gets_the_list_and_then_the_changes(node: FakeNode, pusher: PusherService) -> None:
+    ann = joined(node, pusher, 7, {"name": "Ann"})
     assert ann.take() == [(LISTED, {"presence": {"ids": [7], "hash": {"7": {"name": "Ann"}}, "count": 1}})]
-    bob = joined(node, edge, "bob", 'b",user_info":{}')
+    bob = joined(node, pusher, "bob", 'b",user_info":{}')
     everybody = {"7": {"name": "Ann"}, "bob": 'b",user_info":{}'}
     assert bob.take() == [(LISTED, {"presence": {"ids": [7, "bob"], "hash": everybody, "count": 2}})]
     assert ann.take() == [(ADDED, {"user_id": "bob", "user_info": 'b",user_info":{}'})]
@@ -69,8 +69,8 @@ def test_a_page_gets_the_list_and_then_the_changes(node: FakeNode, edge: Edge) -
     assert ann.take() == []
 
 
-def test_a_page_is_subscribed_only_when_the_log_has_its_member(node: FakeNode, edge: Edge) -> None:
-    page = Page(edge)
+def test_a_page_is_subscribed_only_when_the_log_has_its_member(node: FakeNode, pusher: PusherService) -> None:
+    page = Page(pusher)
     page.join(ROOM, "ann")
     page.join(ROOM, "ann")
     node.fire_timers()
@@ -82,14 +82,14 @@ def test_a_page_is_subscribed_only_when_the_log_has_its_member(node: FakeNode, e
     assert [event for event, _ in page.take()] == [LISTED, LISTED]
 
 
-def test_nobody_notices_a_second_page_or_a_reload(node: FakeNode, edge: Edge) -> None:
-    ann, bob = joined(node, edge, "ann"), joined(node, edge, "bob")
-    second = joined(node, edge, "bob")
+def test_nobody_notices_a_second_page_or_a_reload(node: FakeNode, pusher: PusherService) -> None:
+    ann, bob = joined(node, pusher, "ann"), joined(node, pusher, "bob")
+    second = joined(node, pusher, "bob")
     hang_up(node, second)
     hang_up(node, bob)
     ann.take()
     node.advance(APP.grace_s - 0.1)
-    bob = joined(node, edge, "bob")
+    bob = joined(node, pusher, "bob")
     node.advance(APP.grace_s)
     node.settle()
     assert ann.take() == []
@@ -100,8 +100,8 @@ def test_nobody_notices_a_second_page_or_a_reload(node: FakeNode, edge: Edge) ->
     assert members_of(node, CHANNEL) == ["ann"]
 
 
-def test_a_page_that_leaves_does_not_end_the_grace_of_one_that_reloads(node: FakeNode, edge: Edge) -> None:
-    ann, bob, other = joined(node, edge, "ann"), joined(node, edge, "bob"), joined(node, edge, "bob")
+def test_a_page_that_leaves_does_not_end_the_grace_of_one_that_reloads(node: FakeNode, pusher: PusherService) -> None:
+    ann, bob, other = joined(node, pusher, "ann"), joined(node, pusher, "bob"), joined(node, pusher, "bob")
     ann.take()
     hang_up(node, bob)
     other.quit(ROOM)
@@ -112,9 +112,9 @@ def test_a_page_that_leaves_does_not_end_the_grace_of_one_that_reloads(node: Fak
     assert ann.take() == [(REMOVED, {"user_id": "bob"})]
 
 
-def test_who_leaves_before_the_log_knows_leaves_nothing_there(node: FakeNode, edge: Edge) -> None:
+def test_who_leaves_before_the_log_knows_leaves_nothing_there(node: FakeNode, pusher: PusherService) -> None:
     for has_hung_up in (False, True):
-        page = Page(edge)
+        page = Page(pusher)
         page.join(ROOM, "ann")
         node.fire_timers()
         if has_hung_up:
@@ -133,8 +133,8 @@ def test_pages_of_all_shards_together_are_subscribed_over_several_turns(
 ) -> None:
     monkeypatch.setattr(limits, "QUANTUM_US", 2 * 80)
     node = make_node(shards=4)
-    edge = edge_of(node)
-    pages = [Page(edge) for _ in range(40)]
+    pusher = edge_of(node)
+    pages = [Page(pusher) for _ in range(40)]
     for number, page in enumerate(pages):
         page.join(f"presence-{number}", "ann")
     counts: list[int] = []
@@ -146,10 +146,10 @@ def test_pages_of_all_shards_together_are_subscribed_over_several_turns(
     assert max(counts) == 4  # a quantum at once, and one in the run queue
 
 
-def test_members_and_messages_share_one_order(node: FakeNode, edge: Edge) -> None:
-    ann = joined(node, edge, "ann")
+def test_members_and_messages_share_one_order(node: FakeNode, pusher: PusherService) -> None:
+    ann = joined(node, pusher, "ann")
     ann.take()
-    bob = Page(edge)
+    bob = Page(pusher)
     bob.join(ROOM, "bob")
     node.fire_timers()
     submit_one(node, None, Publish(CHANNEL, Kind.PUBLISH, [b'"behind bob"']))
@@ -157,13 +157,13 @@ def test_members_and_messages_share_one_order(node: FakeNode, edge: Edge) -> Non
     assert [event for event, _ in ann.take()] == [ADDED, "message"]
 
 
-def test_a_slow_page_gets_the_list_of_now_instead_of_changes(node: FakeNode, edge: Edge) -> None:
-    ann = joined(node, edge, "ann")
+def test_a_slow_page_gets_the_list_of_now_instead_of_changes(node: FakeNode, pusher: PusherService) -> None:
+    ann = joined(node, pusher, "ann")
     ann.take()
     ann.session.on_blocked()
-    bob = joined(node, edge, "bob")
+    bob = joined(node, pusher, "bob")
     bob.quit(ROOM)
-    joined(node, edge, "cleo")
+    joined(node, pusher, "cleo")
     assert ann.take() == []
     ann.session.on_writable()
     node.settle()
@@ -171,18 +171,18 @@ def test_a_slow_page_gets_the_list_of_now_instead_of_changes(node: FakeNode, edg
     assert (event, data["presence"]["ids"]) == (LISTED, ["ann", "cleo"])
 
 
-def test_a_node_that_was_taken_for_dead_says_its_members_again(node: FakeNode, edge: Edge) -> None:
-    ann, bob = joined(node, edge, "ann"), joined(node, edge, "bob")
+def test_a_node_that_was_taken_for_dead_says_its_members_again(node: FakeNode, pusher: PusherService) -> None:
+    ann, bob = joined(node, pusher, "ann"), joined(node, pusher, "bob")
     ann.take()
     bob.take()
-    write(node, Attend(7, gone=((CHANNEL, b"ann"), (CHANNEL, b"bob"))))
+    write(node, PresenceUpdate(7, gone=((CHANNEL, b"ann"), (CHANNEL, b"bob"))))
     assert ann.take() == [(REMOVED, {"user_id": "bob"}), (ADDED, {"user_id": "bob", "user_info": None})]
     assert bob.take() == [(REMOVED, {"user_id": "ann"}), (ADDED, {"user_id": "ann", "user_info": None})]
 
 
-def test_what_comes_into_force_late_is_put_right(node: FakeNode, edge: Edge) -> None:
+def test_what_comes_into_force_late_is_put_right(node: FakeNode, pusher: PusherService) -> None:
     """The outcome of a write may be unknown: then it can be in the log, and be applied long after."""
-    ann, page = joined(node, edge, "ann"), Page(edge)
+    ann, page = joined(node, pusher, "ann"), Page(pusher)
     ann.take()
     node.refusal = OutcomeUnknown("no answer")
     page.join(ROOM, "bob")
@@ -192,13 +192,15 @@ def test_what_comes_into_force_late_is_put_right(node: FakeNode, edge: Edge) -> 
     node.refusal = None
     node.advance(0.3)
     node.settle()
-    write(node, Attend(7, (Attendee(CHANNEL, *read_member('{"user_id":"bob"}')),)))
+    write(node, PresenceUpdate(7, (PresenceMember(CHANNEL, *read_member('{"user_id":"bob"}')),)))
     assert [event for event, _ in ann.take()] == [ADDED, REMOVED]
     assert members_of(node, CHANNEL) == ["ann"]
 
 
-def test_a_page_that_comes_back_while_its_end_is_in_doubt_waits_until_that_is_known(node: FakeNode, edge: Edge) -> None:
-    ann, bob = joined(node, edge, "ann"), joined(node, edge, "bob")
+def test_a_page_that_comes_back_while_its_end_is_in_doubt_waits_until_that_is_known(
+    node: FakeNode, pusher: PusherService
+) -> None:
+    ann, bob = joined(node, pusher, "ann"), joined(node, pusher, "bob")
     ann.take()
     node.refusal = OutcomeUnknown("no answer")
     bob.quit(ROOM)
@@ -207,7 +209,9 @@ def test_a_page_that_comes_back_while_its_end_is_in_doubt_waits_until_that_is_kn
     node.refusal = None
     bob.take()
     bob.join(ROOM, "bob")
-    submit_one(node, node.shard_of(CHANNEL), Attend(7, gone=((CHANNEL, b"bob"),)))  # it was in the log after all
+    submit_one(
+        node, node.shard_of(CHANNEL), PresenceUpdate(7, gone=((CHANNEL, b"bob"),))
+    )  # it was in the log after all
     node.advance(0.3)
     node.advance(0.3)
     assert bob.take() == []
@@ -217,8 +221,10 @@ def test_a_page_that_comes_back_while_its_end_is_in_doubt_waits_until_that_is_kn
     assert (event, data["presence"]["ids"]) == (LISTED, ["ann", "bob"])
 
 
-def test_after_a_snapshot_from_another_node_pages_get_the_list_again(make_node, node: FakeNode, edge: Edge) -> None:
-    ann = joined(node, edge, "ann")
+def test_after_a_snapshot_from_another_node_pages_get_the_list_again(
+    make_node, node: FakeNode, pusher: PusherService
+) -> None:
+    ann = joined(node, pusher, "ann")
     ann.take()
     shard, other = node.shard_of(CHANNEL), make_node()
     edge_of(other)
@@ -229,11 +235,11 @@ def test_after_a_snapshot_from_another_node_pages_get_the_list_again(make_node, 
     assert members_of(node, CHANNEL) == ["ann"]
 
 
-def test_without_a_majority_pages_are_sent_elsewhere(node: FakeNode, edge: Edge) -> None:
-    page = Page(edge)
+def test_without_a_majority_pages_are_sent_elsewhere(node: FakeNode, pusher: PusherService) -> None:
+    page = Page(pusher)
     node.refusal = NotAccepted("no leader")
     page.join(ROOM, "ann")
-    for _ in range(int(limits.PAGE_JOIN_S)):
+    for _ in range(int(limits.WEB_JOIN_S)):
         assert page.take() == []
         node.advance(1.0)
     node.advance(0.5)
@@ -243,37 +249,37 @@ def test_without_a_majority_pages_are_sent_elsewhere(node: FakeNode, edge: Edge)
 @oldest_level
 def test_nothing_is_written_that_a_node_of_the_release_before_could_not_read(make_node) -> None:
     node = make_node()
-    edge, entries = Edge(node.registry, 7), node.applied_entries
-    edge.configure([APP])
-    page = joined(node, edge, "ann")
+    pusher, entries = PusherService(node.registry, 7), node.applied_entries
+    pusher.configure([APP])
+    page = joined(node, pusher, "ann")
     node.advance(1.0)
     assert node.applied_entries == entries
     assert page.take() == []
     edge_of(node)  # the upgrade is finished
-    node.registry.applied.pages = edge
+    node.registry.applied.pages = pusher
     node.advance(1.0)
     node.settle()
     assert [event for event, _ in page.take()] == [LISTED]
 
 
 def test_a_full_channel_or_cluster_takes_no_further_member(
-    node: FakeNode, edge: Edge, monkeypatch: pytest.MonkeyPatch
+    node: FakeNode, pusher: PusherService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    small = Page(edge, SMALL)
+    small = Page(pusher, SMALL)
     small.join(ROOM, "ann")
     node.settle()
     assert [event for event, _ in small.take()] == [LISTED]
     for app in (SMALL, APP):
-        page = Page(edge, app)
+        page = Page(pusher, app)
         page.join(ROOM, "bob")
         node.settle()
         [(_, data)] = page.take()
         assert (data["type"], data["status"]) == ("LimitReached", 413)
         assert node.registry.counters.dropped["members_full"] == (1 if app is SMALL else 2)
-        monkeypatch.setattr(presence, "ATTENDEES_MAX", 1)
-    online = Page(edge)  # nobody waits for this one
-    edge.presence.hold(online.session, b"1:#server-to-user-x", b"")
-    again = Page(edge, SMALL)
+        monkeypatch.setattr(presence, "PRESENCE_MEMBERS_MAX", 1)
+    online = Page(pusher)  # nobody waits for this one
+    pusher.presence.hold(online.session, b"1:#server-to-user-x", b"")
+    again = Page(pusher, SMALL)
     again.join(ROOM, "ann")
     node.settle()
     assert [event for event, _ in again.take()] == [LISTED]
@@ -281,8 +287,8 @@ def test_a_full_channel_or_cluster_takes_no_further_member(
 
 def test_of_members_who_come_at_the_same_time_only_as_many_get_in_as_may(node: FakeNode) -> None:
     few = msgspec.structs.replace(APP, members_max=3)
-    edge = edge_of(node, few)
-    pages = [Page(edge, few) for _ in range(8)]
+    pusher = edge_of(node, few)
+    pages = [Page(pusher, few) for _ in range(8)]
     for at, page in enumerate(pages):
         page.join(ROOM, f"user-{at // 2}")  # each has two pages
     for _ in range(3):
@@ -299,20 +305,22 @@ _UNSOUND = (
 
 
 @pytest.mark.parametrize("channel_data", _UNSOUND, ids=lambda data: str(data)[:30])
-def test_a_member_without_a_sound_id_is_refused(node: FakeNode, edge: Edge, channel_data: str | None) -> None:
-    page = Page(edge)
+def test_a_member_without_a_sound_id_is_refused(
+    node: FakeNode, pusher: PusherService, channel_data: str | None
+) -> None:
+    page = Page(pusher)
     page.join_as(ROOM, channel_data)
     node.settle()
     assert [(event, data["type"]) for event, data in page.take()] == [("pusher:subscription_error", "AuthError")]
     assert members_of(node, CHANNEL) == []
 
 
-def test_the_signature_covers_who_the_member_is(node: FakeNode, edge: Edge) -> None:
-    page = Page(edge)
+def test_the_signature_covers_who_the_member_is(node: FakeNode, pusher: PusherService) -> None:
+    page = Page(pusher)
     page.join(ROOM, "ann")
     node.settle()
-    wanted = [Attendee(CHANNEL, *read_member('{"user_id":"ann","user_info":null}'))]
-    members = node.machine(CHANNEL).keyspace.attendance.members(CHANNEL)
+    wanted = [PresenceMember(CHANNEL, *read_member('{"user_id":"ann","user_info":null}'))]
+    members = node.machine(CHANNEL).keyspace.presence.members(CHANNEL)
     assert [(member, present.info) for member, present in members.items()] == [each[1:3] for each in wanted]
 
 
@@ -322,11 +330,11 @@ _json = st.recursive(
 )
 
 
-def test_whatever_an_app_says_of_a_member_reaches_the_pages_as_it_was(node: FakeNode, edge: Edge) -> None:
+def test_whatever_an_app_says_of_a_member_reaches_the_pages_as_it_was(node: FakeNode, pusher: PusherService) -> None:
     @settings(max_examples=60, deadline=None)
     @given(st.text() | st.integers(), _json, st.booleans())
     def check(user: str | int, info: object, is_ascii: bool) -> None:
-        page = Page(edge)
+        page = Page(pusher)
         page.join_as(ROOM, json.dumps({"user_info": info, "user_id": user}, ensure_ascii=is_ascii))
         node.settle()
         [(event, data)] = page.take()
@@ -346,12 +354,14 @@ def infos(events: list[tuple[str, Any]]) -> list[tuple[str, Any]]:
 
 
 @pytest.mark.parametrize("reloads", [False, True])
-def test_a_user_who_comes_back_at_once_is_seen_as_he_was_signed_last(node: FakeNode, edge: Edge, reloads: bool) -> None:
-    ann, bob = joined(node, edge, "ann"), joined(node, edge, "bob", "old")
+def test_a_user_who_comes_back_at_once_is_seen_as_he_was_signed_last(
+    node: FakeNode, pusher: PusherService, reloads: bool
+) -> None:
+    ann, bob = joined(node, pusher, "ann"), joined(node, pusher, "bob", "old")
     ann.take(), bob.take()
     if reloads:
         hang_up(node, bob)
-        bob = Page(edge)
+        bob = Page(pusher)
     else:
         bob.quit(ROOM)
     bob.join(ROOM, "bob", "new")
@@ -360,10 +370,10 @@ def test_a_user_who_comes_back_at_once_is_seen_as_he_was_signed_last(node: FakeN
     assert infos(bob.take()) == [(LISTED, "new")]
 
 
-def test_a_user_is_seen_as_he_came_and_each_page_sees_itself(node: FakeNode, edge: Edge) -> None:
-    ann, first = joined(node, edge, "ann"), joined(node, edge, "bob", "first")
+def test_a_user_is_seen_as_he_came_and_each_page_sees_itself(node: FakeNode, pusher: PusherService) -> None:
+    ann, first = joined(node, pusher, "ann"), joined(node, pusher, "bob", "first")
     ann.take()
-    second = joined(node, edge, "bob", "second")
+    second = joined(node, pusher, "bob", "second")
     assert infos(second.take()) == [(LISTED, "second")]
     assert ann.take() == []
     first.quit(ROOM)
@@ -371,11 +381,13 @@ def test_a_user_is_seen_as_he_came_and_each_page_sees_itself(node: FakeNode, edg
     assert ann.take() == second.take() == []  # closing a tab is nothing that others see
 
 
-def test_a_user_who_comes_back_at_another_node_is_seen_as_he_was_signed_last(node: FakeNode, edge: Edge) -> None:
-    ann = joined(node, edge, "ann")
-    write(node, Attend(8, (Attendee(CHANNEL, *read_member('{"user_id":"bob","user_info":"old"}')),)))
-    bob = joined(node, edge, "bob", "new")
+def test_a_user_who_comes_back_at_another_node_is_seen_as_he_was_signed_last(
+    node: FakeNode, pusher: PusherService
+) -> None:
+    ann = joined(node, pusher, "ann")
+    write(node, PresenceUpdate(8, (PresenceMember(CHANNEL, *read_member('{"user_id":"bob","user_info":"old"}')),)))
+    bob = joined(node, pusher, "bob", "new")
     assert infos(bob.take()) == [(LISTED, "new")]
     ann.take()
-    write(node, Attend(8, gone=((CHANNEL, b"bob"),)))
+    write(node, PresenceUpdate(8, gone=((CHANNEL, b"bob"),)))
     assert infos(ann.take()) == [(REMOVED, None), (ADDED, "new")]

@@ -82,7 +82,7 @@ def test_a_channel_that_keeps_nothing_gets_its_event_at_once(make_node) -> None:
         (NewEvent("", "x", ["a"]), 400),
         (NewEvent("n" * 201, "x", ["a"]), 400),
         (NewEvent("pusher:error", "x", ["a"]), 400),
-        (NewEvent("news", "é" * (limits.PAGE_EVENT_BYTES_MAX // 2 + 1), ["a"]), 413),
+        (NewEvent("news", "é" * (limits.WEB_EVENT_BYTES_MAX // 2 + 1), ["a"]), 413),
         (NewEvent("news", "x", ["a"], socket_id="1"), 400),
         (NewEvent("news", "x", ["a"], idempotency_key="k" * 257), 400),
     ],

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.limits import PAGE_ALONE_S, PAGE_LEAVE_S
+from riverbus.limits import WEB_ALONE_S, WEB_LEAVE_S
 from riverbus.messages import NotAccepted
 from riverbus.messages.pusher import Pong
 from tests.core.fakes import FakeNode
@@ -17,31 +17,31 @@ def pass_seconds(node: FakeNode, seconds: int) -> None:
 
 def test_pages_leave_a_node_without_a_majority_and_come_back_when_it_has_one(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    pages = [Page(edge) for _ in range(10)]
+    pusher = edge_of(node)
+    pages = [Page(pusher) for _ in range(10)]
     pass_seconds(node, 10)
     node.advance(15.0)  # the whole node was stopped, and knows nothing about the others
     node.settle()
     for page in pages:
         page.session.handle([Pong()])  # or the node would ask them
     node.refusal = NotAccepted("no leader")
-    pass_seconds(node, PAGE_ALONE_S - 1)
-    assert edge.refusal(APP.key) is None
+    pass_seconds(node, WEB_ALONE_S - 1)
+    assert pusher.refusal(APP.key) is None
     assert all(page.take() == [] for page in pages)
     pass_seconds(node, 2)
     assert 0 < sum(page.output.is_closed for page in pages) < 10
     for page in pages:
         if page.output.is_closed:
             page.session.on_closed()
-    for _ in range(PAGE_LEAVE_S):
+    for _ in range(WEB_LEAVE_S):
         pass_seconds(node, 1)
         for page in pages:
             if page.output.is_closed and not page.session.is_closed:
                 page.session.on_closed()
     assert {data["code"] for page in pages for _, data in page.take()} == {4200}
-    assert not edge.sessions
-    assert (refusal := edge.refusal(APP.key)) is not None
+    assert not pusher.sessions
+    assert (refusal := pusher.refusal(APP.key)) is not None
     assert refusal.code == 4100
     node.refusal = None
     pass_seconds(node, 2)
-    assert edge.refusal(APP.key) is None
+    assert pusher.refusal(APP.key) is None

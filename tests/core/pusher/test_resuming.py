@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus import limits
-from riverbus.commands import PageOpen, PagesLost
+from riverbus.commands import WebClientOpen, WebClientsLost
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.messages import NotAccepted
 from riverbus.messages.pusher import Pong, Quit
 from tests.core.fakes import FakeNode, FakeOutput
@@ -23,14 +23,14 @@ from tests.core.shapes import oldest_level
 class Named(Browser):
     """As pusher-js: it subscribes when it is greeted, and answers pings."""
 
-    def __init__(self, edge: Edge, *channels: str, name: str = "x7k2") -> None:
+    def __init__(self, pusher: PusherService, *channels: str, name: str = "x7k2") -> None:
         self.channels = channels
         self.name = name
-        super().__init__(edge)
+        super().__init__(pusher)
 
-    def connect(self, edge: Edge) -> None:
-        self.edge, self.output = edge, FakeOutput()
-        self.session = edge.open(self.output, self.encoders, self.app, "test", page=self.name)
+    def connect(self, pusher: PusherService) -> None:
+        self.pusher, self.output = pusher, FakeOutput()
+        self.session = pusher.open(self.output, self.encoders, self.app, "test", page=self.name)
         self.session.greet({})
 
     def read(self) -> list[dict[str, Any]]:
@@ -46,7 +46,7 @@ class Named(Browser):
         """What it has not read is lost."""
         self.output.data.clear()
         self.session.on_closed()
-        self.connect(self.edge)
+        self.connect(self.pusher)
 
 
 def let(node: FakeNode, *pages: Named, seconds: float = 0.0) -> None:
@@ -82,7 +82,7 @@ def test_a_page_that_was_cut_off_goes_on_after_what_it_had(node: FakeNode) -> No
     let(node, page)
     again = heard(page)
     assert "missed" in again
-    assert 0 < len(again) <= 2 * (2 * limits.PAGE_MARK_S + 2) + 1
+    assert 0 < len(again) <= 2 * (2 * limits.WEB_MARK_S + 2) + 1
     page.cut()
     let(node, page)
     assert "missed" in heard(page)
@@ -93,7 +93,7 @@ def test_a_page_in_a_quiet_cluster_is_asked_no_more_often_than_others(node: Fake
     say(node, "news", 1)
     let(node, page, seconds=12)
     heard_at = set()
-    for _ in range(10 * limits.PAGE_SILENT_S):
+    for _ in range(10 * limits.WEB_SILENT_S):
         let(node, page, seconds=1)
         heard_at.add(page.session.heard_at)
     assert len(heard_at) <= 11
@@ -147,7 +147,7 @@ def test_an_earlier_connection_that_comes_late_does_not_keep_the_page_from_its_p
     let(node, page, seconds=3)
     page.cut()
     say(node, "news", "missed")
-    submit_one(node, 0, PageOpen(b"1:x7k2", b"9.9", 8, (2**50,)))
+    submit_one(node, 0, WebClientOpen(b"1:x7k2", b"9.9", 8, (2**50,)))
     let(node, page, seconds=2)
     assert heard(page) == ["missed"]
 
@@ -155,7 +155,7 @@ def test_an_earlier_connection_that_comes_late_does_not_keep_the_page_from_its_p
 def test_pages_of_a_node_that_was_taken_for_dead_are_still_known(node: FakeNode) -> None:
     page = Named(attending.edge_of(node), "news")
     let(node, page, seconds=8)
-    submit_one(node, 0, PagesLost(7, (b"1:x7k2", b"1:nobody")))
+    submit_one(node, 0, WebClientsLost(7, (b"1:x7k2", b"1:nobody")))
     let(node, page, seconds=3)
     pages = node.machines[0].keyspace.pages
     assert (pages.held, pages.away) == ({7: {b"1:x7k2": None}}, {})
@@ -168,18 +168,18 @@ def test_pages_of_a_node_that_was_taken_for_dead_are_still_known(node: FakeNode)
 
 def test_a_page_that_does_not_read_makes_no_other_page_get_more_again(node: FakeNode) -> None:
     """When their node dies, the slow one goes on where it stopped, and the other one some seconds before its end."""
-    edge = attending.edge_of(node)
-    slow, quick = Named(edge, "news", name="slow"), Named(edge, "news", name="quick")
+    pusher = attending.edge_of(node)
+    slow, quick = Named(pusher, "news", name="slow"), Named(pusher, "news", name="quick")
     let(node, slow, quick, seconds=8)
     slow.session.on_blocked()
     for number in range(60):
         say(node, "news", number)
         let(node, quick, seconds=1)
-    submit_one(node, 0, PagesLost(7, (b"1:slow", b"1:quick")))
+    submit_one(node, 0, WebClientsLost(7, (b"1:slow", b"1:quick")))
     node.settle()
     places, now_ms = node.machines[0].keyspace.pages.places, node.machines[0].time_ms
     behind_s = [(now_ms - places[page].mark[0]) / 1000 for page in (b"1:quick", b"1:slow")]
-    assert behind_s[0] <= 2 * limits.PAGE_MARK_S + 2
+    assert behind_s[0] <= 2 * limits.WEB_MARK_S + 2
     assert behind_s[1] >= 60
 
 
@@ -200,16 +200,16 @@ def test_a_slow_page_that_keeps_up_again_is_as_any_other(node: FakeNode) -> None
     assert (pages.held, pages.away) == ({7: {b"1:x7k2": None}}, {})
     page.cut()
     let(node, page)
-    assert 0 < len(heard(page)) <= 2 * limits.PAGE_MARK_S + 2
+    assert 0 < len(heard(page)) <= 2 * limits.WEB_MARK_S + 2
 
 
 @pytest.mark.parametrize("before", ["nothing", "lost", "lagging"])
 def test_the_last_checkpoint_is_retried_and_replaces_earlier_ones_that_failed(node: FakeNode, before: str) -> None:
-    edge = attending.edge_of(node)
-    page = Named(edge, "news")
+    pusher = attending.edge_of(node)
+    page = Named(pusher, "news")
     let(node, page, seconds=8)
     if before == "lost":
-        submit_one(node, 0, PagesLost(7, (b"1:x7k2",)))
+        submit_one(node, 0, WebClientsLost(7, (b"1:x7k2",)))
         node.settle()
     elif before == "lagging":
         page.session.on_blocked()
@@ -217,18 +217,18 @@ def test_the_last_checkpoint_is_retried_and_replaces_earlier_ones_that_failed(no
     let(node, page, seconds=25)
     page.session.on_closed()
     let(node, seconds=3)
-    assert not edge.returns.is_settled
+    assert not pusher.returns.is_settled
     node.refusal = None
     let(node, seconds=3)
-    assert edge.returns.is_settled
+    assert pusher.returns.is_settled
     place = node.machines[0].keyspace.pages.places[b"1:x7k2"]
     assert (place.origin, place.mark, len(place.digests)) == (0, page.session.mark, 1)
 
 
 def test_a_page_is_greeted_when_the_log_knows_it_and_else_sent_elsewhere(node: FakeNode) -> None:
-    edge = attending.edge_of(node)
+    pusher = attending.edge_of(node)
     node.refusal = NotAccepted("no majority")
-    page = Named(edge, "news")
+    page = Named(pusher, "news")
     node.advance(1.0)
     assert page.read() == []
     for _ in range(30):
@@ -237,8 +237,8 @@ def test_a_page_is_greeted_when_the_log_knows_it_and_else_sent_elsewhere(node: F
 
 
 def test_pages_that_come_together_with_one_name_are_all_greeted(node: FakeNode) -> None:
-    edge = attending.edge_of(node)
-    pages = [Named(edge, "news") for _ in range(3)]
+    pusher = attending.edge_of(node)
+    pages = [Named(pusher, "news") for _ in range(3)]
     for _ in range(3):
         node.advance(1.0)
         node.settle()
@@ -247,15 +247,15 @@ def test_pages_that_come_together_with_one_name_are_all_greeted(node: FakeNode) 
 
 @oldest_level
 def test_without_a_name_and_before_the_end_of_an_upgrade_the_log_has_nothing_of_it(node: FakeNode) -> None:
-    old = Edge(node.registry, 1)
+    old = PusherService(node.registry, 1)
     old.configure([attending.APP])
     page = Named(old, "news")
     node.settle()
     assert page.read()[0]["event"] == "pusher:connection_established"
     page.session.on_closed()
-    edge = attending.edge_of(node)
+    pusher = attending.edge_of(node)
     index = node.machines[0].applied_index
-    plain = Browser(edge)
+    plain = Browser(pusher)
     plain.subscribe("news")
     node.end_turn()
     assert [message["event"] for message in plain.read()] == [SUCCEEDED]
@@ -302,7 +302,7 @@ def test_a_page_that_resumes_by_its_name_misses_nothing(steps: list[str]) -> Non
 def test_the_log_keeps_no_ever_longer_list_of_a_page_that_always_comes_back_with_other_channels(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "PAGE_CHANNELS_MAX", 2)
+    monkeypatch.setattr(limits, "WEB_CHANNELS_MAX", 2)
     page = Named(attending.edge_of(node), "news")
     for number in range(10):
         let(node, page)

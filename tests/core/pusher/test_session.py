@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from riverbus import commands, limits
-from riverbus.core.model.counters import PAGE_SILENT
+from riverbus.core.model.counters import WEB_SILENT
 from riverbus.messages.pusher import Failure, Malformed, Ping, Pong
 from riverbus.wire.event_stream import EventStreamEncoder
 from tests.core.fakes import FakeNode, FakeOutput
@@ -26,7 +26,7 @@ def test_a_page_learns_its_socket_id_and_gets_an_answer_to_a_ping(make_node) -> 
     hello, pong, error = page.read()
     assert msgspec.json.decode(hello["data"]) == {
         "socket_id": page.session.socket_id,
-        "activity_timeout": limits.PAGE_ACTIVITY_S,
+        "activity_timeout": limits.WEB_ACTIVITY_S,
         "node": "1",
     }
     assert pong == {"event": "pusher:pong", "data": "{}"}
@@ -35,29 +35,29 @@ def test_a_page_learns_its_socket_id_and_gets_an_answer_to_a_ping(make_node) -> 
 
 def test_a_silent_page_is_asked_and_one_that_does_not_answer_is_sent_away(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    silent, alive = Browser(edge), Browser(edge)
-    pass_time(node, limits.PAGE_SILENT_S + limits.PAGE_LOOK_S)
+    pusher = edge_of(node)
+    silent, alive = Browser(pusher), Browser(pusher)
+    pass_time(node, limits.WEB_SILENT_S + limits.WEB_POLL_S)
     assert [page.read() for page in (silent, alive)] == [[{"event": "pusher:ping", "data": "{}"}]] * 2
-    for _ in range(limits.PAGE_ANSWER_S + limits.PAGE_LOOK_S):
+    for _ in range(limits.WEB_ANSWER_S + limits.WEB_POLL_S):
         alive.say(Pong())
         pass_time(node, 1)
     assert alive.read() == []
     error, end = silent.read()
     assert (error["data"]["code"], end["close"]) == (4201, 4201)
     assert silent.output.is_closed
-    assert node.registry.counters.dropped[PAGE_SILENT] == 1
+    assert node.registry.counters.dropped[WEB_SILENT] == 1
 
 
 def test_no_connection_is_silent_until_a_proxy_cuts_it(make_node) -> None:
     """Whenever it began, and however many others there are. Its client only answers."""
     node = make_node()
-    edge = edge_of(node)
+    pusher = edge_of(node)
     pages, streams, encoder = [], [], EventStreamEncoder("1")
-    for _ in range(3 * limits.PAGE_LOOK_S):
-        pages.append(Browser(edge))
+    for _ in range(3 * limits.WEB_POLL_S):
+        pages.append(Browser(pusher))
         streams.append(FakeOutput())
-        edge.open(streams[-1], (encoder, encoder), APP, "test", is_mute=True)
+        pusher.open(streams[-1], (encoder, encoder), APP, "test", is_mute=True)
         node.advance(0.7)
     heard_at = dict.fromkeys([page.output for page in pages] + streams, node.now)
     for _ in range(5 * limits.PROXY_PATIENCE_S):
@@ -78,14 +78,14 @@ def test_an_event_stream_gets_a_sign_of_life_and_is_asked_for_none(make_node) ->
     output, encoder = FakeOutput(), EventStreamEncoder("1")
     edge_of(node).open(output, (encoder, encoder), APP, "test", is_mute=True)
     pass_time(node, 600)
-    assert 25 <= bytes(output.data).count(b":\n\n") <= 600 / limits.PAGE_LOOK_S
+    assert 25 <= bytes(output.data).count(b":\n\n") <= 600 / limits.WEB_POLL_S
     assert not output.is_closed
 
 
 def test_nothing_follows_the_end_and_a_closed_page_leaves_nothing_behind(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    page = Browser(edge)
+    pusher = edge_of(node)
+    page = Browser(pusher)
     page.subscribe("news")
     page.session.fail(Failure(4200, "this node stops"))
     page.say(Ping())
@@ -95,14 +95,14 @@ def test_nothing_follows_the_end_and_a_closed_page_leaves_nothing_behind(make_no
     assert page.output.is_closed
     page.session.on_closed()
     node.settle()
-    assert not edge.sessions
+    assert not pusher.sessions
     assert not node.registry.fanout.held_bytes
 
 
 def test_an_event_to_many_pages_is_written_in_slices_and_redis_clients_are_answered_meanwhile(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    pages = [Browser(edge) for _ in range(3 * limits.RECEIVERS_PER_TURN)]
+    pusher = edge_of(node)
+    pages = [Browser(pusher) for _ in range(3 * limits.RECEIVERS_PER_TURN)]
     for page in pages:
         page.subscribe("news")
     node.settle()
@@ -137,32 +137,32 @@ def test_a_page_whose_socket_is_full_holds_no_events_and_reads_them_later(make_n
 def test_pages_of_an_app_that_is_gone_or_disabled_are_sent_away(make_node) -> None:
     node = make_node()
     other = msgspec.structs.replace(APP, id="2", key="other", prefix=b"2:")
-    edge = edge_of(node, APP, other)
-    ours, theirs = Browser(edge), Browser(edge, other)
-    edge.configure([msgspec.structs.replace(APP, is_enabled=False), other])
+    pusher = edge_of(node, APP, other)
+    ours, theirs = Browser(pusher), Browser(pusher, other)
+    pusher.configure([msgspec.structs.replace(APP, is_enabled=False), other])
     node.settle()
     assert [message.get("close") for message in ours.read()] == [None, 4003]
     assert theirs.read() == []
-    edge.configure([APP])
+    pusher.configure([APP])
     node.settle()
     assert [message.get("close") for message in theirs.read()] == [None, 4001]
 
 
 def test_pages_that_are_connected_follow_a_changed_app(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    page = Browser(edge)
+    pusher = edge_of(node)
+    page = Browser(pusher)
     page.app = msgspec.structs.replace(APP, secret="new", old_secret=APP.secret)
-    edge.configure([page.app])
+    pusher.configure([page.app])
     page.subscribe("private-a")
     page.app = APP
     page.subscribe("private-b")
-    edge.configure([msgspec.structs.replace(APP, secret="new")])
+    pusher.configure([msgspec.structs.replace(APP, secret="new")])
     page.subscribe("private-c")
     node.settle()
     events = [message["event"] for message in page.read()]
     assert events == [SUCCEEDED, SUCCEEDED, "pusher:subscription_error"]
-    edge.configure([msgspec.structs.replace(APP, prefix=b"other:")])
+    pusher.configure([msgspec.structs.replace(APP, prefix=b"other:")])
     node.settle()
     assert page.read()[-1] == {"close": 4200}
 
@@ -170,8 +170,8 @@ def test_pages_that_are_connected_follow_a_changed_app(make_node) -> None:
 def test_apps_do_not_hear_each_other(make_node) -> None:
     node = make_node()
     other = msgspec.structs.replace(APP, id="2", key="other", prefix=b"2:")
-    edge = edge_of(node, APP, other)
-    ours, theirs = Browser(edge), Browser(edge, other)
+    pusher = edge_of(node, APP, other)
+    ours, theirs = Browser(pusher), Browser(pusher, other)
     for page in (ours, theirs):
         page.subscribe("news")
     say(node, "news", "for the first app")

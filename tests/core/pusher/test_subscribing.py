@@ -55,18 +55,18 @@ def test_a_subscription_may_begin_with_the_newest_events(make_node, since: str |
 
 def test_a_cache_channel_begins_with_its_newest_event_or_says_that_there_is_none(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    page = Browser(edge)
+    pusher = edge_of(node)
+    page = Browser(pusher)
     page.subscribe("cache-price", "private-cache-price")
     node.settle()
     assert told(page) == [SUCCEEDED, "pusher:cache_miss"] * 2
     say(node, "cache-price", 1, 2)
     node.settle()
-    late = Browser(edge)
+    late = Browser(pusher)
     late.subscribe("cache-price")
     node.settle()
     assert [message["data"] for message in late.read()] == ["{}", "2"]
-    resuming = Browser(edge)
+    resuming = Browser(pusher)
     resuming.subscribe("cache-price", "cache-none", since=0)
     node.settle()
     assert resuming.heard == []
@@ -90,20 +90,20 @@ def test_a_page_that_comes_back_to_a_cache_channel_gets_also_the_event_that_it_w
 
 def test_a_connection_that_ends_before_what_was_missed_has_arrived_loses_nothing(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    page = Browser(edge)
+    pusher = edge_of(node)
+    page = Browser(pusher)
     page.subscribe("news", since=0)
     node.settle()
     page.read()
     page.session.on_closed()
     say(node, "news", 1, 2)
     node.settle()
-    page.connect(edge)
+    page.connect(pusher)
     page.subscribe("news", since=_place(page))
     node.registry.flush()  # the answer is written, and not yet the history
     assert told(page) == [SUCCEEDED]
     page.session.on_closed()
-    page.connect(edge)
+    page.connect(pusher)
     page.subscribe("news", since=_place(page))
     node.settle()
     assert page.take() == [("said", "1"), ("said", "2")]
@@ -127,8 +127,8 @@ def test_what_a_page_had_from_a_node_that_is_ahead_does_not_come_again(make_node
 
 def test_a_gap_is_told_once_with_the_place_behind_it(make_node) -> None:
     node = make_node(Rules((), ChannelRule(count=2)))
-    edge = edge_of(node)
-    page = Browser(edge)
+    pusher = edge_of(node)
+    page = Browser(pusher)
     page.subscribe("news", since=0)
     say(node, "news", 0)
     node.settle()
@@ -138,7 +138,7 @@ def test_a_gap_is_told_once_with_the_place_behind_it(make_node) -> None:
         node.now += 1
         say(node, "news", number)
         node.settle()
-    page.connect(edge)
+    page.connect(pusher)
     page.subscribe("news", since=_place(page))
     node.settle()
     answer, gap, *events = page.read()
@@ -149,8 +149,8 @@ def test_a_gap_is_told_once_with_the_place_behind_it(make_node) -> None:
 
 def test_an_event_spares_a_page_whose_socket_it_names_also_after_a_reconnect_and_in_history(make_node) -> None:
     node = make_node()
-    edge = edge_of(node)
-    ann, bob = Browser(edge), Browser(edge)
+    pusher = edge_of(node)
+    ann, bob = Browser(pusher), Browser(pusher)
     former = ann.session.socket_id
     ann.subscribe("news", since=0)
     bob.subscribe("news", since=0)
@@ -159,7 +159,7 @@ def test_an_event_spares_a_page_whose_socket_it_names_also_after_a_reconnect_and
     node.settle()
     assert ann.take() == [("said", "of the backend")]
     assert bob.take() == [("said", "of ann"), ("said", "of the backend")]
-    ann.connect(edge)
+    ann.connect(pusher)
     ann.subscribe("news", since=50, was=(former,))
     say(node, "news", "of ann, late", socket=former)
     node.settle()
@@ -170,7 +170,7 @@ def test_an_event_spares_a_page_whose_socket_it_names_also_after_a_reconnect_and
 def test_a_page_without_the_signature_hears_nothing(make_node, name: str) -> None:
     node = make_node()
     page = Browser(edge_of(node))
-    other = Browser(page.edge)
+    other = Browser(page.pusher)
     for auth in ("", "key:", page.auth("private-other"), other.auth(name), page.auth(name).replace("key", "yek")):
         page.say(Join(name, auth))
     say(node, name, "secret")
@@ -183,13 +183,13 @@ def test_a_page_without_the_signature_hears_nothing(make_node, name: str) -> Non
 def test_names_and_numbers_of_channels_are_bounded(make_node) -> None:
     node = make_node()
     page = Browser(edge_of(node))
-    for name in ("", "ü", "a b", "x" * (limits.PAGE_CHANNEL_LENGTH_MAX + 1), "#server-to-user-1", "1:news"):
+    for name in ("", "ü", "a b", "x" * (limits.WEB_CHANNEL_LENGTH_MAX + 1), "#server-to-user-1", "1:news"):
         page.subscribe(name)
     node.settle()
     assert told(page) == ["pusher:subscription_error"] * 6
-    page.subscribe(*(f"c{number}" for number in range(limits.PAGE_CHANNELS_MAX + 1)))
+    page.subscribe(*(f"c{number}" for number in range(limits.WEB_CHANNELS_MAX + 1)))
     node.settle()
-    assert told(page) == [SUCCEEDED] * limits.PAGE_CHANNELS_MAX + ["pusher:subscription_error"]
+    assert told(page) == [SUCCEEDED] * limits.WEB_CHANNELS_MAX + ["pusher:subscription_error"]
 
 
 def _place(page: Browser) -> MessageId | int:
@@ -204,8 +204,8 @@ STEPS = st.lists(st.sampled_from(["say", "say", "turn", "turn", "read", "cut", "
 @given(STEPS)
 def test_a_page_that_resumes_hears_each_event_once_and_in_order(steps: list[str]) -> None:
     node = FakeNode(shards=1)
-    edge = edge_of(node)
-    page = Browser(edge)
+    pusher = edge_of(node)
+    page = Browser(pusher)
     page.subscribe("news", since=0)
     node.settle()
     count = 0
@@ -222,7 +222,7 @@ def test_a_page_that_resumes_hears_each_event_once_and_in_order(steps: list[str]
         elif step == "cut":  # what it has not read is lost
             page.output.data.clear()
             page.session.on_closed()
-            page.connect(edge)
+            page.connect(pusher)
             page.subscribe("news", since=_place(page))
         elif step == "block":
             page.session.on_blocked()
@@ -236,7 +236,7 @@ def test_a_page_cannot_make_its_node_keep_ever_more_socket_ids(make_node) -> Non
     page = Browser(edge_of(make_node()))
     for at in range(100):
         page.subscribe(f"news-{at}", was=(f"1.{at}", f"{at}." + "1" * 60_000))
-    assert len(page.session.sockets) <= 3 * limits.PAGE_SOCKETS_MAX
+    assert len(page.session.sockets) <= 3 * limits.WEB_SOCKETS_MAX
     assert max(map(len, page.session.sockets)) < 100
 
 

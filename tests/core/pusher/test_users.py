@@ -11,7 +11,7 @@ from riverbus import limits
 from riverbus.commands import Publish
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.publishing import NewEvent, publish
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.signatures import sign
 from riverbus.core.pusher.users import WATCHLIST, terminate
 from riverbus.messages import BusError, Kind, NotAccepted
@@ -26,7 +26,7 @@ def node(make_node) -> FakeNode:
 
 
 @pytest.fixture
-def edge(node: FakeNode) -> Edge:
+def pusher(node: FakeNode) -> PusherService:
     return edge_of(node)
 
 
@@ -35,8 +35,8 @@ def sign_in(page: Page, user_data: str, secret: str = APP.secret) -> None:
     page.session.handle([SignIn(auth, user_data)])
 
 
-def signed_in(node: FakeNode, edge: Edge, user: str, **more: Any) -> Page:
-    page = Page(edge)
+def signed_in(node: FakeNode, pusher: PusherService, user: str, **more: Any) -> Page:
+    page = Page(pusher)
     sign_in(page, json.dumps({"id": user, **more}))
     node.settle()
     return page
@@ -46,8 +46,13 @@ def changed(event: str, *users: str) -> tuple[str, object]:
     return WATCHLIST, {"events": [{"name": event, "user_ids": list(users)}]}
 
 
-def test_a_backend_reaches_a_user_on_all_his_pages_and_nobody_else(node: FakeNode, edge: Edge) -> None:
-    pages = [signed_in(node, edge, "ann"), signed_in(node, edge, "ann"), signed_in(node, edge, "bob"), Page(edge)]
+def test_a_backend_reaches_a_user_on_all_his_pages_and_nobody_else(node: FakeNode, pusher: PusherService) -> None:
+    pages = [
+        signed_in(node, pusher, "ann"),
+        signed_in(node, pusher, "ann"),
+        signed_in(node, pusher, "bob"),
+        Page(pusher),
+    ]
     for page in pages:
         page.session.handle([Join("#server-to-user-ann")])
     node.settle()
@@ -59,31 +64,31 @@ def test_a_backend_reaches_a_user_on_all_his_pages_and_nobody_else(node: FakeNod
     assert told == [subscribed, subscribed, ["pusher:signin_success", refused], [refused]]
 
 
-@pytest.mark.parametrize("user", ["auth0|5f7", "José", "a b", "user:5", "a/b", "x" * limits.PAGE_USER_LENGTH_MAX])
-def test_a_backend_reaches_every_user_who_can_sign_in(node: FakeNode, edge: Edge, user: str) -> None:
-    page = signed_in(node, edge, user)
+@pytest.mark.parametrize("user", ["auth0|5f7", "José", "a b", "user:5", "a/b", "x" * limits.WEB_USER_LENGTH_MAX])
+def test_a_backend_reaches_every_user_who_can_sign_in(node: FakeNode, pusher: PusherService, user: str) -> None:
+    page = signed_in(node, pusher, user)
     page.session.handle([Join(USER_CHANNEL + user)])
     publish(node.registry, APP, [NewEvent("news", "1", [USER_CHANNEL + user])], lambda _: None)
     node.settle()
     assert [event for event, _ in page.take()] == ["pusher:signin_success", LISTED, "news"]
 
 
-def test_a_watchlist_may_have_numbers(node: FakeNode, edge: Edge) -> None:
-    page = Page(edge)
+def test_a_watchlist_may_have_numbers(node: FakeNode, pusher: PusherService) -> None:
+    page = Page(pusher)
     sign_in(page, '{"id":7,"watchlist":[7,8,"8"]}')
-    signed_in(node, edge, "8")
+    signed_in(node, pusher, "8")
     (signed, _), first, *later = page.take()
     assert (signed, first) == ("pusher:signin_success", changed("offline", "7", "8"))
     by_shard = [["7", "8"]] if len(node.machines) == 1 else [["7"], ["8"]]
     assert sorted(later, key=str) == [changed("online", *users) for users in by_shard]
 
 
-def test_a_page_sees_who_of_its_watchlist_is_online(node: FakeNode, edge: Edge) -> None:
-    ann = signed_in(node, edge, "ann")
-    watcher = signed_in(node, edge, "bob", watchlist=["ann", "cleo", "ann"])
+def test_a_page_sees_who_of_its_watchlist_is_online(node: FakeNode, pusher: PusherService) -> None:
+    ann = signed_in(node, pusher, "ann")
+    watcher = signed_in(node, pusher, "bob", watchlist=["ann", "cleo", "ann"])
     both = {"events": [{"name": "online", "user_ids": ["ann"]}, {"name": "offline", "user_ids": ["cleo"]}]}
     assert watcher.take()[1:] == [(WATCHLIST, both)]
-    cleo, second = signed_in(node, edge, "cleo"), signed_in(node, edge, "cleo")
+    cleo, second = signed_in(node, pusher, "cleo"), signed_in(node, pusher, "cleo")
     assert watcher.take() == [changed("online", "cleo")]
     cleo.session.on_closed()
     ann.session.on_closed()
@@ -98,11 +103,11 @@ def test_a_page_sees_who_of_its_watchlist_is_online(node: FakeNode, edge: Edge) 
     node.settle()
     assert watcher.take() == [changed("offline", "ann", "cleo")]
     watcher.session.on_closed()
-    signed_in(node, edge, "ann")
+    signed_in(node, pusher, "ann")
 
 
-def test_all_pages_of_a_user_can_be_ended(node: FakeNode, edge: Edge) -> None:
-    ann, second, bob = (signed_in(node, edge, user) for user in ("ann", "ann", "bob"))
+def test_all_pages_of_a_user_can_be_ended(node: FakeNode, pusher: PusherService) -> None:
+    ann, second, bob = (signed_in(node, pusher, user) for user in ("ann", "ann", "bob"))
     told: list[BusError | None] = []
     terminate(node, APP, "ann", told.append)
     node.settle()
@@ -113,15 +118,15 @@ def test_all_pages_of_a_user_can_be_ended(node: FakeNode, edge: Edge) -> None:
     assert ann.take()[-1][1]["code"] == 4009
 
 
-def test_a_signed_in_user_needs_no_channel_data(node: FakeNode, edge: Edge) -> None:
-    page = signed_in(node, edge, "ann", user_info={"name": "Ann"})
+def test_a_signed_in_user_needs_no_channel_data(node: FakeNode, pusher: PusherService) -> None:
+    page = signed_in(node, pusher, "ann", user_info={"name": "Ann"})
     page.join_as("presence-room", None)
     node.settle()
     assert page.take()[-1] == (LISTED, {"presence": {"ids": ["ann"], "hash": {"ann": {"name": "Ann"}}, "count": 1}})
 
 
-def test_a_page_that_may_not_sign_in_goes_on_without_a_user(node: FakeNode, edge: Edge) -> None:
-    page = Page(edge)
+def test_a_page_that_may_not_sign_in_goes_on_without_a_user(node: FakeNode, pusher: PusherService) -> None:
+    page = Page(pusher)
     sign_in(page, '{"id":"ann"}', secret="another")
     for unsound in ("", "[]", "{}", '{"id":""}', '{"id":"%s"}' % ("x" * 200), "[" * 50_000):
         sign_in(page, unsound)
@@ -135,6 +140,6 @@ def test_a_page_that_may_not_sign_in_goes_on_without_a_user(node: FakeNode, edge
     assert not page.output.is_closed
 
 
-def test_a_watchlist_that_is_too_long_is_refused(node: FakeNode, edge: Edge) -> None:
-    page = signed_in(node, edge, "ann", watchlist=[str(number) for number in range(101)])
+def test_a_watchlist_that_is_too_long_is_refused(node: FakeNode, pusher: PusherService) -> None:
+    page = signed_in(node, pusher, "ann", watchlist=[str(number) for number in range(101)])
     assert [data.get("code") for _, data in page.take()] == [None, 4302]

@@ -8,7 +8,7 @@ import pytest
 
 from riverbus.commands import Exec, Multi, Ping, Publish, Subscribe, Watch
 from riverbus.core.delivery.subscriber import Subscriber
-from riverbus.limits import HOLDINGS_FINISH_S, HOLDINGS_SMALL_BYTES, MIB, WATCHED_MAX
+from riverbus.limits import CLIENT_MEMORY_FINISH_S, CLIENT_MEMORY_SMALL_BYTES, MIB, WATCHED_MAX
 from riverbus.messages import Kind
 from tests.core.fakes import FakeClient, FakeNode, error_text
 
@@ -20,8 +20,8 @@ class Clients:
 
     def __init__(self) -> None:
         self.node = FakeNode()
-        self.holdings = self.node.registry.holdings
-        self.holdings.budget_bytes = BUDGET
+        self.client_memory = self.node.registry.client_memory
+        self.client_memory.budget_bytes = BUDGET
         self.now = 0.0
 
     def sending(self, size: int) -> FakeClient:
@@ -32,12 +32,12 @@ class Clients:
 
     def send(self, client: FakeClient, size: int) -> None:
         client.output.unread_bytes += size
-        self.holdings.weigh(client.session)
+        self.client_memory.weigh(client.session)
 
     def settle(self, after_s: float = 0.0) -> list[Subscriber]:
         self.now += after_s
-        given_up = self.holdings.settle(self.now)
-        self.holdings.invariants()
+        given_up = self.client_memory.settle(self.now)
+        self.client_memory.invariants()
         return given_up
 
 
@@ -57,7 +57,7 @@ def test_up_to_half_of_the_budget_anybody_may_hold_anything(clients: Clients) ->
 
 
 def test_when_memory_is_short_the_largest_are_not_read_and_the_small_are(clients: Clients) -> None:
-    small = [clients.sending(HOLDINGS_SMALL_BYTES - 1) for _ in range(10)]
+    small = [clients.sending(CLIENT_MEMORY_SMALL_BYTES - 1) for _ in range(10)]
     medium = clients.sending(MIB)
     large = [clients.sending(12 * MIB) for _ in range(6)]
     for client in [*large, medium, *small]:
@@ -78,9 +78,9 @@ def test_those_who_have_begun_a_command_finish_it_one_after_the_other(clients: C
         for client in going_on:
             clients.send(client, 7 * MIB)
             client.output.unread_bytes = 0
-            clients.holdings.weigh(client.session)
+            clients.client_memory.weigh(client.session)
             finished += 1
-        assert clients.holdings.bytes < BUDGET
+        assert clients.client_memory.bytes < BUDGET
     assert finished >= 3
 
 
@@ -90,7 +90,7 @@ def test_who_does_not_finish_in_time_makes_room_for_others(clients: Clients) -> 
         clients.send(client, 1)
     assert clients.settle() == []
     idle = [client.session for client in large if client.session.wants_read]
-    assert clients.settle(HOLDINGS_FINISH_S - 0.1) == []
+    assert clients.settle(CLIENT_MEMORY_FINISH_S - 0.1) == []
     assert clients.settle(0.2) == idle
     assert not clients.settle()
 
@@ -108,8 +108,8 @@ def test_who_is_given_up_is_told_why_and_counted(clients: Clients) -> None:
     assert str(reply).startswith("OOM the clients of this node have used up their memory (limits.client_memory)")
     assert client.output.is_closed
     assert clients.node.registry.counters.dropped["clients_memory"] == 1
-    assert clients.holdings.bytes == 0
-    warning = clients.holdings.shortage(clients.node.registry.backend.time())
+    assert clients.client_memory.bytes == 0
+    warning = clients.client_memory.shortage(clients.node.registry.backend.time())
     assert "some are disconnected" in str(warning)
     assert client.session.address not in str(warning), "also those who may only read figures see it"
 
@@ -144,7 +144,7 @@ def test_watched_keys_are_held_too_and_there_is_a_bound_for_them(clients: Client
 
 
 def test_subscriptions_of_all_clients_together_are_bounded(clients: Clients) -> None:
-    clients.holdings.budget_bytes = 100_000
+    clients.client_memory.budget_bytes = 100_000
     first, second = clients.node.connect(), clients.node.connect()
     first.do(Subscribe("channel", tuple(b"%d" % number for number in range(200))))
     refused = error_text(second.do(Subscribe("pattern", (b"a*",))))

@@ -7,14 +7,14 @@ import pytest
 from riverbus import limits
 from riverbus.commands import BusSubscribe, Subscribe
 from riverbus.core.model.rules import ChannelRule, Rules
-from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
+from riverbus.core.sessions.clients import Busiest, ClientReport, GapReport
 from riverbus.messages import MessageId
 from tests.core.fakes import START_MS, FakeNode, publish
 from tests.core.topics import told
 
 
-def clients(node: FakeNode, **given: str) -> list[ClientTold]:
-    found: list[ClientTold] = told(node, "clients", dict[str, list[ClientTold] | int], **given)["clients"]
+def clients(node: FakeNode, **given: str) -> list[ClientReport]:
+    found: list[ClientReport] = told(node, "clients", dict[str, list[ClientReport] | int], **given)["clients"]
     return found
 
 
@@ -100,6 +100,6 @@ def test_who_came_too_late_for_the_history_is_remembered(make_node) -> None:
     node.connect(3, "new").do(BusSubscribe(b"a", MessageId(0, 0)))
     assert told(node, "gaps") == []
     node.connect(3, "back").do(BusSubscribe(b"a", MessageId(START_MS + 1000, 0)))
-    [gap] = told(node, "gaps", list[GapTold])
+    [gap] = told(node, "gaps", list[GapReport])
     assert (gap.channel, gap.client, gap.ago_s) == ("a", "127.0.0.1:back", 0)
     assert gap.needed_s == pytest.approx(node.now - 1, abs=1)

@@ -89,7 +89,7 @@ def test_what_a_client_caches_is_what_the_bus_has(story: list[tuple[str, str]], 
                     node.now += 0.1
                 case "lead":
                     node.leaders = [1 - node.leaders[0]]
-                    node.registry.look()
+                    node.registry.poll()
         node.leaders = [1]
         node.now += 0.1
         node.commit()  # keys whose time is over expire with an entry

@@ -6,8 +6,8 @@ import pytest
 
 from riverbus.commands import (
     DurableCursor,
+    DurableOffset,
     DurableOpen,
-    DurablePlace,
     DurableSave,
     DurableTarget,
     LevelSet,
@@ -32,12 +32,12 @@ def opening(token: int, *targets: DurableTarget, name: bytes = b"n") -> DurableO
     return DurableOpen(b"default", name, token, KEEP_MS, targets)
 
 
-def save(token: int, target: DurableTarget, place: DurablePlace | None, name: bytes = b"n") -> DurableSave:
+def save(token: int, target: DurableTarget, place: DurableOffset | None, name: bytes = b"n") -> DurableSave:
     return DurableSave((DurableCursor(b"default", name, token, KEEP_MS, target, place),))
 
 
-def at(ms: int, seq: int = 0) -> DurablePlace:
-    return DurablePlace(MessageId(ms, seq))
+def at(ms: int, seq: int = 0) -> DurableOffset:
+    return DurableOffset(MessageId(ms, seq))
 
 
 def test_a_new_cursor_is_where_its_shard_is(shard: Shard) -> None:
@@ -69,22 +69,22 @@ def test_a_cursor_lasts_from_its_last_save_and_ends_with_the_subscription(shard:
 
 
 def test_what_both_places_have_is_the_earlier_of_a_pattern() -> None:
-    one = DurablePlace(whole_ms(10), ((b"a", MessageId(12, 0)), (b"b", MessageId(15, 0))))
-    other = DurablePlace(whole_ms(11), ((b"b", MessageId(14, 0)),))
-    assert earlier(one, other) == DurablePlace(whole_ms(10), ((b"a", whole_ms(11)), (b"b", MessageId(14, 0))))
+    one = DurableOffset(whole_ms(10), ((b"a", MessageId(12, 0)), (b"b", MessageId(15, 0))))
+    other = DurableOffset(whole_ms(11), ((b"b", MessageId(14, 0)),))
+    assert earlier(one, other) == DurableOffset(whole_ms(10), ((b"a", whole_ms(11)), (b"b", MessageId(14, 0))))
     assert earlier(one, one).of(b"a") == MessageId(12, 0)
     assert earlier(one, other).of(b"unheard of") == whole_ms(10)
 
 
 def test_the_further_of_two_places_has_what_one_or_the_other_has() -> None:
-    one = DurablePlace(whole_ms(10), ((b"a", MessageId(12, 0)), (b"b", MessageId(15, 0))))
-    other = DurablePlace(whole_ms(13), ((b"b", MessageId(14, 0)), (b"c", MessageId(16, 0))))
+    one = DurableOffset(whole_ms(10), ((b"a", MessageId(12, 0)), (b"b", MessageId(15, 0))))
+    other = DurableOffset(whole_ms(13), ((b"b", MessageId(14, 0)), (b"c", MessageId(16, 0))))
     both = further(one, other)
     assert both == further(other, one)._replace(exact=both.exact)
     places = {name: both.of(name) for name in (b"a", b"b", b"c", b"d")}
     assert places == {b"a": whole_ms(13), b"b": MessageId(15, 0), b"c": MessageId(16, 0), b"d": whole_ms(13)}
-    many = DurablePlace(whole_ms(1), tuple([(b"%d" % number, MessageId(9, number)) for number in range(200)]))
-    more = DurablePlace(whole_ms(1), tuple([(b"-%d" % number, MessageId(9, number)) for number in range(200)]))
+    many = DurableOffset(whole_ms(1), tuple([(b"%d" % number, MessageId(9, number)) for number in range(200)]))
+    more = DurableOffset(whole_ms(1), tuple([(b"-%d" % number, MessageId(9, number)) for number in range(200)]))
     assert len(further(many, more).exact) == DURABLE_EXACT_MAX
 
 
@@ -125,7 +125,7 @@ def test_a_user_with_many_names_pushes_out_his_own_and_nobody_elses(monkeypatch:
 def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
     for number in range(40):
         shard.do(opening(number, C, P, name=b"%d" % (number % 7)))
-        exact = DurablePlace(whole_ms(number), ((b"x", MessageId(number + 1, 3)),))
+        exact = DurableOffset(whole_ms(number), ((b"x", MessageId(number + 1, 3)),))
         shard.do(save(number + 100, P, exact, name=b"%d" % (number % 5)))
     writer = shard.machine.begin_snapshot()
     late = len(shard.entries)
@@ -152,8 +152,8 @@ def test_a_snapshot_has_the_cursors_in_their_order(shard: Shard) -> None:
         opening(1, DurableTarget("bus", b"c")),
         opening(1, DurableTarget("channel", b"c" * 20_000)),
         opening(-1, C),
-        save(1, C, DurablePlace(MessageId(-1, 0))),
-        save(1, P, DurablePlace(MessageId(1, 0), ((b"c", MessageId(1, -1)),))),
+        save(1, C, DurableOffset(MessageId(-1, 0))),
+        save(1, P, DurableOffset(MessageId(1, 0), ((b"c", MessageId(1, -1)),))),
     ],
 )
 def test_what_is_malformed_never_reaches_the_state(noun: DurableOpen | DurableSave) -> None:

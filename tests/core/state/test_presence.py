@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from riverbus.commands import MEMBERS, OCCUPANCY, Attend, Attendee, Hook, HooksSent, QueueHooks
+from riverbus.commands import MEMBERS, OCCUPANCY, Hook, HooksSent, PresenceMember, PresenceUpdate, QueueHooks
 from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.rules import Rules
@@ -19,18 +19,18 @@ from riverbus.core.state.restore import Restore
 from tests.core.state.batches import decode_command, encode_command
 from tests.core.state.shard import Shard
 
-ANN, BOB = Attendee(b"c", b"ann", b"1"), Attendee(b"c", b"bob", b"2")
+ANN, BOB = PresenceMember(b"c", b"ann", b"1"), PresenceMember(b"c", b"bob", b"2")
 
 
-def come(origin: int, *attendees: Attendee) -> Attend:
-    return Attend(origin, attendees)
+def come(origin: int, *attendees: PresenceMember) -> PresenceUpdate:
+    return PresenceUpdate(origin, attendees)
 
 
-def go(origin: int, *attendees: Attendee) -> Attend:
-    return Attend(origin, gone=tuple((each.channel, each.member) for each in attendees))
+def go(origin: int, *attendees: PresenceMember) -> PresenceUpdate:
+    return PresenceUpdate(origin, gone=tuple((each.channel, each.member) for each in attendees))
 
 
-def told(shard: Shard, noun: Attend) -> list[MemberChange]:
+def told(shard: Shard, noun: PresenceUpdate) -> list[MemberChange]:
     """What `noun` changes for those who look on."""
     shard.do(noun)
     assert shard.last is not None
@@ -45,26 +45,26 @@ def test_a_member_comes_with_its_first_node_and_goes_with_its_last(shard: Shard)
     assert told(shard, go(1, ANN)) == []
     assert told(shard, go(2, ANN)) == [MemberChange(*ANN[:3], False)]
     assert told(shard, go(1, BOB)) == [MemberChange(*BOB[:3], False)]
-    assert not shard.machine.keyspace.attendance.rooms
-    assert not shard.machine.keyspace.attendance.memory
+    assert not shard.machine.keyspace.presence.rooms
+    assert not shard.machine.keyspace.presence.memory
 
 
 def test_a_full_shard_takes_no_more_until_somebody_goes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(presence, "ATTENDEES_MAX", 1)
+    monkeypatch.setattr(presence, "PRESENCE_MEMBERS_MAX", 1)
     shard = Shard()
     told(shard, come(1, ANN))
     assert told(shard, come(1, BOB)) == []
-    assert not shard.machine.keyspace.attendance.is_held(1, (b"c", b"bob"))
-    assert told(shard, Attend(1, (BOB,), ((b"c", b"ann"),))) == [
+    assert not shard.machine.keyspace.presence.is_held(1, (b"c", b"bob"))
+    assert told(shard, PresenceUpdate(1, (BOB,), ((b"c", b"ann"),))) == [
         MemberChange(*ANN[:3], False),
         MemberChange(*BOB[:3], True),
     ]
 
 
 def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself(shard: Shard) -> None:
-    nobody = Attendee(b"d", b"", hooks=OCCUPANCY | MEMBERS)
+    nobody = PresenceMember(b"d", b"", hooks=OCCUPANCY | MEMBERS)
     shard.do(come(1, ANN._replace(hooks=OCCUPANCY | MEMBERS), BOB, nobody))
-    shard.do(come(2, ANN, Attendee(b"e", b"cleo")))
+    shard.do(come(2, ANN, PresenceMember(b"e", b"cleo")))
     shard.do(go(1, ANN, BOB, nobody))
     shard.do(go(2, ANN))
     hooks = [(hook.name, hook.channel, hook.more) for hook in shard.machine.keyspace.hooks.waiting.values()]
@@ -94,16 +94,16 @@ def test_of_too_many_hooks_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_a_damaged_operation_is_refused_before_it_is_proposed() -> None:
     too_long = bytes(STORED_NAME_BYTES_MAX + 1)
-    for noun in (come(-1, ANN), come(1, ANN._replace(member=too_long)), Attend(1, gone=((too_long, b""),))):
+    for noun in (come(-1, ANN), come(1, ANN._replace(member=too_long)), PresenceUpdate(1, gone=((too_long, b""),))):
         with pytest.raises(DamagedEntry):
             decode_command(*encode_command(noun))
 
 
 attendees = st.builds(
-    Attendee, st.sampled_from([b"a", b"b"]), st.sampled_from([b"", b"x", b"y"]), st.just(b"{}"), st.integers(0, 3)
+    PresenceMember, st.sampled_from([b"a", b"b"]), st.sampled_from([b"", b"x", b"y"]), st.just(b"{}"), st.integers(0, 3)
 )
 nouns = st.builds(
-    Attend,
+    PresenceUpdate,
     st.integers(1, 3),
     st.lists(attendees, max_size=4).map(tuple),
     st.lists(attendees.map(lambda each: each[:2]), max_size=4).map(tuple),
@@ -111,7 +111,7 @@ nouns = st.builds(
 
 
 def seen(machine: StateMachine) -> object:
-    rooms = machine.keyspace.attendance.rooms
+    rooms = machine.keyspace.presence.rooms
     members = {channel: (list(room.members.items()), room.hooks) for channel, room in rooms.items()}
     return (
         members,
@@ -123,7 +123,7 @@ def seen(machine: StateMachine) -> object:
 
 @settings(max_examples=100, deadline=None)
 @given(before=st.lists(nouns, max_size=8), after=st.lists(nouns, max_size=8))
-def test_a_snapshot_has_who_was_there_when_it_began(before: list[Attend], after: list[Attend]) -> None:
+def test_a_snapshot_has_who_was_there_when_it_began(before: list[PresenceUpdate], after: list[PresenceUpdate]) -> None:
     shard = Shard(Rules())
     for noun in before:
         shard.do(noun)

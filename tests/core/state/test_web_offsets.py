@@ -10,86 +10,86 @@ from hypothesis import strategies as st
 
 from riverbus.commands import (
     COUNTS,
-    Attend,
-    Attendee,
     CountSubscribers,
     Hook,
     HooksSeen,
-    PageLeft,
-    PageOpen,
-    PagesAt,
-    PagesLost,
+    PresenceMember,
+    PresenceUpdate,
+    WebClientLeft,
+    WebClientOpen,
+    WebClientsAt,
+    WebClientsLost,
 )
-from riverbus.core.model.presence import PagePlace
+from riverbus.core.model.presence import WebOffset
 from riverbus.core.model.rules import Rules
 from riverbus.core.state import hook_queue, web_offsets
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.restore import Restore
-from riverbus.limits import PAGE_AWAY_MS, PAGE_SOCKETS_MAX
+from riverbus.limits import WEB_AWAY_MS, WEB_SOCKETS_MAX
 from tests.core.state.shard import Shard
 
 
-def opened(shard: Shard, page: bytes, socket: bytes, origin: int = 1, mark: tuple[int, ...] = (9, 9)) -> PagePlace:
-    shard.do(PageOpen(page, socket, origin, mark))
+def opened(shard: Shard, page: bytes, socket: bytes, origin: int = 1, mark: tuple[int, ...] = (9, 9)) -> WebOffset:
+    shard.do(WebClientOpen(page, socket, origin, mark))
     assert shard.last is not None
-    return cast(PagePlace, shard.last.outcome)
+    return cast(WebOffset, shard.last.outcome)
 
 
 def test_a_page_goes_on_where_it_was_and_keeps_its_sockets(shard: Shard) -> None:
-    assert opened(shard, b"p", b"1", mark=(5, 6)) == PagePlace((5, 6), (b"1",), (), 1, 1, 0)
-    assert shard.do(PageLeft(b"p", b"1", (7, 8), (3,))) == 1
-    assert opened(shard, b"p", b"2", 2) == PagePlace((7, 8), (b"1", b"2"), (3,), 2, 2, 0)
-    assert shard.do(PageLeft(b"p", b"1", (9, 9), ())) == 0
-    assert shard.do(PageLeft(b"p", b"2")) == 1
+    assert opened(shard, b"p", b"1", mark=(5, 6)) == WebOffset((5, 6), (b"1",), (), 1, 1, 0)
+    assert shard.do(WebClientLeft(b"p", b"1", (7, 8), (3,))) == 1
+    assert opened(shard, b"p", b"2", 2) == WebOffset((7, 8), (b"1", b"2"), (3,), 2, 2, 0)
+    assert shard.do(WebClientLeft(b"p", b"1", (9, 9), ())) == 0
+    assert shard.do(WebClientLeft(b"p", b"2")) == 1
     for number in range(3, 20):
         place = opened(shard, b"p", b"%d" % number)
     assert place.mark == (7, 8)
-    assert place.sockets == tuple(b"%d" % number for number in range(20 - PAGE_SOCKETS_MAX, 20))
+    assert place.sockets == tuple(b"%d" % number for number in range(20 - WEB_SOCKETS_MAX, 20))
 
 
 def test_what_is_said_again_changes_nothing(shard: Shard) -> None:
     first = opened(shard, b"p", b"1", mark=(5, 6))
     assert opened(shard, b"p", b"1", mark=(7, 7)) == first
     for _ in range(2):
-        shard.do(PageLeft(b"p", b"1", (7, 8), (3,)))
+        shard.do(WebClientLeft(b"p", b"1", (7, 8), (3,)))
     assert opened(shard, b"p", b"2").mark == (7, 8)
 
 
 def test_a_page_whose_node_is_gone_goes_on_where_the_last_of_its_pages_was(shard: Shard) -> None:
     opened(shard, b"early", b"1", mark=(5, 6))
-    shard.do(PagesAt(1, 1, (7, 5)))
+    shard.do(WebClientsAt(1, 1, (7, 5)))
     opened(shard, b"late", b"2", mark=(6, 6))
-    assert opened(shard, b"early", b"3", 2) == PagePlace((7, 6), (b"1", b"3"), None, 3, 2, 0)
-    assert shard.do(PagesLost(1, (b"early", b"late", b"nobody"))) == 1
-    assert opened(shard, b"late", b"2") == PagePlace((6, 6), (b"2",), None, 4, 1, 0)  # it was only cut off
-    assert opened(shard, b"late", b"4", 2) == PagePlace((6, 6), (b"2", b"4"), None, 5, 2, 0)
+    assert opened(shard, b"early", b"3", 2) == WebOffset((7, 6), (b"1", b"3"), None, 3, 2, 0)
+    assert shard.do(WebClientsLost(1, (b"early", b"late", b"nobody"))) == 1
+    assert opened(shard, b"late", b"2") == WebOffset((6, 6), (b"2",), None, 4, 1, 0)  # it was only cut off
+    assert opened(shard, b"late", b"4", 2) == WebOffset((6, 6), (b"2", b"4"), None, 5, 2, 0)
 
 
 def test_a_page_is_forgotten_after_some_time_but_not_while_it_is_connected(shard: Shard) -> None:
     for page in (b"away", b"here"):
         opened(shard, page, b"1", mark=(1, 1))
-    shard.do(PageLeft(b"away", b"1", (2, 2), ()))
-    shard.tick(PAGE_AWAY_MS)
+    shard.do(WebClientLeft(b"away", b"1", (2, 2), ()))
+    shard.tick(WEB_AWAY_MS)
     assert opened(shard, b"here", b"2").mark == (1, 1)
     assert opened(shard, b"away", b"2").mark == (9, 9)
-    shard.do(PagesLost(1, (b"here", b"away")))
-    shard.tick(PAGE_AWAY_MS)
-    shard.do(PageLeft(b"here", b"2", (8, 8), (1,)))  # its node was only cut off
+    shard.do(WebClientsLost(1, (b"here", b"away")))
+    shard.tick(WEB_AWAY_MS)
+    shard.do(WebClientLeft(b"here", b"2", (8, 8), (1,)))  # its node was only cut off
     assert opened(shard, b"here", b"3").mark == (8, 8)
     assert list(shard.machine.keyspace.pages.places) == [b"here"]
 
 
 def test_if_there_are_too_many_those_go_that_have_been_away_longest(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(web_offsets, "PAGE_PLACES_MAX", 2)
+    monkeypatch.setattr(web_offsets, "WEB_OFFSETS_MAX", 2)
     shard = Shard()
     for page in (b"a", b"b"):
         opened(shard, page, b"1")
-        shard.do(PageLeft(page, b"1", (2, 2), ()))
+        shard.do(WebClientLeft(page, b"1", (2, 2), ()))
     opened(shard, b"c", b"1")
     assert list(shard.machine.keyspace.pages.places) == [b"b", b"c"]
     opened(shard, b"d", b"1")
-    assert shard.do(PageOpen(b"e", b"1", 1, (1, 1))) is None
-    assert shard.do(PageLeft(b"e", b"1", (1, 1), ())) == 0
+    assert shard.do(WebClientOpen(b"e", b"1", 1, (1, 1))) is None
+    assert shard.do(WebClientLeft(b"e", b"1", (1, 1), ())) == 0
 
 
 def test_hooks_that_are_written_again_are_queued_once_and_leave_half_of_the_room(
@@ -106,10 +106,10 @@ def test_hooks_that_are_written_again_are_queued_once_and_leave_half_of_the_room
 
 
 def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page_has_gone(shard: Shard) -> None:
-    shard.do(Attend(1, (Attendee(b"c", b"", hooks=COUNTS), Attendee(b"d", b""))))
+    shard.do(PresenceUpdate(1, (PresenceMember(b"c", b"", hooks=COUNTS), PresenceMember(b"d", b""))))
     for count in (3, 3, 0, 5):
         shard.do(CountSubscribers(((b"c", count), (b"d", count))))
-    shard.do(Attend(1, gone=((b"c", b""), (b"d", b""))))
+    shard.do(PresenceUpdate(1, gone=((b"c", b""), (b"d", b""))))
     assert shard.do(CountSubscribers(((b"c", 1),))) == 0
     assert [(hook.name, hook.channel, hook.more) for hook in shard.machine.keyspace.hooks.waiting.values()] == [
         ("subscription_count", b"c", b'{"subscription_count":%d}' % count) for count in (3, 0, 5, 0)
@@ -120,12 +120,12 @@ names, numbers = st.sampled_from([b"p", b"q", b"r"]), st.integers(1, 3)
 marks = st.tuples(st.integers(1, 9), st.integers(1, 9))
 sockets = st.sampled_from([b"1", b"2"])
 nouns = (
-    st.builds(PageOpen, names, sockets, numbers, marks)
-    | st.builds(PageLeft, names, sockets, marks | st.just(()), st.none() | st.just((1, 2)))
-    | st.builds(PagesAt, numbers, numbers, marks)
-    | st.builds(PagesLost, numbers, st.lists(names).map(tuple))
+    st.builds(WebClientOpen, names, sockets, numbers, marks)
+    | st.builds(WebClientLeft, names, sockets, marks | st.just(()), st.none() | st.just((1, 2)))
+    | st.builds(WebClientsAt, numbers, numbers, marks)
+    | st.builds(WebClientsLost, numbers, st.lists(names).map(tuple))
     | st.builds(HooksSeen, numbers, numbers, st.just((Hook("client_event", b"c"),)))
-    | st.builds(Attend, numbers, st.just((Attendee(b"c", b"", hooks=COUNTS),)))
+    | st.builds(PresenceUpdate, numbers, st.just((PresenceMember(b"c", b"", hooks=COUNTS),)))
     | st.builds(CountSubscribers, st.tuples(st.tuples(st.just(b"c"), numbers)))
 )
 
@@ -139,11 +139,11 @@ def seen(shard: Shard) -> object:
         pages.opened,
         list(hooks.sequences.items()),
     )
-    return *state, dict(shard.machine.keyspace.attendance.counted), shard.machine.memory_bytes
+    return *state, dict(shard.machine.keyspace.presence.counted), shard.machine.memory_bytes
 
 
 @settings(max_examples=100, deadline=None)
-@given(before=st.lists(nouns, max_size=12), after=st.lists(nouns, max_size=8), later_ms=st.integers(1, PAGE_AWAY_MS))
+@given(before=st.lists(nouns, max_size=12), after=st.lists(nouns, max_size=8), later_ms=st.integers(1, WEB_AWAY_MS))
 def test_a_snapshot_has_the_places_of_when_it_began(
     before: list[AnyCommand], after: list[AnyCommand], later_ms: int
 ) -> None:
@@ -167,7 +167,7 @@ def test_a_snapshot_has_the_places_of_when_it_began(
 
 
 def test_two_connections_that_retry_in_turn_push_out_no_earlier_socket(shard: Shard) -> None:
-    for socket in (b"1", *(b"2", b"3") * PAGE_SOCKETS_MAX):
+    for socket in (b"1", *(b"2", b"3") * WEB_SOCKETS_MAX):
         place = opened(shard, b"p", socket)
-    repeated = (b"2", b"3") * (PAGE_SOCKETS_MAX // 2)  # old logs keep their results
+    repeated = (b"2", b"3") * (WEB_SOCKETS_MAX // 2)  # old logs keep their results
     assert place.sockets == ((b"1", b"2", b"3") if shard.machine.level >= 7 else repeated)

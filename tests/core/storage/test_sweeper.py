@@ -62,11 +62,11 @@ def test_a_move_waits_for_the_flushes(monkeypatch):
 def test_streams_and_channels_that_are_not_due_cost_no_scans():
     node = SweepingNode()
     node.do(*[f"XADD s{n} * f v" for n in range(20)], "BUS.RULE SET d STORAGE disk AGE 1d")
-    assert node.after(3).upkeep.sweeper.scanned == 0
+    assert node.after(3).maintenance.sweeper.scanned == 0
     assert not node.store.past_cuts.changes
     node.do("PUBLISH d x")
     index = node.machines[0].applied_index
-    assert node.after(3600).upkeep.sweeper.scanned == 0
+    assert node.after(3600).maintenance.sweeper.scanned == 0
     assert node.machines[0].applied_index == index
 
 
@@ -86,7 +86,7 @@ def test_a_lowered_rule_reaches_cold_channels_though_a_proposal_is_lost():
     node.do(*[f"PUBLISH {name} x" for name in "ab" * 10])
     node.after(5).make_cold()
     node.do("BUS.RULE SET a COUNT 9", "BUS.RULE SET b AGE 1s", "BUS.RULE DEL b")
-    sweeper = node.upkeep.sweeper
+    sweeper = node.maintenance.sweeper
     propose, sweeper.propose = sweeper.propose, lambda *_: setattr(sweeper, "propose", propose)
     assert not node.after(5).store.past_cuts.changes
     assert (node.do("XLEN a"), node.do("XLEN b"), node.store.messages) == (9, 0, 9)

@@ -70,7 +70,7 @@ async def test_steal_is_seen_however_long_the_node_has_run(tmp_path: Path, monke
         await node.start()
         assert node.engine is not None
         for _ in range(200):  # a node looks once a second
-            node._machine.look(node.status(), 0)
+            node._machine.poll(node.status(), 0)
         minute = (await facts_of(node.about)).machines["1"].minute
     finally:
         await node.close()

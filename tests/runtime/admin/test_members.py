@@ -40,7 +40,7 @@ def test_a_node_that_was_removed_and_left_alone_does_not_call_for_a_majority(
 ) -> None:
     members, links = Members.founding(1, (1, 2, 3)), FakeLinks()
     for node in removed:
-        members.follow(members.roster.remove(node))
+        members.follow(members.membership.remove(node))
     replica = SimpleNamespace(shard=0, leader=0, electorate=Electorate(((1, 2, 3),)))
     regrouping = SimpleNamespace(is_removed=bool(removed), departing=(), refused="", is_as_wanted=lambda _: False)
     shards = [SimpleNamespace(replica=replica)]

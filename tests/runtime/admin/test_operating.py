@@ -19,7 +19,7 @@ from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.membership import NodeFacts, founded, name_of, node_of
 from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin import operating
-from riverbus.runtime.admin.guards import Door
+from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from riverbus.runtime.admin.operating import Given, Operated, Operation, Refusal
 from riverbus.runtime.admin.server import AdminServer
@@ -28,14 +28,14 @@ from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.reload import Reloaded
 
-BOTH = Door("to read", "to operate")
+BOTH = Guard("to read", "to operate")
 
 
 class Node:
     def __init__(self) -> None:
         self.problems: list[str] = []
         self.linked = {1, 2}
-        self.roster = founded({1: "1" * 32, 2: "2" * 32, 3: "3" * 32}, {})
+        self.membership = founded({1: "1" * 32, 2: "2" * 32, 3: "3" * 32}, {})
 
     def reload(self) -> Reloaded:
         if self.problems:
@@ -59,18 +59,18 @@ class Node:
             {
                 "node": node_of(row.peer),
                 "name": name_of(row.peer),
-                "wants": row.wish,
+                "wants": row.role,
                 "is_linked": row.peer in self.linked,
                 "is_drained": row.is_drained,
             }
-            for row in self.roster.rows
+            for row in self.membership.rows
         ]
         lacks = [row["name"] for row in rows if not row["is_linked"]] if len(self.linked) < 2 else []
-        wishes = {name_of(row.peer): row.wish for row in self.roster.rows}
-        return {"wishes": wishes, "members": rows, "shards": 8, "lacks": lacks}
+        roles = {name_of(row.peer): row.role for row in self.membership.rows}
+        return {"wishes": roles, "members": rows, "shards": 8, "lacks": lacks}
 
     def upgrade(self) -> dict[str, object]:
-        return {"level": self.roster.level}
+        return {"level": self.membership.level}
 
     def facts(self) -> dict[int, NodeFacts]:
         return {1: NodeFacts(), 2: NodeFacts()}
@@ -89,7 +89,7 @@ class Node:
     async def change_members(self, edit: Edit) -> None:
         if len(self.linked) < 2:
             raise NotAccepted("no leader in reach")
-        self.roster = edit(self.roster)
+        self.membership = edit(self.membership)
 
     def unready(self) -> list[str]:
         return []
@@ -99,9 +99,9 @@ class Node:
 
 
 @asynccontextmanager
-async def admin_server(door):
+async def admin_server(guard):
     node = Node()
-    server = AdminServer(node, lambda: b"", door)
+    server = AdminServer(node, lambda: b"", guard)
     address = await server.start(Address("127.0.0.1", 0))
     try:
         async with asyncio.timeout(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
@@ -147,7 +147,7 @@ async def test_only_an_operator_gets_a_backup() -> None:
 
 
 async def test_without_an_operators_token_nobody_changes_anything_through_the_port() -> None:
-    async with admin_server(Door()) as (_, client):
+    async with admin_server(Guard()) as (_, client):
         for headers in ({}, bearer("None"), bearer("Bearer")):
             answer = await client.post("/reload", headers=headers)
             assert answer.status_code == 403
@@ -212,9 +212,9 @@ async def test_a_field_that_is_misspelt_or_missing_changes_nothing(
     path: str, asked: dict[str, object], said: str
 ) -> None:
     async with admin_server(BOTH) as (node, client):
-        before = node.roster
+        before = node.membership
         answer = await client.post(path, json=asked, headers=bearer("to operate"))
-        assert (answer.status_code, node.roster) == (400, before)
+        assert (answer.status_code, node.membership) == (400, before)
         assert said in answer.json()["reasons"][0]
 
 
@@ -236,7 +236,7 @@ async def test_the_socket_needs_no_token_and_only_its_user_can_open_it(tmp_path:
     data.mkdir()
     (data / SOCKET_NAME).write_bytes(b"")
 
-    server = AdminServer(Node(), lambda: b"", Door(is_private=True))
+    server = AdminServer(Node(), lambda: b"", Guard(is_private=True))
     await server.start_in(data)
     assert (data / SOCKET_NAME).stat().st_mode & 0o777 == 0o600
     code, answer = await asyncio.to_thread(ask, data, "/reload", method="POST")
@@ -283,12 +283,12 @@ async def test_a_change_of_the_members_is_carried_out_or_refused_as_a_whole(
     path: str, asked: dict[str, object], status: int, said: dict[str, str] | str
 ) -> None:
     async with admin_server(BOTH) as (node, client):
-        before = node.roster
+        before = node.membership
         answer = await client.post(path, json=asked, headers=bearer("to operate"))
         assert answer.status_code == status, answer.text
         if isinstance(said, str):
             assert said in answer.json()["reasons"][0]
-            assert node.roster == before
+            assert node.membership == before
         else:
             assert answer.json()["wishes"] == said
 
@@ -320,17 +320,18 @@ async def test_a_replacement_that_is_asked_for_again_goes_on() -> None:
             return await client.post("/members/replace", json={"nodes": [3]}, headers=bearer("to operate"))
 
         await replace()
-        node.roster = msgspec.structs.replace(
-            node.roster, rows=tuple(msgspec.structs.replace(row, incarnation="4" * 32) for row in node.roster.rows)
+        node.membership = msgspec.structs.replace(
+            node.membership,
+            rows=tuple(msgspec.structs.replace(row, incarnation="4" * 32) for row in node.membership.rows),
         )
-        node.linked |= {row.peer for row in node.roster.members}
-        before = node.roster
-        assert ((await replace()).status_code, node.roster) == (200, before)
-        node.roster = before = msgspec.structs.replace(before, rows=tuple(before.members))  # the old disk has left
+        node.linked |= {row.peer for row in node.membership.members}
+        before = node.membership
+        assert ((await replace()).status_code, node.membership) == (200, before)
+        node.membership = before = msgspec.structs.replace(before, rows=tuple(before.members))  # the old disk has left
         [reason] = (await replace()).json()["reasons"]
         assert "with a new disk, 3.1: nothing is left to replace" in reason
         assert reason.endswith("stop the node first")
-        assert node.roster == before
+        assert node.membership == before
 
 
 async def test_strangers_at_the_same_address_do_not_end_a_backup() -> None:
@@ -380,9 +381,9 @@ async def test_an_operator_is_told_that_a_change_may_still_happen(monkeypatch: p
 
 async def test_the_last_voter_that_may_lead_is_not_drained_though_there_is_a_learner() -> None:
     async with admin_server(BOTH) as (node, client):
-        before = node.roster = node.roster.turn(3, "learner").drain(2, is_drained=True)
+        before = node.membership = node.membership.turn(3, "learner").drain(2, is_drained=True)
         answer = await client.post("/members/drain", json={"nodes": [1]}, headers=bearer("to operate"))
-        assert (answer.status_code, node.roster) == (409, before)
+        assert (answer.status_code, node.membership) == (409, before)
         assert "`riverbus drain 2 --end`" in answer.text
         answer = await client.post("/members/drain", json={"nodes": [1], "end": True}, headers=bearer("to operate"))
         assert answer.status_code == 200

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
-from riverbus.core.delivery.reports import Told
+from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.membership import OLDER, NodeFacts, founded, peer_of
 from riverbus.runtime.admin.patrol import Patrol, Replicas, differing
@@ -28,17 +28,17 @@ class Watched:
         self.now, self.is_as_wanted = 0.0, True
         self.facts = dict.fromkeys((1, 2, 3), NodeFacts())
         self.engine: Any = SimpleNamespace(
-            members=SimpleNamespace(roster=founded(dict.fromkeys(self.facts, "a" * 32), {}, level)),
+            members=SimpleNamespace(membership=founded(dict.fromkeys(self.facts, "a" * 32), {}, level)),
             shards=[SimpleNamespace(replica=SimpleNamespace(electorate=None))],
             regrouping=SimpleNamespace(is_as_wanted=lambda _: self.is_as_wanted),
-            upkeep=SimpleNamespace(agreement=SimpleNamespace(facts=self.facts)),
+            maintenance=SimpleNamespace(agreement=SimpleNamespace(facts=self.facts)),
         )
         self.patrol = Patrol(lambda: self.now)
 
     def after(self, seconds: float, *answers: Replicas | None) -> dict[str, str]:
         """None is the answer of an older release."""
         self.now += seconds
-        told = [Told(node, msgspec.json.encode(each) if each else b"") for node, each in enumerate(answers, 1)]
+        told = [NodeReport(node, msgspec.json.encode(each) if each else b"") for node, each in enumerate(answers, 1)]
         self.patrol.judge(self.engine, told)
         return dict(self.engine.noticed)
 
@@ -62,10 +62,10 @@ def test_nodes_that_are_behind_new_or_older_are_no_trouble() -> None:
 
 def test_an_invited_node_that_never_comes_is_named_after_ten_minutes() -> None:
     watched = Watched()
-    watched.engine.members.roster = watched.engine.members.roster.invite(4)
+    watched.engine.members.membership = watched.engine.members.membership.invite(4)
     assert [watched.after(seconds, at(9)) for seconds in (DAY_S, 30, 570)] == [{}, {}, {}]
     assert watched.after(30, at(9))[CHANGE].endswith("riverbus member remove 4")
-    watched.engine.members.roster = watched.engine.members.roster.remove(4)
+    watched.engine.members.membership = watched.engine.members.membership.remove(4)
     assert watched.after(30, at(9)) == {}
 
 
@@ -87,5 +87,5 @@ def test_an_upgrade_is_named_seven_days_after_its_last_node() -> None:
     watched.facts[3] = NodeFacts()
     assert watched.after(6 * DAY_S) == {}
     assert watched.after(DAY_S)[UPGRADE].endswith("riverbus upgrade finalize")
-    watched.engine.members.roster = watched.engine.members.roster.finalize(watched.facts)
+    watched.engine.members.membership = watched.engine.members.membership.finalize(watched.facts)
     assert watched.after(30) == {}

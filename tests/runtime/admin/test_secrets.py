@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx
 from starlette.routing import Route
 
-from riverbus.runtime.admin.guards import Door
+from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.operating import OPERATIONS
 from riverbus.runtime.admin.readers import for_reader
 from riverbus.runtime.admin.server import application
@@ -72,7 +72,7 @@ def bearer(token: str) -> dict[str, str]:
 
 def paths(node: Node) -> list[tuple[str, str]]:
     """All that there are, so that a new one is asked, too."""
-    routes = application(node, lambda: b"", Door()).routes
+    routes = application(node, lambda: b"", Guard()).routes
     return [
         (method, route.path)
         for route in routes

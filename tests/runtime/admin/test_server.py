@@ -21,7 +21,7 @@ from riverbus.core.model.status import BasicStatus, Status
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime import asgi, http_server
 from riverbus.runtime.admin import metrics
-from riverbus.runtime.admin.guards import Door
+from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import AdminServer
 from riverbus.runtime.config.units import Address
@@ -96,7 +96,7 @@ class Source:
 @asynccontextmanager
 async def admin_server(token=None):
     source = Source()
-    server = AdminServer(source, Metrics(source.status, {}).render, Door(token))
+    server = AdminServer(source, Metrics(source.status, {}).render, Guard(token))
     address = await server.start(Address("127.0.0.1", 0))
     try:
         async with asyncio.timeout(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:

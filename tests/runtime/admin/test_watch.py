@@ -20,7 +20,7 @@ def test_changes_of_a_node_are_lines_of_its_log() -> None:
 
     def said() -> list[str]:
         with structlog.testing.capture_logs() as lines:
-            watch.look(deepcopy(status), 100.0, refused, counters.last_dropped)
+            watch.poll(deepcopy(status), 100.0, refused, counters.last_dropped)
         return [line["event"] for line in lines]
 
     assert said() == ["this node cannot take writes", "this node leads more shards"]
@@ -53,7 +53,7 @@ def test_an_edge_does_not_call_itself_a_node() -> None:
     watch = Watch(lambda: 0)
     with structlog.testing.capture_logs() as lines:
         for reasons in (["no home"], []):
-            watch.look(Status(is_gateway=True, reasons=reasons), 0.0, DenialLog(), {})
+            watch.poll(Status(is_gateway=True, reasons=reasons), 0.0, DenialLog(), {})
     assert [line["event"] for line in lines] == ["this edge cannot take writes", "this edge takes writes again"]
 
 
@@ -65,7 +65,7 @@ def test_an_attack_on_a_password_is_a_line_a_second_with_the_number_of_attempts(
         for user in users:
             refused.add("auth", "toplevel", b"AUTH", user, "id=3 addr=10.0.0.9:4003", 1.0, 1)
         with structlog.testing.capture_logs() as lines:
-            watch.look(Status(), 0.0, refused, {})
+            watch.poll(Status(), 0.0, refused, {})
         return [line["count"] for line in lines]
 
     assert counts(["admin"] * 300) == [300]

@@ -94,8 +94,8 @@ def test_failed_logins_are_forgotten_and_bounded() -> None:
     for number in range(ADDRESSES_MAX + 10):
         logins.on_failure(f"h{number}:1", "u", b"1", 100.0)
         logins.on_success(b"%d" % number)
-        logins.look_at(f"h{number}:1", 100.0)
-    tables = (logins._of_host, logins._of_user, logins._wrong, logins._right, logins._looks)
+        logins.check(f"h{number}:1", 100.0)
+    tables = (logins._of_host, logins._of_user, logins._wrong, logins._right, logins._polls)
     assert {len(table) for table in tables} == {ADDRESSES_MAX}
     assert FailedLogins(0).held_s("a:1", "u", 0.0) == 0
 
@@ -127,8 +127,8 @@ def test_guessing_many_users_is_bounded_and_so_is_guessing_what_was_right_before
         tries += 1
     assert tries == 30
     looks = [0.0]
-    while (at := logins.look_at("a:1", 100.0)) is not None:
+    while (at := logins.check("a:1", 100.0)) is not None:
         looks.append(at)
     assert looks[-1] == pytest.approx(105.0, abs=0.1)
     assert len(looks) < 6 * 10_000 / FAILED_LOGINS_S + 10
-    assert logins.look_at("b:1", 100.0) == 100.0
+    assert logins.check("b:1", 100.0) == 100.0

@@ -143,7 +143,7 @@ async def test_what_is_delivered_while_a_connection_closes_comes_again(
         await let_save(front)
         getattr(output_of(node), end)()
         publish_at_once(node, b"2", b"3")
-        node.registry.durable.look()
+        node.registry.durable.poll()
         await front.until(lambda: not node.registry.by_id)
         again = await front.connect(tls)
         await become_durable(again)

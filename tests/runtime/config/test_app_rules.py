@@ -73,7 +73,7 @@ def test_a_node_warns_while_a_rule_misses_a_channel_that_gets_messages():
 
     def warning_after(*commands):
         client.do(*commands)
-        watch.look(home.engine, config_of())
+        watch.poll(home.engine, config_of())
         return home.engine.warnings().get(APP_RULE, "")
 
     assert not warning_after("BUS.RULE SET chat.* AGE 7d", "PUBLISH chat.1 x", "PUBLISH 1:news x")
@@ -81,7 +81,7 @@ def test_a_node_warns_while_a_rule_misses_a_channel_that_gets_messages():
     assert not warning_after("BUS.RULE SET chat.* APP 1 AGE 7d")
     assert warning_after("BUS.RULE DEL chat.* APP 1")
     for seconds in (0, 10, 20):  # its traffic is forgotten
-        home.engine.fanout.traffic.look(home.now + seconds)
+        home.engine.fanout.traffic.poll(home.now + seconds)
     assert warning_after("PING")
     home.now += MISSED_S
     assert not warning_after("PING")

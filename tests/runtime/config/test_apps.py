@@ -65,7 +65,12 @@ def test_what_is_good_enough_for_one_machine_is_refused_on_a_network(apps: list[
 def test_an_app_has_limits() -> None:
     given = {"connections": 7, "connections_per_second": 6, "events_per_second": 5, "client_events_per_second": 4}
     (app,) = apps_of(configured({**ONE, **given, "data": "100KiB"}).app)
-    assert (app.pages_max, app.pages_per_second, app.events_per_second, app.client_events_per_second) == (7, 6, 5, 4)
+    assert (app.web_clients_max, app.web_clients_per_second, app.events_per_second, app.client_events_per_second) == (
+        7,
+        6,
+        5,
+        4,
+    )
     assert app.data_max == 102_400
     with pytest.raises(ConfigError, match=r"app\.0\.data"):
         configured({**ONE, "data": "101KiB"})

@@ -43,9 +43,9 @@ def test_a_warning_is_logged_once_a_minute_while_its_words_change() -> None:
         log = WarningLog(lambda: now)
         for seconds in (0, 1, 2, 61):
             now = 100.0 + seconds
-            log.look({"history": f"reaches back {seconds} s", "configuration": "differs"})
+            log.poll({"history": f"reaches back {seconds} s", "configuration": "differs"})
         now += 61
-        log.look({})
+        log.poll({})
     assert [line["event"] for line in logged] == [
         "reaches back 0 s",
         "differs",

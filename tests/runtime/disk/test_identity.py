@@ -17,7 +17,7 @@ import pytest
 
 from riverbus import system
 from riverbus.core.model.levels import LEVEL, Levels
-from riverbus.core.model.membership import NodeFacts, Roster, founded
+from riverbus.core.model.membership import Membership, NodeFacts, founded
 from riverbus.runtime.disk import files
 from riverbus.runtime.disk import identity as identity_module
 from riverbus.runtime.disk.identity import FILE_NAME, Identity, IdentityError, cluster_id_of, open_identity
@@ -188,7 +188,7 @@ def test_a_file_of_the_first_format_is_read(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).write_text(json.dumps(old))
     identity = open_fresh(tmp_path)
     identity.invariants()
-    assert (identity.incarnations, identity.peer, identity.is_seated) == (founders, 1, True)
+    assert (identity.incarnations, identity.peer, identity.is_caught_up) == (founders, 1, True)
     identity.close()
     (tmp_path / FILE_NAME).write_text(json.dumps({**old, "incarnation": B}))
     with pytest.raises(IdentityError, match="damaged"):
@@ -202,20 +202,20 @@ async def test_a_node_that_joins_has_its_cluster_and_its_life_on_disk(tmp_path: 
     fresh = open_identity(tmp_path, 3, 8, (3,))
     with pytest.raises(IdentityError, match="another incarnation of node 3"):
         fresh.join(before.enter(3, A, NodeFacts("c:1")), fresh.shards)
-    roster = before.enter(3, fresh.incarnation, NodeFacts("c:1"))
-    fresh.join(roster, fresh.shards)
+    membership = before.enter(3, fresh.incarnation, NodeFacts("c:1"))
+    fresh.join(membership, fresh.shards)
     fresh.invariants()
     fresh.close()
     again = open_identity(tmp_path, 3, 8, (1, 2, 3, 4))  # the configuration names them no more
     again.invariants()
-    assert (again.peer, again.others, again.is_seated) == (2**32 + 3, (1, 2), False)
+    assert (again.peer, again.others, again.is_caught_up) == (2**32 + 3, (1, 2), False)
     again.seat()
-    again.adopt(roster.invite(4).enter(4, "dd" * 16, NodeFacts("d:1")))
-    assert not again.is_seated, "that is not on the disk yet"
-    await until(lambda: again.is_seated)
+    again.adopt(membership.invite(4).enter(4, "dd" * 16, NodeFacts("d:1")))
+    assert not again.is_caught_up, "that is not on the disk yet"
+    await until(lambda: again.is_caught_up)
     again.close()
     last = open_identity(tmp_path, 3, 8, (3,))
-    assert (last.others, last.is_seated, last.cluster_id) == ((1, 2, 4), True, cluster_id_of({1: A, 2: B, 3: C}))
+    assert (last.others, last.is_caught_up, last.cluster_id) == ((1, 2, 4), True, cluster_id_of({1: A, 2: B, 3: C}))
     last.close()
 
 
@@ -240,8 +240,8 @@ async def test_an_older_release_can_use_the_directory_until_a_roster_is_in_force
     assert format_of() == 1
     identity.bootstrap({1: identity.incarnation, 2: B, 3: C})
     assert format_of() == 1
-    roster = founded(identity.incarnations, {})
-    await adopt_and_close(identity, roster.finalize({peer: NodeFacts() for peer in (1, 2, 3)}))
+    membership = founded(identity.incarnations, {})
+    await adopt_and_close(identity, membership.finalize({peer: NodeFacts() for peer in (1, 2, 3)}))
     assert format_of() == 2
 
 
@@ -272,18 +272,18 @@ async def test_a_roster_that_a_full_disk_refuses_holds_and_is_written_when_there
 
     identity = open_fresh(tmp_path)
     identity.bootstrap({1: identity.incarnation, 2: B, 3: C})
-    roster = founded(identity.incarnations, {}).finalize({peer: NodeFacts() for peer in (1, 2, 3)})
+    membership = founded(identity.incarnations, {}).finalize({peer: NodeFacts() for peer in (1, 2, 3)})
     with monkeypatch.context() as patch:
         patch.setattr(identity_module, "write_durably", full)
         for _ in range(2):
-            identity.adopt(roster)
-            assert identity.roster == roster
+            identity.adopt(membership)
+            assert identity.membership == membership
             await until(lambda: identity.is_behind)
             assert identity.failure == "No space left on device"
-    await adopt_and_close(identity, roster)
+    await adopt_and_close(identity, membership)
     again = open_fresh(tmp_path)
-    assert again.roster is not None
-    assert again.roster.level == roster.level
+    assert again.membership is not None
+    assert again.membership.level == membership.level
     again.close()
 
 
@@ -301,16 +301,16 @@ async def test_while_the_disk_hangs_members_change_and_the_node_goes_on(
 
     identity = open_fresh(tmp_path)
     identity.bootstrap({1: identity.incarnation, 2: B, 3: C}, 2)
-    assert identity.roster is not None
-    rosters = [identity.roster.drain(2, True), identity.roster.drain(3, True)]
+    assert identity.membership is not None
+    rosters = [identity.membership.drain(2, True), identity.membership.drain(3, True)]
     monkeypatch.setattr(identity_module, "write_durably", hang)
-    for roster in rosters:
-        identity.adopt(roster)
+    for membership in rosters:
+        identity.adopt(membership)
     is_well.set()
     identity.close()
     assert went_on == [True, True]
     again = open_fresh(tmp_path)
-    assert again.roster == rosters[-1], "the newest is written last, also by a node that stops"
+    assert again.membership == rosters[-1], "the newest is written last, also by a node that stops"
     again.close()
 
 
@@ -330,8 +330,8 @@ def test_an_error_of_the_disk_names_the_file(tmp_path: Path, monkeypatch: pytest
         files.write_durably(tmp_path / FILE_NAME, b"x")
 
 
-async def adopt_and_close(identity: Identity, roster: Roster) -> None:
-    identity.adopt(roster)
+async def adopt_and_close(identity: Identity, membership: Membership) -> None:
+    identity.adopt(membership)
     identity.close()
 
 

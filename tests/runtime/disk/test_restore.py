@@ -74,7 +74,7 @@ def test_a_node_opens_the_new_directory_with_the_same_state_and_another_identity
             reading.feed(framed)
         machine = reading.finish()
         assert all_of(machine) == all_of(expected)
-        assert machine.awaits_tear
+        assert machine.awaits_restore_gap
     log.close()
     identity.close()
 

@@ -8,7 +8,7 @@ from riverbus.runtime.feeds.login import (
     LINE_BYTES_MAX,
     MAGIC,
     Accepted,
-    Doors,
+    ClientPorts,
     EdgeLogin,
     Hello,
     HomeLogin,
@@ -19,7 +19,7 @@ from riverbus.runtime.feeds.login import (
 )
 
 OLD, NEW = b"the old secret of edges", b"the new secret of edges"
-DOORS = Doors(Address("127.0.0.1", 6380), False, Address("127.0.0.1", 6001))
+DOORS = ClientPorts(Address("127.0.0.1", 6380), False, Address("127.0.0.1", 6001))
 
 
 class Pair:

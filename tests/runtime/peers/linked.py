@@ -14,7 +14,7 @@ from typing import Any
 
 import structlog
 
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.membership import Membership
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.disk.identity import Identity, open_identity
@@ -22,7 +22,7 @@ from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.peers.handshake import Handshake, hello_of
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.security.tls import Certificates
-from riverbus.wire.peers.frame_types import Frame, Hello, Knock, Known, Role, Waits
+from riverbus.wire.peers.frame_types import Frame, Hello, JoinRequest, Known, Role, Waits
 from riverbus.wire.peers.frames import HANDSHAKE, LINK, FrameDecoder, encode
 
 SECRET = b"the secret of the test cluster"
@@ -45,7 +45,7 @@ class Node:
         self.messages: list[tuple[int, PeerMessage]] = []
         self.chunks: list[int] = []  # how many messages came together
         self.is_running = False
-        self.door: Callable[[Hello, Knock], Known | Waits] = lambda theirs, _: Waits(f"node {theirs.node_id}: no")
+        self.door: Callable[[Hello, JoinRequest], Known | Waits] = lambda theirs, _: Waits(f"node {theirs.node_id}: no")
         self.identity: Identity
         self.links: PeerLinks
         self.store: SnapshotStore
@@ -123,13 +123,15 @@ class Node:
     def on_refused(self, code: int, reason: str, fatal: bool) -> None:
         self._hear("refused", reason, fatal)
 
-    def on_roster(self, roster: Roster) -> None:
-        self.links.follow(roster)
-        self._hear("roster", roster.version)
+    def on_membership(self, membership: Membership) -> None:
+        self.links.follow(membership)
+        self._hear("roster", membership.version)
 
-    def on_knock(self, theirs: Hello, knock: Knock, answer: Callable[[Known | Waits], None]) -> None:
-        self._hear("knock", theirs.node_id, knock)
-        answer(self.door(theirs, knock))
+    def on_join_request(
+        self, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
+    ) -> None:
+        self._hear("knock", theirs.node_id, request_to_join)
+        answer(self.door(theirs, request_to_join))
 
     def _ups(self, peer: int) -> int:
         return self.heard.count(("up", peer)) - self.heard.count(("down", peer))

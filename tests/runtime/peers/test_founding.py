@@ -44,8 +44,8 @@ async def test_three_fresh_nodes_found_one_cluster_whatever_their_order(tmp_path
         assert records[0] == records[1] == records[2]
         for node in cluster.nodes.values():
             node.identity.invariants()
-            assert node.identity.roster is not None
-            assert node.identity.roster.level == LEVEL, "whoever leads first decides, so all have to know"
+            assert node.identity.membership is not None
+            assert node.identity.membership.level == LEVEL, "whoever leads first decides, so all have to know"
             await node.links.wait_bootstrapped()
             assert len(node.links._connections) == 2, "one connection for each pair"
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from riverbus.core.model.levels import Levels
-from riverbus.core.model.membership import NodeFacts, Roster, founded
+from riverbus.core.model.membership import Membership, NodeFacts, founded
 from riverbus.runtime.config.channel_rules import stated_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.disk.identity import Identity
@@ -27,7 +27,7 @@ def identity_of(
     if bootstrapped:
         made.incarnations = dict(INCARNATIONS)
         made.cluster_id = "cc" * 16
-        made.roster = founded({**INCARNATIONS, node: made.incarnation}, {})
+        made.membership = founded({**INCARNATIONS, node: made.incarnation}, {})
     return made
 
 
@@ -181,7 +181,7 @@ def test_what_is_out_of_turn_is_a_bad_frame(frame: Frame) -> None:
 
 def at_level(node: int, level: int) -> Identity:
     identity = identity_of(node)
-    identity.roster = founded(INCARNATIONS, {}, level)
+    identity.membership = founded(INCARNATIONS, {}, level)
     return identity
 
 
@@ -189,7 +189,7 @@ def test_while_the_first_level_is_in_force_members_say_nothing_that_the_first_re
     for dialer, acceptor in ((at_level(1, 1), at_level(2, 1)), (at_level(1, 1), identity_of(2, False))):
         said = converse(side(dialer, 2, 1, True), side(acceptor, 1, 2, False))
         hellos = [frame for frame in said if isinstance(frame, Hello)]
-        assert [(hello.oldest, hello.newest, hello.life, hello.roster) for hello in hellos] == [(1, 1, 0, 0)] * 2
+        assert [(hello.oldest, hello.newest, hello.life, hello.membership) for hello in hellos] == [(1, 1, 0, 0)] * 2
         assert any(isinstance(frame, Accepted) for frame in said)
 
 
@@ -233,9 +233,9 @@ THREE = founded(INCARNATIONS, {})
         ),
     ],
 )
-def test_a_directory_that_the_cluster_has_given_up_is_told_what_to_do(roster: Roster, reason: str) -> None:
+def test_a_directory_that_the_cluster_has_given_up_is_told_what_to_do(membership: Membership, reason: str) -> None:
     member = identity_of(2)
-    member.roster = roster
+    member.membership = membership
     refused, _ = meet(identity_of(1), member)
     assert refused.verdict is not None
     assert refused.verdict.code == Refusal.REMOVED

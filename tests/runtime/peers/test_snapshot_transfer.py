@@ -57,19 +57,19 @@ async def test_a_snapshot_is_fetched_from_a_node_that_moved_and_whose_old_addres
     tmp_path: Path,
 ) -> None:
     async with fetching(tmp_path) as (_, first, second):
-        roster = second.identity.roster
-        assert roster is not None
+        membership = second.identity.membership
+        assert membership is not None
         moved = NodeFacts(str(first.links.address))
         async with Cluster(tmp_path / "other", 2) as other:
             other[1].secret = b"another"
             await other.start(1)
             for old in (NOWHERE, other[1].links.address):
                 second.links.addresses.configured[1] = old
-                second.links.follow(roster.enter(1, first.identity.incarnation, moved))
+                second.links.follow(membership.enter(1, first.identity.incarnation, moved))
                 second.links.addresses.found_at(1, old)  # node 1 dials: node 2 has not tried its address before
                 assert await fetch(second) is None
                 assert second.links.addresses.get(1) == first.links.address
-        second.links.follow(roster.enter(1, first.identity.incarnation, moved).drain(2, is_drained=True))
+        second.links.follow(membership.enter(1, first.identity.incarnation, moved).drain(2, is_drained=True))
         assert second.links.addresses.get(1) == first.links.address, "other news of the members moves nobody back"
 
 

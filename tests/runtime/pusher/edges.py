@@ -19,12 +19,12 @@ from riverbus.messages.pusher import App
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.embedded.node import EmbeddedNode
-from riverbus.runtime.pusher.server import EdgeServer
+from riverbus.runtime.pusher.server import PusherServer
 from riverbus.runtime.security.tls import Certificates
 
 
 class Front:
-    def __init__(self, node: EmbeddedNode, server: EdgeServer, address: Address, client: httpx.AsyncClient) -> None:
+    def __init__(self, node: EmbeddedNode, server: PusherServer, address: Address, client: httpx.AsyncClient) -> None:
         self.node = node
         self.server = server
         self.address = address
@@ -55,14 +55,14 @@ class Front:
 
 @asynccontextmanager
 async def serving(
-    *apps: App, pages_max: int = 100, proxies: Sequence[str] = (), certificates: Certificates | None = None
+    *apps: App, web_clients_max: int = 100, proxies: Sequence[str] = (), certificates: Certificates | None = None
 ) -> AsyncIterator[Front]:
     async with AsyncExitStack() as stack:
         node = EmbeddedNode(configuration(None), None)
         stack.push_async_callback(node.close)
         await node.start()
         assert node.engine is not None
-        server = EdgeServer(node.engine, node.turn, pages_max, [ip_network(each) for each in proxies])
+        server = PusherServer(node.engine, node.turn, web_clients_max, [ip_network(each) for each in proxies])
         server.configure(apps or (BUILT_IN,))
         address = await server.start(Address("127.0.0.1", 0), certificates, False)
         stack.push_async_callback(server.close)

@@ -19,7 +19,7 @@ from riverbus.messages.pusher import App
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.embedded.cluster import EmbeddedCluster
-from riverbus.runtime.pusher.server import EdgeServer
+from riverbus.runtime.pusher.server import PusherServer
 
 
 class Backend(SigningBackend):
@@ -32,7 +32,7 @@ class Backend(SigningBackend):
         head = f"POST {path}?{query} HTTP/1.1\r\nhost: {self.client.base_url.host}\r\ncontent-length: {len(content)}"
         return f"{head}\r\n\r\n".encode() + content
 
-    async def post_a_part(self, path: str, part: bytes, length: int = limits.EDGE_BODY_BYTES_MAX) -> int:
+    async def post_a_part(self, path: str, part: bytes, length: int = limits.API_BODY_BYTES_MAX) -> int:
         """The status of a request whose body is this, and never ends unless that is its length."""
         path = f"/apps/{self.app.id}{path}"
         url = self.client.base_url
@@ -75,9 +75,9 @@ async def serving(*apps: App, nodes: int = 1, settings: Mapping[str, Any] | None
         clients = []
         for node in cluster.nodes.values():
             assert node.engine is not None
-            edge = EdgeServer(node.engine, node.turn, 1000)
-            edge.configure(apps)
-            address = await edge.start(Address("127.0.0.1", 0), None, False)
-            stack.push_async_callback(edge.close)
+            pusher = PusherServer(node.engine, node.turn, 1000)
+            pusher.configure(apps)
+            address = await pusher.start(Address("127.0.0.1", 0), None, False)
+            stack.push_async_callback(pusher.close)
             clients.append(await stack.enter_async_context(httpx.AsyncClient(base_url=f"http://{address}", timeout=10)))
         yield Served(cluster, clients, apps)

@@ -202,18 +202,18 @@ async def test_an_app_that_publishes_more_than_it_may_is_told_when_to_come_back(
 
 @pytest.mark.virtual_time
 async def test_bodies_that_are_slow_or_too_long_are_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "EDGE_BODY_S", 0.5)
-    monkeypatch.setattr(limits, "EDGE_BODIES_BYTES_MAX", 1_500_000)
+    monkeypatch.setattr(limits, "API_BODY_S", 0.5)
+    monkeypatch.setattr(limits, "API_BODIES_BYTES_MAX", 1_500_000)
     async with http_api() as (_, backend):
         assert await backend.post_a_part("/events", b"x") == 408
-        assert await backend.post_a_part("/events", b"x", limits.EDGE_BODY_BYTES_MAX + 1) == 413
+        assert await backend.post_a_part("/events", b"x", limits.API_BODY_BYTES_MAX + 1) == 413
         two = [backend.post_a_part("/events", bytes(1_000_000)) for _ in range(2)]
         assert sorted(await asyncio.gather(*two)) == [408, 503]
         assert (await backend.post("/events", EVENT)).status_code == 200, "what they held is free again"
 
 
 async def test_one_backend_cannot_keep_others_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "EDGE_REQUESTS_MAX", 3)
+    monkeypatch.setattr(limits, "API_REQUESTS_MAX", 3)
     async with http_api() as (served, backend):
         url = backend.client.base_url
         crowd = [await asyncio.open_connection(url.host, url.port) for _ in range(4)]

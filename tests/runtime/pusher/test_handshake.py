@@ -74,7 +74,7 @@ async def test_head_of_an_event_stream_has_no_body_and_opens_no_session() -> Non
             answer = await ask(front, f"HEAD {target} HTTP/1.1\nhost: localhost\n\n")
             assert answer.split()[1] == status
             assert answer.endswith(b"\r\n\r\n")
-        assert front.server.edge.status()["1"]["opened"] == 0
+        assert front.server.pusher.status()["1"]["opened"] == 0
 
 
 async def test_a_client_is_told_that_its_name_is_no_good_for_resuming() -> None:

@@ -198,6 +198,6 @@ async def test_a_half_closed_backend_learns_that_its_events_are_published() -> N
 
 @pytest.mark.full
 async def test_an_edge_answers_a_half_closed_backend(tmp_path) -> None:
-    async with with_edges(tmp_path, nodes=1) as (_, [edge]):
-        responses = await half_closed(("127.0.0.1", edge.http_port), event_request() * 16)
+    async with with_edges(tmp_path, nodes=1) as (_, [pusher]):
+        responses = await half_closed(("127.0.0.1", pusher.http_port), event_request() * 16)
         assert responses.count(b"HTTP/1.1 200 ") == 16

@@ -79,7 +79,7 @@ async def test_each_app_has_its_own_traffic() -> None:
                 await backend.post("/events", EVENT | more)
                 await client.recv()
             await front.client.post("/apps/blog/events", json=EVENT)
-            shop, blog = front.server.edge.status().values()
+            shop, blog = front.server.pusher.status().values()
         assert 5000 < shop.pop("sent_bytes") < 6000
         assert 0 < shop.pop("received_bytes") < 100
         assert shop == {"connected": 1, "opened": 1, "received_messages": 1, "api_requests": 3, "published_events": 4}

@@ -39,7 +39,7 @@ async def test_a_turn_has_some_milliseconds_for_pages_and_the_rest_waits_in_orde
 
     def hear(data: bytes) -> None:
         nonlocal now_s
-        now_s += limits.EDGE_TURN_S / 2
+        now_s += limits.WEB_TURN_S / 2
         heard.append(data)
         if data == b"5":
             raise ValueError("the others are heard all the same")
@@ -65,7 +65,7 @@ async def test_a_page_that_says_much_at_once_is_heard_piece_by_piece_and_others_
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An empty frame has six bytes and costs as much as a long one: one write took half a second."""
-    monkeypatch.setattr(limits, "EDGE_TURN_S", 0.0)
+    monkeypatch.setattr(limits, "WEB_TURN_S", 0.0)
     async with asyncio.timeout(30):
         async with serving() as front, front.page("a") as loud, front.page("a") as other:
             loud.transport.write(b"\x8a\x80mask" * 10_000)
@@ -78,7 +78,7 @@ async def test_a_page_that_says_much_at_once_is_heard_piece_by_piece_and_others_
 
 async def test_what_a_connection_said_is_heard_in_order_and_its_end_comes_last(monkeypatch: pytest.MonkeyPatch) -> None:
     heard: list[bytes] = []
-    monkeypatch.setattr(limits, "EDGE_TURN_S", 0.0)
+    monkeypatch.setattr(limits, "WEB_TURN_S", 0.0)
     line, loud, other = Pace(asyncio.get_running_loop()), Page(), Page()
     for said in (b"1", b"2", b"end"):
         line.hear(loud, heard.append, said)
@@ -95,19 +95,19 @@ async def test_pages_that_come_at_once_are_accepted_in_few_turns_and_greeted_ove
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """uvloop alone accepts one a turn: a busy node took 100 a second, and then heard all of them in one turn."""
-    monkeypatch.setattr(limits, "EDGE_TURN_S", 0.0)
+    monkeypatch.setattr(limits, "WEB_TURN_S", 0.0)
     async with serving() as front:
         host, port = front.address
         clients = [socket.create_connection((host, port)) for _ in range(MANY)]
         for client in clients:
             client.sendall(UPGRADE)
-        state, sessions = front.server.http, front.server.edge.sessions
+        state, sessions = front.server.http, front.server.pusher.sessions
         accepted, greeted = [0], [0]
         while greeted[-1] < MANY:
             await asyncio.sleep(0)
             accepted.append(len(state.connections) + len(sessions))
             greeted.append(len(sessions))
-        assert accepted.index(MANY) <= 2 * MANY // limits.EDGE_ACCEPTS
+        assert accepted.index(MANY) <= 2 * MANY // limits.HTTP_ACCEPTS
         assert max(later - sooner for sooner, later in pairwise(greeted)) <= 2
         for client in clients:
             client.close()

@@ -68,7 +68,7 @@ async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp
         await front.server.close()
 
     def is_here(front: Front) -> bool:
-        return f"{BROWSER}:0" in [session.address for session in front.server.edge.sessions.values()]
+        return f"{BROWSER}:0" in [session.address for session in front.server.pusher.sessions.values()]
 
     def is_gone(front: Front) -> bool:
         return not is_here(front)

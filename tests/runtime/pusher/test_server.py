@@ -47,7 +47,7 @@ async def ask(front: Front, head: str) -> bytes:
 
 
 async def test_pages_learn_by_a_code_why_they_cannot_connect() -> None:
-    async with asyncio.timeout(30), serving(BUILT_IN, OWN, pages_max=1) as front:
+    async with asyncio.timeout(30), serving(BUILT_IN, OWN, web_clients_max=1) as front:
         assert await end_of(front, "/app/nobody") == (4001, 4001)
         assert await end_of(front, "/") == (4001, 4001)
         assert await end_of(front, "/app/own", origin="https://evil.example.org") == (4009, 4009)
@@ -58,8 +58,8 @@ async def test_pages_learn_by_a_code_why_they_cannot_connect() -> None:
 
 
 async def test_an_app_s_pages_and_how_fast_an_address_opens_them_are_limited_and_counted() -> None:
-    full = App(id="3", key="full", secret="a secret of this app", prefix=b"3:", pages_max=1)
-    fast = App(id="4", key="fast", secret="a secret of this app", prefix=b"4:", pages_per_second=1)
+    full = App(id="3", key="full", secret="a secret of this app", prefix=b"3:", web_clients_max=1)
+    fast = App(id="4", key="fast", secret="a secret of this app", prefix=b"4:", web_clients_per_second=1)
 
     def coming(client: str) -> dict[str, Any]:
         return {"path": "/app/fast", "additional_headers": {"x-forwarded-for": f"forged, {client}"}}
@@ -67,7 +67,7 @@ async def test_an_app_s_pages_and_how_fast_an_address_opens_them_are_limited_and
     async with asyncio.timeout(30), serving(full, fast, proxies=("127.0.0.0/8",)) as front:
         async with front.page(path="/app/full"):
             assert await end_of(front, "/app/full") == (4100, 4100)
-        await until(lambda: not front.server.edge.sessions, "the first page is gone")
+        await until(lambda: not front.server.pusher.sessions, "the first page is gone")
         async with front.page(path="/app/full") as page:
             assert json.loads(await page.recv())["event"] == "pusher:connection_established"
         codes = []
@@ -78,7 +78,7 @@ async def test_an_app_s_pages_and_how_fast_an_address_opens_them_are_limited_and
         async with front.page(**coming("10.0.0.2")) as page:
             assert json.loads(await page.recv())["event"] == "pusher:connection_established"
         assert await end_of(front, "/app/nobody") == (4001, 4001)
-        dropped = front.server.edge.registry.counters.dropped
+        dropped = front.server.pusher.registry.counters.dropped
         assert dropped["pages_full"] == 1
         assert dropped["pages_fast"] == codes.count("pusher:error")
         assert dropped["page_refused"] == 1
@@ -92,7 +92,7 @@ async def test_pages_that_all_come_at_once_are_let_in() -> None:
     )
     descriptor_budget(2 * CROWD)
     loop = asyncio.get_running_loop()
-    async with asyncio.timeout(30), serving(pages_max=CROWD) as front:
+    async with asyncio.timeout(30), serving(web_clients_max=CROWD) as front:
         pages = [socket.create_connection(front.address) for _ in range(CROWD)]
         for _ in pages:
             await asyncio.sleep(0)  # the node may accept one in each round of the event loop
@@ -139,7 +139,7 @@ async def test_a_header_may_have_several_lines() -> None:
             b"x-forwarded-for: 10.0.0.1\r\nX-Forwarded-For: 127.0.0.2\r\n\r\n"
         )
         assert (await reader.readline()).startswith(b"HTTP/1.1 101 ")
-        [session] = front.server.edge.sessions.values()
+        [session] = front.server.pusher.sessions.values()
         assert session.address == "10.0.0.1:0"
         writer.close()
 
@@ -169,12 +169,12 @@ async def test_messages_may_come_in_parts_and_one_that_is_too_long_ends_the_conn
             assert json.loads(await page.recv())["event"] == "pusher:pong"
             await page.send(b'{"event":"pusher:ping"}')
             assert json.loads(await page.recv())["event"] == "pusher:pong"
-            await page.send("x" * (limits.PAGE_MESSAGE_BYTES_MAX + 1))
+            await page.send("x" * (limits.WEB_MESSAGE_BYTES_MAX + 1))
             with pytest.raises(ConnectionClosed) as closed:
                 await page.recv()
             assert closed.value.rcvd is not None
             assert closed.value.rcvd.code == 1009
-        assert not front.server.edge.sessions
+        assert not front.server.pusher.sessions
 
 
 async def test_a_page_that_a_backend_knows_may_send_as_large_events_as_its_app_allows() -> None:
@@ -201,7 +201,7 @@ async def test_a_page_that_a_backend_knows_may_send_as_large_events_as_its_app_a
         assert len(json.loads(await bob.recv())["data"]) == app.data_max - 2
         await ann.send(event(app.data_max + 1))
         assert json.loads(await ann.recv())["data"]["code"] == 4301
-        await ann.send(event(app.data_max + limits.PAGE_MESSAGE_BYTES_MAX))
+        await ann.send(event(app.data_max + limits.WEB_MESSAGE_BYTES_MAX))
         with pytest.raises(ConnectionClosed, match="1009"):
             await ann.recv()
 
@@ -254,7 +254,7 @@ async def test_event_streams_of_private_channels_need_a_fresh_signature() -> Non
 
 async def test_a_browser_with_an_event_stream_comes_back_to_a_node_that_is_full() -> None:
     """It never comes back behind another status than 200."""
-    async with asyncio.timeout(30), serving(pages_max=0) as front, front.stream("/sse/app-key/news") as lines:
+    async with asyncio.timeout(30), serving(web_clients_max=0) as front, front.stream("/sse/app-key/news") as lines:
         assert [line[:7] async for line in lines] == ["retry: "]
 
 

@@ -37,7 +37,7 @@ async def test_answers_do_not_pile_up_for_a_stranger_who_reads_none() -> None:
 
 
 async def test_a_stranger_who_does_not_read_his_refusal_makes_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "EDGE_REQUESTS_MAX", 1)
+    monkeypatch.setattr(limits, "API_REQUESTS_MAX", 1)
     request = f"GET /sse/app-key/news?since={'%00' * 5000} HTTP/1.1\r\nhost: localhost\r\n\r\n".encode()
     async with asyncio.timeout(30), serving() as front:
         with socket.socket() as stranger:
@@ -70,5 +70,5 @@ async def test_nothing_is_left_of_a_stranger_who_asks_for_a_websocket_behind_ans
             await until(lambda: connection._is_write_paused, "an answer is blocked")
             stranger.sendall(b"GET /resume.d.ts HTTP/1.1\r\nhost: localhost\r\n\r\n" + UPGRADE)
             await until(lambda: len(connection._requests) == 2, "the upgrade is read")
-            assert not front.server.edge.sessions
+            assert not front.server.pusher.sessions
         await until(lambda: not state.connections and not state.tasks, "the connection has ended")

@@ -70,7 +70,7 @@ def test_a_node_keeps_its_certificate_when_the_new_key_is_encrypted(files: Path,
     before = used.context
     key.write_bytes((files / "encrypted.key").read_bytes())
     with capture_logs() as logs:
-        assert not used.look()
+        assert not used.poll()
     assert used.context is before
     assert str(logs[0]["error"]).startswith(f"admin.tls: {key} is encrypted")
 

@@ -142,14 +142,14 @@ async def test_a_new_certificate_holds_for_new_connections_and_the_old_ones_stay
     async with serving(tls=certificates) as front:
         early = await front.connect(authority.client(old_client))
         assert await early.ask(b"PING") == b"+PONG"
-        assert not certificates.look()
+        assert not certificates.poll()
         key.write_text("not a key")
         with capture_logs() as logs:
-            assert not certificates.look()
+            assert not certificates.poll()
         assert logs[0]["event"] == "the changed certificate is not taken: the old one goes on"
         assert await is_let_in(front, authority.client(old_client))
         put(newer, newer, "second")
-        assert certificates.look()
+        assert certificates.poll()
         assert not await is_let_in(front, authority.client(old_client))
         mixed = authority.client()
         mixed.load_verify_locations(newer.ca)

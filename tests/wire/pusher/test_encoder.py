@@ -16,7 +16,7 @@ from websockets.protocol import State
 from websockets.uri import parse_uri
 
 from riverbus.messages import ID_MIN, MessageId
-from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, SparingFrames, Told
+from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, Notice, SparingFrames
 from riverbus.wire.pusher.encoder import PusherEncoder
 
 FIRST = MessageId(1_700_000_000_000, 7)
@@ -116,6 +116,6 @@ def test_a_code_that_ends_the_connection_closes_it_and_another_does_not() -> Non
 
 @given(JSON, st.none() | st.text())
 def test_what_one_page_is_told_is_json_text(data: object, channel: str | None) -> None:
-    (event,) = events(PAGES.tell(Told("pusher:x", data, channel, FIRST)))
+    (event,) = events(PAGES.tell(Notice("pusher:x", data, channel, FIRST)))
     assert json.loads(event["data"]) == data
     assert event.get("channel") == channel

@@ -12,7 +12,7 @@ from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
-from riverbus.limits import PAGE_MESSAGE_BYTES_MAX
+from riverbus.limits import WEB_MESSAGE_BYTES_MAX
 from riverbus.wire.pusher.websocket import WebSocket, text_frame
 
 
@@ -91,7 +91,7 @@ def test_random_bytes_are_answered_with_whole_frames_or_not_at_all(chunks: list[
 @pytest.mark.parametrize("parts", [1, 3])
 def test_a_message_that_is_too_long_closes_the_connection(parts: int) -> None:
     page, websocket = client(), WebSocket()
-    size = PAGE_MESSAGE_BYTES_MAX // parts + 1
+    size = WEB_MESSAGE_BYTES_MAX // parts + 1
     page.send_text(bytes(size), fin=parts == 1)
     for left in range(parts - 2, -1, -1):
         page.send_continuation(bytes(size), fin=left == 0)

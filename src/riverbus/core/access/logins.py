@@ -4,7 +4,7 @@ Many programs share an address: behind a balancer, a NAT, on one machine. So fai
 FAILED_LOGINS_MAX within FAILED_LOGINS_S, and by address alone only if it tries many users. A program that sends the
 same old password again and again guesses nothing: it is counted once. A client that is held back still gets in with a
 password that was right before. Without a bound that would be a way to guess, so an address gets one such check in
-_LOOK_S. A client that comes sooner waits for its turn. A guesser sends most of the attempts, but only one at a time on
+_POLL_S. A client that comes sooner waits for its turn. A guesser sends most of the attempts, but only one at a time on
 each connection.
 
 An address is a host, or for IPv6 the first 64 bits, because one customer has all addresses that share them. All tables
@@ -22,7 +22,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 _USERS = 10  # all users of an address together may fail so many times as often as one user
-_LOOK_S = FAILED_LOGINS_S / 10_000
+_POLL_S = FAILED_LOGINS_S / 10_000
 _LOOKS_AT_ONCE_S = 1.0  # an address may save up its unused checks for so long
 _LOOK_WAIT_S = 5.0  # a login that would wait longer for its check is refused
 
@@ -85,7 +85,7 @@ class FailedLogins:
         # Wrong logins that are counted already, by address.
         self._wrong: OrderedDict[tuple[str, bytes], None] = OrderedDict()
         self._right: OrderedDict[bytes, None] = OrderedDict()
-        self._looks: OrderedDict[str, float] = OrderedDict()  # when each address gets its next check
+        self._polls: OrderedDict[str, float] = OrderedDict()  # when each address gets its next check
 
     def held_s(self, address: str, user: str, now: float) -> int:
         """For so many seconds this user may log in from this address only if `was_right`. 0: it is not held back."""
@@ -98,13 +98,13 @@ class FailedLogins:
         is_over = row is not None and self.failures_max and row.count >= times * self.failures_max
         return row if is_over else None
 
-    def look_at(self, address: str, now: float) -> float | None:
+    def check(self, address: str, now: float) -> float | None:
         """When `was_right` may be asked for a client that is held back. None: too many clients wait for that."""
         host = host_of(address)
-        at = max(now - _LOOKS_AT_ONCE_S, self._looks.get(host, 0.0))
+        at = max(now - _LOOKS_AT_ONCE_S, self._polls.get(host, 0.0))
         if at > now + _LOOK_WAIT_S:
             return None
-        _keep(self._looks, host, at + _LOOK_S)
+        _keep(self._polls, host, at + _POLL_S)
         return max(at, now)
 
     def was_right(self, login: bytes) -> bool:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from riverbus.core.cluster.drain import Leaving
-from riverbus.core.cluster.maintenance import Upkeep
+from riverbus.core.cluster.drain import Drain
+from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.ports.interfaces import NodeAddress, Topology
@@ -18,21 +18,21 @@ from riverbus.messages.peer import Stage
 _EVERYWHERE = ("", "0.0.0.0", "::")  # where a node can listen, and nobody can connect to
 
 
-class Places:
-    def __init__(self, settings: Settings, shards: Sequence[Shard], upkeep: Upkeep, leaving: Leaving) -> None:
+class ClientAddresses:
+    def __init__(self, settings: Settings, shards: Sequence[Shard], maintenance: Maintenance, drain: Drain) -> None:
         self._node = settings.node
         self._members = settings.members
         self._shards = shards
-        self._agreement = upkeep.agreement
-        self._successors = upkeep.successors
-        self._leaving = leaving
+        self._agreement = maintenance.agreement
+        self._successors = maintenance.successors
+        self._drain = drain
 
     def now(self) -> Topology:
         """The nodes that serve now. This node is one of them, unless it stops and another one is there."""
         facts, heard = self._agreement.facts, self._successors.has_heard
         others = [peer for peer in self._successors.at(Stage.SERVES) if peer in facts and heard(peer, 0.0)]
         found = [place for peer in others if (place := _place_of(peer, facts[peer])).port]
-        if not self._leaving.is_asked or not found:
+        if not self._drain.is_asked or not found:
             found.append(_place_of(self._node, facts[self._node]))
         found.sort(key=lambda place: (self._agreement.started_ms(place.node), place.node))
         voters = self._members.voters

@@ -1,7 +1,7 @@
 """Carries out a change of the cluster's members, on any node, as one step.
 
-A change is a function from one roster to the next (core/model/membership.py). It begins with the newest roster, behind a
-read barrier, and its result replaces that one or nothing: if another change came first, it is made again of the new
+A change is a function from one roster to the next (core/model/membership.py). It begins with the newest roster, behind
+a read barrier, and its result replaces that one or nothing: if another change came first, it is made again of the new
 one. So a change that was refused has changed nothing, and one whose outcome is unknown may be repeated.
 """
 
@@ -13,19 +13,19 @@ from typing import TypeAlias
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import RosterSet
+from riverbus.commands import MembershipSet
 from riverbus.core.consensus.members import Members
-from riverbus.core.model.levels import ROSTER
-from riverbus.core.model.membership import Refusal, Roster, to_bytes
+from riverbus.core.model.levels import MEMBERSHIP
+from riverbus.core.model.membership import Membership, Refusal, to_bytes
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import Result, submit_one
 from riverbus.messages import BusError, NotAccepted, OutcomeUnknown
 
-ROSTER_SHARD = 0
+MEMBERSHIP_SHARD = 0
 _RETRY_S = 0.1
 
-Edit: TypeAlias = Callable[[Roster], Roster]
-Changed: TypeAlias = Callable[[Roster | Refusal | BusError], None]  # the roster that has the change, or why not
+Edit: TypeAlias = Callable[[Membership], Membership]
+Changed: TypeAlias = Callable[[Membership | Refusal | BusError], None]  # the roster that has the change, or why not
 
 
 class Change:
@@ -40,13 +40,13 @@ class Change:
         self._edit = edit
         self._done: Changed | None = changed
         self._deadline = backend.time() + limits.CHANGE_DEADLINE_S
-        self._wanted = members.roster
+        self._wanted = members.membership
         self._unknown: OutcomeUnknown | None = None  # a try that may still have its effect
         self._is_submitted = False
         self._timer = backend.schedule(self._deadline + limits.COMMAND_DEADLINE_S + limits.TICK_S, self._give_up)
 
     def begin(self) -> None:
-        self._backend.await_read_index((ROSTER_SHARD,), self._on_read_index)
+        self._backend.await_read_index((MEMBERSHIP_SHARD,), self._on_read_index)
 
     def _on_read_index(self, error: BusError | None) -> None:
         if self._done is None:
@@ -54,7 +54,7 @@ class Change:
         if error is not None:
             self._retry(error)
             return
-        before = self._members.roster
+        before = self._members.membership
         try:
             edited = self._edit(before)
         except Refusal as refusal:
@@ -62,12 +62,12 @@ class Change:
             return
         if edited is before:
             self._changed(before)
-        elif edited.level < ROSTER:  # a node of an older release would stop at the entry
+        elif edited.level < MEMBERSHIP:  # a node of an older release would stop at the entry
             self._changed(Refusal("the upgrade is not finished: run `riverbus upgrade finalize` first"))
         else:
             self._wanted = msgspec.structs.replace(edited, version=before.version + 1)
             self._is_submitted = True
-            submit_one(self._backend, ROSTER_SHARD, RosterSet(to_bytes(self._wanted)), self._on_written)
+            submit_one(self._backend, MEMBERSHIP_SHARD, MembershipSet(to_bytes(self._wanted)), self._on_written)
 
     def _on_written(self, result: Result) -> None:
         self._is_submitted = False
@@ -94,7 +94,7 @@ class Change:
             self._unknown = OutcomeUnknown("not confirmed in time: the change may or may not be made")
         self._changed(self._unknown or NotAccepted("no leader has answered in time: nothing was changed, try again"))
 
-    def _changed(self, outcome: Roster | Refusal | BusError) -> None:
+    def _changed(self, outcome: Membership | Refusal | BusError) -> None:
         done, self._done = self._done, None
         self._timer.cancel()
         if done is not None:

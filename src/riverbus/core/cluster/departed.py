@@ -13,14 +13,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from itertools import islice
 
-from riverbus.commands import Attend, PagesLost
+from riverbus.commands import PresenceUpdate, WebClientsLost
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.model.presence import notified_count
-from riverbus.limits import ATTEND_MAX, ATTEND_TOLD_MAX, DEPARTED_S
+from riverbus.limits import DEPARTED_S, PRESENCE_NOTIFIED_MAX, PRESENCE_UPDATE_MAX
 
 
 class Departed:
-    def __init__(self, propose: Callable[[Shard, Attend | PagesLost], None]) -> None:
+    def __init__(self, propose: Callable[[Shard, PresenceUpdate | WebClientsLost], None]) -> None:
         self._propose = propose
         self._missing_since: dict[tuple[int, int], float] = {}  # by shard and origin
         self._ending: dict[int, int] = {}  # by shard: the origin that is being ended
@@ -30,11 +30,14 @@ class Departed:
         """`go_on` has something to do in some shard."""
         return bool(self._ending)
 
-    def look(self, shard: Shard, living: Collection[int], now: float) -> None:
+    def poll(self, shard: Shard, living: Collection[int], now: float) -> None:
         """Call it once a second for each shard that this node leads. `living` are the origins of nodes in reach."""
         self._ending.pop(shard.number, None)
-        members, pages = shard.replica.machine.keyspace.attendance.origins, shard.replica.machine.keyspace.pages.held
-        held = {*members, *pages}
+        members, web_clients = (
+            shard.replica.machine.keyspace.presence.origins,
+            shard.replica.machine.keyspace.web_clients.held,
+        )
+        held = {*members, *web_clients}
         for number, origin in [key for key in self._missing_since if key[0] == shard.number]:
             if origin in living or origin not in held:
                 del self._missing_since[number, origin]
@@ -50,17 +53,17 @@ class Departed:
         """Call it every tick, where nothing that this leader proposed is under way."""
         if (origin := self._ending.get(shard.number)) is None:
             return
-        attendance, pages = shard.replica.machine.keyspace.attendance, shard.replica.machine.keyspace.pages
+        presence, web_clients = shard.replica.machine.keyspace.presence, shard.replica.machine.keyspace.web_clients
         gone, told = [], 0
-        for pair in islice(attendance.origins.get(origin, ()), ATTEND_MAX):
+        for pair in islice(presence.origins.get(origin, ()), PRESENCE_UPDATE_MAX):
             gone.append(pair)
-            told += notified_count(attendance.members(pair[0]), pair[1], origin)
-            if told > ATTEND_TOLD_MAX:
+            told += notified_count(presence.members(pair[0]), pair[1], origin)
+            if told > PRESENCE_NOTIFIED_MAX:
                 break
         if gone:
-            self._propose(shard, Attend(origin, gone=tuple(gone)))
-        elif origin in pages.held:
-            self._propose(shard, PagesLost(origin, tuple(islice(pages.held[origin], ATTEND_MAX))))
+            self._propose(shard, PresenceUpdate(origin, gone=tuple(gone)))
+        elif origin in web_clients.held:
+            self._propose(shard, WebClientsLost(origin, tuple(islice(web_clients.held[origin], PRESENCE_UPDATE_MAX))))
         else:
             del self._ending[shard.number]
 

@@ -15,30 +15,30 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from riverbus.core.cluster.changes import Changed, Edit
-from riverbus.core.cluster.maintenance import Upkeep
+from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.model.levels import ROSTER
-from riverbus.core.model.membership import Refusal, Roster, name_of
+from riverbus.core.model.levels import MEMBERSHIP
+from riverbus.core.model.membership import Membership, Refusal, name_of
 from riverbus.messages import BusError
 from riverbus.messages.peer import Stage
 
 READY_S = 5.0  # a node that has just started may fail again
 
 
-class Leaving:
+class Drain:
     def __init__(
         self,
         members: Members,
         shards: Sequence[Shard],
-        upkeep: Upkeep,
+        maintenance: Maintenance,
         change_members: Callable[[Edit, Changed], None],
         unready: Callable[[], list[str]],  # gives the reasons why the node is not ready
     ) -> None:
         self._members = members
         self._shards = shards
-        self._upkeep = upkeep
-        self._successors = upkeep.successors
+        self._maintenance = maintenance
+        self._successors = maintenance.successors
         self._change_members = change_members
         self._unready = unready
         self._on_done: Callable[[], None] | None = None
@@ -54,7 +54,7 @@ class Leaving:
         self._on_done = on_done
         self._asked_at = now
         self.is_asked = True
-        self._upkeep.on_leave()
+        self._maintenance.on_leave()
 
     @property
     def staying(self) -> list[int]:
@@ -76,15 +76,15 @@ class Leaving:
             self._maybe_leave()
 
     def _maybe_come_back(self, now: float) -> None:
-        if self._members.node not in self._members.roster.away or self._unready():
+        if self._members.node not in self._members.membership.away or self._unready():
             self._ready_since = None
         elif self._ready_since is None:
             self._ready_since = now
         elif now - self._ready_since >= READY_S:
-            self._change(lambda roster: roster.come_back(self._members.node))
+            self._change(lambda membership: membership.come_back(self._members.node))
 
     def _maybe_leave(self) -> None:
-        voters, away = self._members.voters, self._members.roster.away
+        voters, away = self._members.voters, self._members.membership.away
         others = [peer for peer in voters if peer != self._members.node]
         ready = [peer for peer in others if self._successors.is_ready_for(peer, READY_S)]
         # They have answered since: one that hangs looks well for some seconds.
@@ -92,10 +92,10 @@ class Leaving:
         if self._is_useless_to_wait():
             self.has_begun = True
         elif 2 * len(staying) > len(voters) or self._members.node not in voters:
-            if self._members.roster.level < ROSTER:  # there is no common list yet
+            if self._members.membership.level < MEMBERSHIP:  # there is no common list yet
                 self.has_begun = True
             else:
-                self._change(lambda roster: roster.leave(self._members.node))
+                self._change(lambda membership: membership.leave(self._members.node))
         else:
             missing = ", ".join(f"node {name_of(peer)}" for peer in others if peer not in staying)
             self._obstacle = f"this node stops later, as there is no majority without it: it waits for {missing}"
@@ -108,9 +108,9 @@ class Leaving:
         self._is_changing = True
         self._change_members(edit, self._on_changed)
 
-    def _on_changed(self, outcome: Roster | Refusal | BusError) -> None:
+    def _on_changed(self, outcome: Membership | Refusal | BusError) -> None:
         self._is_changing = False
-        if not isinstance(outcome, Roster):
+        if not isinstance(outcome, Membership):
             self._obstacle = f"this node stops later: {outcome}"
         elif self._members.node in outcome.away:
             self.has_begun = True

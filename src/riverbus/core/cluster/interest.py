@@ -113,9 +113,9 @@ class CountWatcher:
         self._remote = registry.fanout.remote
         self._watched: dict[int, _Watched] = {}
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Call it at each tick, and when a link has come up or the roster has changed."""
-        is_on = self.is_on and self._members.roster.level >= CLUSTER_COUNTS
+        is_on = self.is_on and self._members.membership.level >= CLUSTER_COUNTS
         wanted = list(filter(self._links.is_up, self._members.peers)) if is_on else []
         for peer in [peer for peer in self._watched if peer not in wanted]:
             self.forget(peer)
@@ -135,7 +135,7 @@ class CountWatcher:
     def on_counts(self, peer: int, frame: SubscriberCounts) -> None:
         """Raises BadMessage."""
         if (watched := self._watched.get(peer)) is None:
-            if self._members.roster.level >= CLUSTER_COUNTS:
+            if self._members.membership.level >= CLUSTER_COUNTS:
                 self._links.send(peer, WatchCounts(Watch.STOP))
             return
         expected, watched.next_seq = watched.next_seq, None

@@ -16,7 +16,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from riverbus import limits
-from riverbus.commands import Attend, LevelSet, MemoryShare, PagesLost, RulesCopy, StoredShare, Sweep, Tear
+from riverbus.commands import (
+    LevelSet,
+    MarkRestore,
+    MemoryShare,
+    PresenceUpdate,
+    RulesCopy,
+    StoredShare,
+    Sweep,
+    WebClientsLost,
+)
 from riverbus.core.cluster.departed import Departed
 from riverbus.core.cluster.successors import SETTLED_S, Successors
 from riverbus.core.consensus.agreement import Agreement, AskNodes
@@ -25,13 +34,13 @@ from riverbus.core.consensus.conf_change import read_group
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.loop.timers import Timers
-from riverbus.core.model.levels import LINKS, ROSTER
+from riverbus.core.model.levels import LINKS, MEMBERSHIP
 from riverbus.core.model.rules import RULES_SHARD, Rules, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.state.entries import encode_batch
 from riverbus.core.storage.cleaning import Cleaning
 from riverbus.core.storage.disk_budget import DiskBudget
-from riverbus.core.storage.history.maintenance import HistoryUpkeep
+from riverbus.core.storage.history.maintenance import HistoryMaintenance
 from riverbus.core.storage.history.repair import Repair, damage_of
 from riverbus.core.storage.reclaiming import Reclaiming
 from riverbus.core.storage.retention import Retention
@@ -43,7 +52,7 @@ _STALLED_S = 5.0  # a node that waits so long for a flush counts as not writable
 _SNAPSHOT_REPORT_S = 5.0  # an install may take longer: the follower ignores the same message while it is busy
 
 
-class Upkeep:
+class Maintenance:
     def __init__(
         self,
         settings: Settings,
@@ -66,7 +75,7 @@ class Upkeep:
         self._mark = mark
         self._unready = unready
         self._next_at = self._unstalled_at = 0.0
-        self.history = HistoryUpkeep(shards, settings.storage, timers, disk, mark)
+        self.history = HistoryMaintenance(shards, settings.storage, timers, disk, mark)
         self.repair = Repair(shards, settings.members, links, timers, mark)
         self.cleaning = Cleaning(shards, Reclaiming(shards, disk, mark))
         self.gateway_origins: Callable[[], set[int]] = set  # of the cluster's living gateways
@@ -75,7 +84,7 @@ class Upkeep:
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
         self.agreement = Agreement(
-            settings, ask, self.on_agreement, lambda: any(shard.replica.machine.torn_ms for shard in shards)
+            settings, ask, self.on_agreement, lambda: any(shard.replica.machine.restore_gap_ms for shard in shards)
         )
         self.retention = Retention(shards, timers, self.agreement, self._write)
         self.disk_budget = DiskBudget(shards, self.agreement, self._write)
@@ -106,8 +115,8 @@ class Upkeep:
     @property
     def _told_health(self) -> Health:
         """Nodes of older releases know no stages, or no links."""
-        level = self._settings.members.roster.level
-        if level < ROSTER:
+        level = self._settings.members.membership.level
+        if level < MEMBERSHIP:
             return Health(self._health.is_writable)
         return self._health if level < LINKS else self._health._replace(linked=self.successors.linked)
 
@@ -131,7 +140,7 @@ class Upkeep:
             self._look_who_led(shard)
         if replica.is_leader and self._rules_proposed.get(shard.number) != replica.term:
             self._rules_proposed[shard.number] = replica.term
-            self._maybe_tear(shard)
+            self._maybe_mark_restore(shard)
             self._maybe_raise_level(shard)
             self._maybe_propose_rules(shard)
             self.retention.on_leader(shard)
@@ -161,18 +170,26 @@ class Upkeep:
                 self._maybe_propose_rules(shard)
 
     def _maybe_raise_level(self, shard: Shard) -> None:
-        if shard.replica.machine.level < (level := self._settings.members.roster.level):
+        if shard.replica.machine.level < (level := self._settings.members.membership.level):
             self._write(shard, LevelSet(level))
         self.disk_budget.maybe_begin(shard)
 
-    def _maybe_tear(self, shard: Shard) -> None:
-        if shard.replica.machine.awaits_tear:
-            self._write(shard, Tear())
+    def _maybe_mark_restore(self, shard: Shard) -> None:
+        if shard.replica.machine.awaits_restore_gap:
+            self._write(shard, MarkRestore())
 
     def _write(
         self,
         shard: Shard,
-        command: Attend | LevelSet | MemoryShare | PagesLost | Rules | RulesCopy | StoredShare | Sweep | Tear,
+        command: PresenceUpdate
+        | LevelSet
+        | MemoryShare
+        | WebClientsLost
+        | Rules
+        | RulesCopy
+        | StoredShare
+        | Sweep
+        | MarkRestore,
     ) -> None:
         """Nobody waits for the outcome: no batch of clients has the number 0."""
         shard.replica.submit(None, 0, encode_batch(self._settings.origin, 0, [command]))
@@ -217,7 +234,7 @@ class Upkeep:
         self._resting.clear()
         is_writable = is_well and not self._disk.is_full and now - self._unstalled_at < _STALLED_S
         is_writable = is_writable and not self.repair.is_halted
-        self.agreement.tell_silent()
+        self.agreement.send_to_silent()
         self._say(self._health._replace(is_writable=is_writable))
         has_moved = self._health.stage == Stage.LEAVES  # then drain.py hands over
         for shard in self._shards:
@@ -228,9 +245,9 @@ class Upkeep:
             self._leads_since.setdefault(shard.number, now)
             if shard.replica.has_committed_in_term:
                 living = {self._settings.origin, *self.successors.origins, *self.gateway_origins()}
-                self._departed.look(shard, living, now)
+                self._departed.poll(shard, living, now)
             if shard.replica.has_committed_in_term and not shard.replica.has_submitted:
-                self._maybe_tear(shard)
+                self._maybe_mark_restore(shard)
                 self._maybe_propose_rules(shard)  # the first proposal may have been refused: too much was waiting
                 self._maybe_copy_rules(shard)
                 self._maybe_raise_level(shard)
@@ -268,7 +285,7 @@ class Upkeep:
 
         for peer in sorted(members.peers, key=rank, reverse=True):
             is_better = is_urgent or reach[peer] > successors.reach_lately(shard)
-            is_trusted = successors.is_trusted(peer) or members.roster.pins.get(shard.number) == peer
+            is_trusted = successors.is_trusted(peer) or members.membership.pins.get(shard.number) == peer
             is_due = peer == preferred and reach[peer] >= reach[members.node] and is_trusted and not is_copying
             # A node whose clock is wrong takes over from one whose disk is full, but from no other.
             if (is_better or is_due) and (may_lead(peer) or not is_writable) and successors.is_fit(peer, shard):

@@ -13,13 +13,13 @@ from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.model.levels import ROSTER
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.levels import MEMBERSHIP
+from riverbus.core.model.membership import Membership
 
 _PERIOD_S = 1.0
 
 
-class Rows:
+class MemberFacts:
     def __init__(
         self, members: Members, shard: Shard, agreement: Agreement, change_members: Callable[[Edit, Changed], None]
     ) -> None:
@@ -35,13 +35,13 @@ class Rows:
         if now < self._look_at or self._is_changing or not self._shard.replica.is_leader:
             return
         self._look_at = now + _PERIOD_S
-        roster = self._members.roster
-        if roster.level >= ROSTER and self._correct(roster) is not roster:
+        membership = self._members.membership
+        if membership.level >= MEMBERSHIP and self._correct(membership) is not membership:
             self._is_changing = True
             self._change_members(self._correct, self._on_changed)
 
-    def _correct(self, roster: Roster) -> Roster:
-        return roster.correct(self._agreement.facts)
+    def _correct(self, membership: Membership) -> Membership:
+        return membership.correct(self._agreement.facts)
 
     def _on_changed(self, _: object) -> None:
         """If it was refused, the next second looks again."""

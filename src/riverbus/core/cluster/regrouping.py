@@ -11,13 +11,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from riverbus._native import RaftError
-from riverbus.core.cluster.changes import ROSTER_SHARD
+from riverbus.core.cluster.changes import MEMBERSHIP_SHARD
 from riverbus.core.cluster.successors import Successors
 from riverbus.core.consensus.conf_change import ConfChange, Ripeness, Transfer, next_step, read_group
 from riverbus.core.consensus.members import Electorate, Members
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.ports.interfaces import Done
-from riverbus.limits import FAREWELL_S
+from riverbus.limits import DRAIN_CLIENTS_S
 from riverbus.messages import BusError
 
 _PERIOD_S = 1.0
@@ -30,10 +30,12 @@ class Regrouping:
         shards: Sequence[Shard],
         successors: Successors,
         await_read_index: Callable[[Sequence[int], Done], None],
-        is_seated: bool,
+        is_caught_up: bool,
     ) -> None:
-        """`is_seated`: this node's identity says that its disk has all shards. An empty log is damage from then on, and
-        the node may vote. A node that joins waits until `has_all_shards`, writes it down, and sets `is_seated`.
+        """`is_caught_up`: this node's identity says that its disk has all shards.
+
+        An empty log is damage from then on, and
+        the node may vote. A node that joins waits until `has_all_shards`, writes it down, and sets `is_caught_up`.
         """
         self._members = members
         self._shards = shards
@@ -42,7 +44,7 @@ class Regrouping:
         self._fresh_shards = await_read_index
         self._ripeness = [Ripeness() for _ in shards]
         self._look_at = 0.0
-        self.is_seated = is_seated
+        self.is_caught_up = is_caught_up
         self.has_all_shards = False
         self._had_all_shards = False
         self._seating_batch: int | None = None  # with this batch the log on the disk has all shards
@@ -50,8 +52,8 @@ class Regrouping:
 
     def is_as_wanted(self, shard: Shard) -> bool:
         """Is the shard's group what the roster wants, as far as this node's replica knows?"""
-        wishes = self._members.roster.wishes
-        voters, learners = (tuple(sorted(p for p, wish in wishes.items() if wish == it)) for it in ("voter", "learner"))
+        roles = self._members.membership.roles
+        voters, learners = (tuple(sorted(p for p, role in roles.items() if role == it)) for it in ("voter", "learner"))
         return shard.replica.electorate == Electorate((voters,), learners)
 
     @property
@@ -63,12 +65,12 @@ class Regrouping:
     @property
     def is_removed(self) -> bool:
         """This node is no member any more. It goes on for the shards that can't do without it yet."""
-        return self._members.node not in self._members.roster.wishes
+        return self._members.node not in self._members.membership.roles
 
     def unready(self) -> list[str]:
         if self.is_removed:
             return ["this node was removed from the cluster"]
-        return [] if self.is_seated else ["this node has joined, and gets the state of its shards"]
+        return [] if self.is_caught_up else ["this node has joined, and gets the state of its shards"]
 
     def on_tick(self, now: float, flushed_batch: int, completed_batch: int) -> None:
         """Look once a second. A step needs the newest roster: an old one would undo what others have done.
@@ -79,7 +81,7 @@ class Regrouping:
         if now < self._look_at:
             return
         self._look_at = now + _PERIOD_S
-        if not self.is_seated:
+        if not self.is_caught_up:
             self._look_for_seat(flushed_batch, completed_batch)
         has_clients = self._have_removed_clients(now)
         for shard in self._shards:
@@ -88,13 +90,13 @@ class Regrouping:
                 if self.is_removed:
                     self._take_step(shard, None)
                 elif not has_clients:
-                    self._fresh_shards((ROSTER_SHARD,), partial(self._take_step, shard))
+                    self._fresh_shards((MEMBERSHIP_SHARD,), partial(self._take_step, shard))
 
     def _have_removed_clients(self, now: float) -> bool:
-        """Do removed nodes have clients? Only for FAREWELL_S: clients may stay, and an older release doesn't say it."""
+        """Do removed nodes have clients? Only for DRAIN_CLIENTS_S: clients may stay, and older releases don't say."""
         serving = [peer for peer in self.departing if self._successors.serves(peer)]
         self._serving_since = {peer: self._serving_since.get(peer, now) for peer in serving}
-        return any(now - since < FAREWELL_S for since in self._serving_since.values())
+        return any(now - since < DRAIN_CLIENTS_S for since in self._serving_since.values())
 
     def _look_for_seat(self, flushed_batch: int, completed_batch: int) -> None:
         if self._seating_batch is not None:
@@ -109,10 +111,10 @@ class Regrouping:
         if error is not None or not replica.is_leader:
             return
         group = read_group(replica.raft)
-        ripe = self._ripeness[shard.number].look(
+        ripe = self._ripeness[shard.number].poll(
             group, {peer for peer in group.progress if self._successors.can_vote(peer)}
         )
-        step = next_step(group, self._members.roster.wishes, ripe)
+        step = next_step(group, self._members.membership.roles, ripe)
         try:
             match step:
                 case ConfChange(changes):

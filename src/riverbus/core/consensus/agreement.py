@@ -70,7 +70,7 @@ class Agreement:
     @property
     def own_rules(self) -> Rules:
         """The rules that this node asks for."""
-        return self._settings.rules.at_level(self._settings.members.roster.level)
+        return self._settings.rules.at_level(self._settings.members.membership.level)
 
     @property
     def is_complete(self) -> bool:
@@ -102,7 +102,7 @@ class Agreement:
     def own_disk(self) -> DiskCapacity | None:
         """None if this node has no disk, or the level keeps history in memory."""
         storage = self._settings.storage
-        is_used = storage.stored_bytes and self._settings.members.roster.level >= ON_DISK
+        is_used = storage.stored_bytes and self._settings.members.membership.level >= ON_DISK
         return DiskCapacity(storage.stored_bytes, storage.stored_setting) if is_used else None
 
     @property
@@ -152,7 +152,7 @@ class Agreement:
     def tell(self, peer: int) -> None:
         self._ask((peer,), _encode(self._mine), partial(self._on_answers, peer))
 
-    def tell_silent(self) -> None:
+    def send_to_silent(self) -> None:
         """Tell the peers that have not answered yet: a statement that was sent while a node started is lost."""
         for peer in self._settings.members.peers:
             if peer not in self._present:
@@ -177,7 +177,7 @@ class Agreement:
                 found[f"configuration of node {name_of(peer)}"] = (
                     f"the configuration of node {name_of(peer)} differs from this node's: {shown}"
                 )
-        for field in self._settings.rules.fields_above(self._settings.members.roster.level):
+        for field in self._settings.rules.fields_above(self._settings.members.membership.level):
             found[f"rule {field}"] = f"the setting `{field}` has no effect yet, because {UPGRADE_IS_UNDER_WAY}"
         if self._is_omission and self.is_complete:
             found["channel rules"] = (
@@ -210,7 +210,7 @@ class Agreement:
     def _statement(self) -> Statement:
         settings = self._settings
         rules = rules_to_bytes(self.own_rules)
-        capacity = self._capacity if settings.members.roster.level >= FITTED_BUDGET else None
+        capacity = self._capacity if settings.members.membership.level >= FITTED_BUDGET else None
         room = capacity or msgspec.UNSET, self.own_disk or msgspec.UNSET
         return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *room)
 

@@ -22,7 +22,7 @@ from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.membership import name_of
 from riverbus.core.ports.interfaces import Links
-from riverbus.limits import CLOCK_APART_MS, CLOCK_LEADER_APART_MS_MAX, TEAR_AHEAD_MS
+from riverbus.limits import CLOCK_APART_MS, CLOCK_LEADER_APART_MS_MAX, RESTORE_GAP_AHEAD_MS
 from riverbus.messages.peer import Ask
 
 CLOCK_ASK = 0  # the numbers of all other questions begin at 1
@@ -31,7 +31,7 @@ _DRAW_MS = 10_000  # a smaller difference from the clocks is corrected more gent
 _DRAW_S = 0.5  # in so long a time gets at most a twentieth nearer to the clocks
 _PERIOD_S = 1.0
 _TRIP_MS_MAX = 2000  # an answer that took longer is ignored: it says too little
-_RESTORED_MS = TEAR_AHEAD_MS + CLOCK_APART_MS  # a time that is further ahead has another cause, too
+_RESTORED_MS = RESTORE_GAP_AHEAD_MS + CLOCK_APART_MS  # a time that is further ahead has another cause, too
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
 
 
@@ -118,8 +118,8 @@ class Clocks:
             seen = max(each.replica.machine.time_ms for each in self._shards) - CLOCK_LEADER_APART_MS_MAX - now * 1000
             offset = next((offset for offset in possible if offset >= seen), possible[-1])
             ms = offset + now * 1000
-            if replica.machine.awaits_tear:
-                ms = max(ms, replica.machine.time_ms) + TEAR_AHEAD_MS
+            if replica.machine.awaits_restore_gap:
+                ms = max(ms, replica.machine.time_ms) + RESTORE_GAP_AHEAD_MS
             self._times[shard] = SteadyTime(now, ms)
 
     def time_ms(self, shard: int) -> int:
@@ -258,8 +258,8 @@ class Clocks:
         """The cluster began with a backup so short a time ago that its time is meant to be ahead."""
         for shard in self._shards:
             machine = shard.replica.machine
-            since_ms = self.time_ms(shard.number) - machine.torn_ms
-            if machine.awaits_tear or (machine.torn_ms and since_ms < TEAR_AHEAD_MS / DRAW):
+            since_ms = self.time_ms(shard.number) - machine.restore_gap_ms
+            if machine.awaits_restore_gap or (machine.restore_gap_ms and since_ms < RESTORE_GAP_AHEAD_MS / DRAW):
                 return True
         return False
 

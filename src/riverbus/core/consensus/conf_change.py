@@ -68,18 +68,18 @@ class Ripeness:
 
     def __init__(self) -> None:
         self._term = 0
-        self._looks: dict[int, int] = {}
+        self._polls: dict[int, int] = {}
 
-    def look(self, group: RaftGroup, fit: Set[int]) -> frozenset[int]:
+    def poll(self, group: RaftGroup, fit: Set[int]) -> frozenset[int]:
         """Returns the ripe peers. Call it once a second. `fit` are the peers that are linked and lack nothing else."""
-        before = self._looks if group.term == self._term else {}
+        before = self._polls if group.term == self._term else {}
         self._term = group.term
-        self._looks = {
+        self._polls = {
             peer: before.get(peer, 0) + 1
             for peer, progress in group.progress.items()
             if peer in fit and _keeps_up(progress, group.last)
         }
-        return frozenset(peer for peer, looks in self._looks.items() if looks >= _LOOKS)
+        return frozenset(peer for peer, looks in self._polls.items() if looks >= _LOOKS)
 
 
 def _keeps_up(progress: Progress, last: int) -> bool:

@@ -7,8 +7,8 @@ A leader whose disk is full accepts only writes that free space. There are two s
 room: quotas, for one, can't be seen in another way. Or the file system has no *spare* space: none beyond the reserve,
 or beyond what the next snapshots, flushes and compactions need. Without those no space could ever come back.
 
-While little is spare, a leader slows its writes down, so that storage/reclaiming.py keeps up. A follower can't refuse writes.
-It drops entries that would take the snapshots' space while it makes room, and Raft sends them again.
+While little is spare, a leader slows its writes down, so that storage/reclaiming.py keeps up. A follower can't refuse
+writes. It drops entries that would take the snapshots' space while it makes room, and Raft sends them again.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class DiskWatch:
             self._batch, self._since = flushed, now
         self.is_hanging = completed < self._batch and now - self._since >= DISK_HANGS_S
 
-    def on_look(self, shortage: str) -> None:
+    def on_poll(self, shortage: str) -> None:
         """`shortage` says what the file system lacks, or is empty."""
         self._shortage = shortage
         self._judge()

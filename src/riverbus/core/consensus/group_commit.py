@@ -280,6 +280,6 @@ class ShardTurns:
                 seq, data = batch
                 ticket = ticket_of(0, seq, route.is_first(seq))
                 forward = CheckedForward(shard.number, replica.term, ticket, route.users_index(seq), data)
-                self._links.send(replica.leader, for_level(forward, self._members.roster.level))
+                self._links.send(replica.leader, for_level(forward, self._members.membership.level))
         else:
             route.why = FOR_LEADER

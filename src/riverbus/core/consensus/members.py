@@ -1,7 +1,7 @@
 """The present members of the cluster, as far as this node knows them, and the voters of a shard.
 
-The two differ while a shard's Raft group is on its way to what the roster says (core/model/membership.py). All parts of a
-node ask the one `Members`; none keeps a copy, which would grow old.
+The two differ while a shard's Raft group is on its way to what the roster says (core/model/membership.py). All parts of
+a node ask the one `Members`; none keeps a copy, which would grow old.
 """
 
 from __future__ import annotations
@@ -10,38 +10,38 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from riverbus.core.model.levels import LEVEL
-from riverbus.core.model.membership import Roster, founded
+from riverbus.core.model.membership import Membership, founded
 
 
 class Members:
     """`node` is this one, `peers` are all others, and `voters` are those that are meant to vote."""
 
-    def __init__(self, node: int, roster: Roster) -> None:
+    def __init__(self, node: int, membership: Membership) -> None:
         self.node = node
-        self._take(roster)
+        self._take(membership)
 
     @classmethod
     def founding(cls, node: int, voters: Iterable[int]) -> Members:
         """The members of a cluster whose nodes have no disks that could be exchanged."""
         return cls(node, founded({voter: f"{voter:032x}" for voter in voters}, {}, LEVEL))
 
-    def follow(self, roster: Roster) -> bool:
+    def follow(self, membership: Membership) -> bool:
         """Takes a roster if it is newer, and says so. A starting node may know more than its log; a peer, even more."""
-        is_news = roster.version > self.roster.version
+        is_news = membership.version > self.membership.version
         if is_news:
-            self._take(roster)
+            self._take(membership)
         return is_news
 
-    def _take(self, roster: Roster) -> None:
-        self.roster = roster
-        self.voters = tuple(sorted(roster.voters))
-        self.peers = tuple(sorted(row.peer for row in roster.members if row.peer != self.node))
+    def _take(self, membership: Membership) -> None:
+        self.membership = membership
+        self.voters = tuple(sorted(membership.voters))
+        self.peers = tuple(sorted(member.peer for member in membership.members if member.peer != self.node))
 
     def preferred_leader(self, shard: int) -> int:
         """The node that leads the shard when all is well. Each node is preferred for as many shards."""
-        roster = self.roster
-        able = [each for each in self.voters if not roster[each].is_drained and each not in roster.away]
-        if (pinned := roster.pins.get(shard)) in able:
+        membership = self.membership
+        able = [each for each in self.voters if not membership[each].is_drained and each not in membership.away]
+        if (pinned := membership.pins.get(shard)) in able:
             return pinned
         return (able or self.voters)[shard % len(able or self.voters)]
 

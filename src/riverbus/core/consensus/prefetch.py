@@ -4,8 +4,8 @@ It looks ahead in the log, and fetches for many entries in one job, usually duri
 applied it probes again (state/probing.py). If something is missing then, the entry waits, and what it has is kept from
 eviction. One job runs at a time.
 
-An entry that needs a damaged file halts the replica until it has a peer's state (storage/history/repair.py). A lone replica
-goes on without that part (state/quarantine.py).
+An entry that needs a damaged file halts the replica until it has a peer's state (storage/history/repair.py). A lone
+replica goes on without that part (state/quarantine.py).
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Keeps out of a lone node's log what the node could not apply, because a file of its history is damaged.
 
-In a cluster the other replicas can apply such a write, and this one is repaired (storage/history/repair.py). A lone node has no such
-help. So it fetches what its batches will read before it proposes them, and not during their fsync. If that fails, it
-finds the operations that need the damaged part, and logs an `Unreadable` in the place of each. Like a prefetch, this
-is a guess: what it misses is left to core/state/quarantine.py.
+In a cluster the other replicas can apply such a write, and this one is repaired (storage/history/repair.py). A lone
+node has no such help. So it fetches what its batches will read before it proposes them, and not during their fsync. If
+that fails, it finds the operations that need the damaged part, and logs an `Unreadable` in the place of each. Like a
+prefetch, this is a guess: what it misses is left to core/state/quarantine.py.
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@ the same batch of the log.
 
 The leader sends this replica nothing else until it hears the outcome, so each failure is reported to it.
 
-A damaged replica gets a *copy* in the same way, from any peer (storage/history/repair.py). Raft takes no part in that. The new
-state follows this node's own log until it has reached the old one, and then takes its place.
+A damaged replica gets a *copy* in the same way, from any peer (storage/history/repair.py). Raft takes no part in that.
+The new state follows this node's own log until it has reached the old one, and then takes its place.
 """
 
 from __future__ import annotations

@@ -214,7 +214,7 @@ class CatchUp:
     def cursors(self) -> list[tuple[Key, MessageId]]:
         return [*self._cursors.items(), *self._sleeping.items()]
 
-    def place_in(self, key: Key) -> MessageId | None:
+    def offset_in(self, key: Key) -> MessageId | None:
         """The id after which the session still has to read. None: new messages are delivered at once."""
         return self._cursors.get(key)
 
@@ -230,7 +230,7 @@ class CatchUp:
         outbox = self._session.outbox
         outbox.stream.append(outbox.encoder.gap(*key, after, until))
 
-    def tell_of_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
+    def report_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
         """Reports a gap for a pattern: channels that the shard has forgotten may have lost messages."""
         self._write_gap(("pattern", pattern, pattern), after, until)
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 import msgspec
 
-from riverbus.core.delivery.reports import Told
+from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.glob import Glob
 from riverbus.core.ports.queries import AppliedIndex
@@ -75,10 +75,10 @@ class LearnScript(msgspec.Struct, tag=True, frozen=True):
 class ForgetScripts(msgspec.Struct, tag=True, frozen=True): ...
 
 
-class About(msgspec.Struct, tag=True, frozen=True):
+class About(msgspec.Struct, tag=True, frozen=True, rename={"report_name": "topic"}):
     """Asks a node about a topic: see reports.py."""
 
-    topic: str
+    report_name: str
     given: dict[str, str]
 
 
@@ -102,7 +102,7 @@ class Counts(msgspec.Struct, frozen=True):
 Question: TypeAlias = (
     Channels | Subscribed | Patterns | Numsub | Holds | Cleaned | ScriptsOf | LearnScript | ForgetScripts | About
 )
-AnswerT = TypeVar("AnswerT", Names, Counts, NameCounts, Told)
+AnswerT = TypeVar("AnswerT", Names, Counts, NameCounts, NodeReport)
 
 _encoder = msgspec.msgpack.Encoder()
 _questions: msgspec.msgpack.Decoder[Question] = msgspec.msgpack.Decoder(Question)
@@ -121,7 +121,7 @@ def answer_bytes(registry: Delivery, question: bytes) -> Task[bytes]:
     return _encoder.encode((yield from answer(registry, asked)))
 
 
-def answer(registry: Delivery, question: Question) -> Task[Names | Counts | NameCounts | Told]:
+def answer(registry: Delivery, question: Question) -> Task[Names | Counts | NameCounts | NodeReport]:
     """Answers a question. A short answer takes one step."""
     fanout = registry.fanout
     match question:
@@ -141,8 +141,8 @@ def answer(registry: Delivery, question: Question) -> Task[Names | Counts | Name
         case ForgetScripts():
             registry.scripts.clear()
             return Counts([1])
-        case About(topic, given):
-            return (yield from registry.topics.tell(registry.backend.topology().node, topic, given))
+        case About(report_name, given):
+            return (yield from registry.reports.tell(registry.backend.topology().node, report_name, given))
         case Patterns():
             return _bounded(fanout.patterns())
         case Numsub(channels, shard):

@@ -1,4 +1,4 @@
-"""This node's copy of the subscriber counts of other nodes, for PUBLISH's reply. core/cluster/interest.py keeps it current.
+"""This node's copy of the subscriber counts of other nodes, for PUBLISH's reply. cluster/interest.py updates it.
 
 Each peer has its own tables, so that its counts go at once when it does. A pattern is compiled once for all peers.
 A name that does not fit the budget is left out, and its peer is marked as `partial`.
@@ -30,7 +30,7 @@ def cost_of(space: str, name: bytes) -> int:
 
 class RemoteCounts:
     def __init__(self) -> None:
-        self.budget_bytes = limits.HOLDINGS_BYTES_DEFAULT // limits.REMOTE_COUNTS_PART
+        self.budget_bytes = limits.CLIENT_MEMORY_BYTES_DEFAULT // limits.REMOTE_COUNTS_PART
         self.tables: dict[int, Tables] = {}  # by peer
         self.partial: set[int] = set()  # peers that have subscriptions which are missing here
         self.patterns = PatternTable[bytes]()

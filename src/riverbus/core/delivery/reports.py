@@ -2,7 +2,7 @@
 
 A topic is a name and a function. The function gets what was asked, as text, and returns what JSON can have; a long one
 is a task of the run queue (core/loop/steps.py). It raises ValueError to refuse what was asked. Any part of a node adds
-topics (`Delivery.topics`), and `ask_all` gets the answers of all nodes in reach. A topic about clients asks
+topics (`Delivery.reports`), and `ask_all` gets the answers of all nodes in reach. A topic about clients asks
 the node's workers and edges, too (`ask_gateways`), and includes their answers in its own.
 
 Names of channels and clients are bytes. In JSON they are text, in which `\\xff` stands for a byte that is not valid
@@ -24,14 +24,14 @@ from riverbus.core.model.membership import name_of
 from riverbus.limits import ANSWER_BYTES_MAX, BYTES_PER_US, GATEWAY_ANSWER_S
 
 Given = Mapping[str, str]
-Tell = Callable[[Given], object]
+MakeReport = Callable[[Given], object]
 ROWS_DEFAULT, ROWS_MAX = 100, 1000  # the rows of an answer that lists something
 NO_ANSWER = "no answer in time"
 Found = TypeVar("Found")
 _ESCAPE = re.compile(rb"\\(?:\\|x([0-9a-f]{2}))")
 
 
-class Told(msgspec.Struct, frozen=True):
+class NodeReport(msgspec.Struct, frozen=True):
     """One node's answer: `json`, or why it has none."""
 
     node: int  # its peer number
@@ -46,15 +46,15 @@ class Inquiry(int):
     Any other driver goes on at once, as if there were no gateways.
     """
 
-    topic: str
+    report_name: str
     given: Given
     origins: Collection[int] | None  # of the gateways to ask; None: all
     wait_s: float
-    answers: list[tuple[int, str, Told]]  # origin, name, and what it told
+    answers: list[tuple[int, str, NodeReport]]  # origin, name, and what it told
 
 
 def ask_gateways(
-    topic: str,
+    report_name: str,
     given: Given,
     kind: type[Found],
     origins: Collection[int] | None = None,
@@ -62,7 +62,13 @@ def ask_gateways(
 ) -> Task[list[tuple[int, str, Found]]]:
     """The origin, name and answer of each gateway that has one in time."""
     inquiry = Inquiry()
-    inquiry.topic, inquiry.given, inquiry.origins, inquiry.wait_s, inquiry.answers = topic, given, origins, wait_s, []
+    inquiry.report_name, inquiry.given, inquiry.origins, inquiry.wait_s, inquiry.answers = (
+        report_name,
+        given,
+        origins,
+        wait_s,
+        [],
+    )
     yield inquiry
     found = []
     for at, (origin, name, told) in enumerate(inquiry.answers):
@@ -70,24 +76,24 @@ def ask_gateways(
             try:
                 found.append((origin, name, msgspec.json.decode(told.json, type=kind)))
             except msgspec.DecodeError as error:
-                inquiry.answers[at] = origin, name, Told(0, refusal=f"its release answers otherwise: {error}")
+                inquiry.answers[at] = origin, name, NodeReport(0, refusal=f"its release answers otherwise: {error}")
             yield len(told.json) // BYTES_PER_US
     return found
 
 
-class Topics:
+class Reports:
     def __init__(self, on_unreadable: Callable[[OSError], object] = lambda _: None) -> None:
         self._on_unreadable = on_unreadable
-        self._tells: dict[str, Tell] = {}
+        self._tells: dict[str, MakeReport] = {}
 
-    def add(self, topic: str, tell: Tell) -> None:
-        assert topic not in self._tells
-        self._tells[topic] = tell
+    def add(self, report_name: str, tell: MakeReport) -> None:
+        assert report_name not in self._tells
+        self._tells[report_name] = tell
 
-    def tell(self, node: int, topic: str, given: Given) -> Task[Told]:
-        tell = self._tells.get(topic)
+    def tell(self, node: int, report_name: str, given: Given) -> Task[NodeReport]:
+        tell = self._tells.get(report_name)
         if tell is None:
-            return Told(node, refusal=f"this node's version knows nothing about {topic}")
+            return NodeReport(node, refusal=f"this node's version knows nothing about {report_name}")
         inquiries: list[Inquiry] = []
         try:
             found: Any = tell(given)
@@ -95,17 +101,17 @@ class Topics:
                 found = yield from _noting(found, inquiries)
             json = msgspec.json.encode(found)  # UnicodeEncodeError: a client's bytes were taken for text
         except ValueError as error:
-            return Told(node, refusal=shown(str(error)))
+            return NodeReport(node, refusal=shown(str(error)))
         except OSError as error:
             self._on_unreadable(error)
-            return Told(node, refusal=shown(f"this node can't read its history: {error}"))
+            return NodeReport(node, refusal=shown(f"this node can't read its history: {error}"))
         except Exception as error:  # noqa: BLE001 - all nodes are asked at once: a mistake must not end them all
             at = extract_tb(error.__traceback__)[-1]
-            return Told(node, refusal=f"a mistake in Riverbus: {error!r} at {at.name}:{at.lineno}")
+            return NodeReport(node, refusal=f"a mistake in Riverbus: {error!r} at {at.name}:{at.lineno}")
         if len(json) > ANSWER_BYTES_MAX:
-            return Told(node, refusal="the answer is too long")
+            return NodeReport(node, refusal="the answer is too long")
         unheard = {name: told.refusal for each in inquiries for _, name, told in each.answers if told.refusal}
-        return Told(node, json, unheard=unheard)
+        return NodeReport(node, json, unheard=unheard)
 
 
 def _noting(task: Iterator[Any], inquiries: list[Inquiry]) -> Task[object]:
@@ -119,7 +125,7 @@ def _noting(task: Iterator[Any], inquiries: list[Inquiry]) -> Task[object]:
         yield cost
 
 
-def joined(told: Sequence[Told], nodes: Sequence[int]) -> dict[str, object]:
+def joined(told: Sequence[NodeReport], nodes: Sequence[int]) -> dict[str, object]:
     """The answers by node, and the nodes that have none, with the reason. Raises ValueError: this node refused.
 
     `nodes` are the peer numbers of all members, with this node first. A gateway without an answer is among the

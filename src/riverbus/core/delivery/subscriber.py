@@ -15,7 +15,7 @@ from riverbus import limits
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.outbox import Outbox
-from riverbus.core.delivery.reports import Topics
+from riverbus.core.delivery.reports import Reports
 from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.journal.journal import Journal
 from riverbus.core.journal.notes import Party, WasSubscribed
@@ -47,7 +47,7 @@ class Delivery:
         self.reads = self.queue.reads
         self.blocked = BlockedReads(self.queue)
         self.scripts = KnownScripts()
-        self.topics = Topics(self.reads.report)
+        self.reports = Reports(self.reads.report)
         self.journal = Journal()
         self.fanout = Fanout(self.counters, self.receivers, self.blocked)
         self._is_turn_asked = False

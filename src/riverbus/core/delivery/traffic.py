@@ -37,7 +37,7 @@ class Traffic:
         self._since: float | None = None
         self._last: _Period | None = None
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Call it once a second."""
         if self._since is None:
             self._since = now

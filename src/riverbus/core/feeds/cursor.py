@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
 from riverbus._native import Run
-from riverbus.commands import PageOpen, PublishOnce, PublishRun
+from riverbus.commands import PublishOnce, PublishRun, WebClientOpen
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.loop.cold_reads import fetching
@@ -25,13 +25,13 @@ from riverbus.core.ports.results import BatchResult
 from riverbus.core.state.replies import Deferred
 from riverbus.messages import ID_MIN, ErrorReply, MessageId
 from riverbus.messages.feed import (
-    Attended,
     Ephemeral,
     Fed,
     FedRun,
     Outcome,
     Passed,
     Position,
+    PresenceUpdated,
     Room,
     Skipped,
     UserDismissed,
@@ -143,12 +143,12 @@ class FeedCursor:
         elif isinstance(item, Ephemeral):
             if watches.has(item.channel):
                 add(item)
-        elif isinstance(item, Attended):
+        elif isinstance(item, PresenceUpdated):
             origin, come, gone = item.command
             come = tuple([each for each in come if each.channel in watches.rooms])
             gone = tuple([each for each in gone if each[0] in watches.rooms])
             if come or gone or origin == self._origin:
-                add(Attended(shard, item.command._replace(come=come, gone=gone), item.is_full))
+                add(PresenceUpdated(shard, item.command._replace(come=come, gone=gone), item.is_full))
         elif isinstance(item, UserDismissed):
             if item.command.user in watches.rooms:
                 add(item)
@@ -166,13 +166,13 @@ class FeedCursor:
             self._frame.add(Withheld(shard, spans))
         return [run for run in runs if run[0] not in names]
 
-    def tell_positions(self) -> None:
+    def send_positions(self) -> None:
         """Call it before the frame is sent."""
         for shard in self._moved:
             self._frame.add(self.positions[shard])
         self._moved.clear()
 
-    def tell_passed(self) -> None:
+    def send_passed(self) -> None:
         """For new watches. A skip goes back to the start of the position's millisecond, but not behind these ids."""
         for shard in range(len(self.positions)):
             runs = [run for runs in self._ring.newest_runs(shard) for run in self._watches.select(runs)]
@@ -187,7 +187,7 @@ class FeedCursor:
         changed, forgotten_until = yield from self._changed(shard, before(self.positions[shard]))
         if end.index > self._ring.ends[shard].index and first != self._ring.first:
             return  # the state was rewound meanwhile
-        self.tell_positions()
+        self.send_positions()
         if users is not None:
             self._frame.add(UsersChanged(users, [], is_whole=True))
         self._frame.add(Skipped(end, list(changed.items()), forgotten_until, rooms))
@@ -226,7 +226,7 @@ def room_of(backend: Backend, channel: bytes) -> Room:
 
 
 def _results(batch: BatchResult, receivers: Callable[[bytes, int], int]) -> list[Any]:
-    """For `Outcome`. Only publishes and `PageOpen` have results that a gateway looks at."""
+    """For `Outcome`. Only publishes and `WebClientOpen` have results that a gateway looks at."""
     appended = batch.appended
     if not any(batch.outcomes) and len(appended) == len(batch.ops):  # all are runs, and none is refused
         return [(first, receivers(channel, kind)) for channel, kind, first, _ in appended.select()]
@@ -235,7 +235,7 @@ def _results(batch: BatchResult, receivers: Callable[[bytes, int], int]) -> list
         if type(op) is Run and outcome is None:
             [(channel, kind, first, _)] = appended.between(at, at + 1).select()
             results.append((first, receivers(channel, kind)))
-        elif type(outcome) is ErrorReply or type(op) in (PublishOnce, PublishRun, PageOpen):
+        elif type(outcome) is ErrorReply or type(op) in (PublishOnce, PublishRun, WebClientOpen):
             results.append(_plain(outcome.render() if type(outcome) is Deferred else outcome))
         else:
             results.append(None)

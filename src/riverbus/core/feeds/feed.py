@@ -367,12 +367,12 @@ class Feed:
             return has_more
         if self._has_new_watches:
             self._has_new_watches = False
-            cursor.tell_passed()
+            cursor.send_passed()
         for _ in range(limits.QUANTUM_US // _REQUEST_US):
             if not self._asked or len(self.frame.data) >= room_bytes:
                 break
             self._asked.popleft()()
-        cursor.tell_positions()
+        cursor.send_positions()
         return bool(self._asked) and room_bytes > 0
 
     def _skip(self, cursor: FeedCursor) -> Task[None]:
@@ -391,7 +391,7 @@ class Feed:
         if not self.frame.count:
             return False
         if self.cursor is not None:
-            self.cursor.tell_positions()
+            self.cursor.send_positions()
         if self.link.backlog_bytes() + len(self.frame.data) > limits.FEED_FRAME_BYTES_MAX:
             self.close(f"more than {limits.FEED_FRAME_BYTES_MAX} bytes wait for the gateway")
             return False

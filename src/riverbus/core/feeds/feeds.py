@@ -15,12 +15,12 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import BadMessage, Runs
-from riverbus.commands import Attend, Command, Dismiss, PagesLost
+from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.consensus.intake import Intake, header_of
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, for_level, ticket_of
 from riverbus.core.feeds.feed import Feed
-from riverbus.core.feeds.liveness import Lives
+from riverbus.core.feeds.liveness import Liveness
 from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring
 from riverbus.core.feeds.views import Views, change_of
@@ -32,10 +32,10 @@ from riverbus.messages import BusError
 from riverbus.messages.feed import (
     Answer,
     Ask,
-    Attended,
     Ephemeral,
-    PlacesLost,
+    OffsetsLost,
     Position,
+    PresenceUpdated,
     Pulse,
     Submit,
     Unproposed,
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.questions import Questions
     from riverbus.core.ports.interfaces import FeedLink, Links, ReplyEncoder
     from riverbus.core.ports.results import AppliedEntry
-    from riverbus.core.pusher.service import Edge
+    from riverbus.core.pusher.service import PusherService
     from riverbus.core.sessions.registry import Registry
 
 
@@ -66,7 +66,7 @@ class HomeNode(Protocol):
     """The engine, as its feeds need it."""
 
     registry: Registry
-    edge: Edge
+    pusher: PusherService
     links: Links
     members: Members
     shards: list[Shard]
@@ -99,8 +99,8 @@ class Feeds:
         self.linked: dict[int, Feed] = {}  # by origin
         self._open: dict[int, Feed] = {}  # by number, also those that have not attached yet
         self._numbers = count(1)
-        self.lives = Lives(node.registry, self.linked.keys(), self._tell_nodes)
-        self.views = Views(node.edge)
+        self.liveness = Liveness(node.registry, self.linked.keys(), self._tell_nodes)
+        self.views = Views(node.pusher)
         self._items: list[Item] | None = None  # of the entry that is being applied
         self._shard = 0  # of that entry
         self._items_bytes = 0  # what its items hold beside the entry's bytes
@@ -189,7 +189,7 @@ class Feeds:
                 writes_in(submit.batch), BusError
             ):
                 raise BadMessage("a batch that no node can take")
-            links.send(replica.leader, for_level(forward, self._node.members.roster.level))
+            links.send(replica.leader, for_level(forward, self._node.members.membership.level))
 
     def on_rejected(self, shard: int, ticket: int, code: str, reason: str) -> None:
         if (feed := self._open.get(feed_of(ticket))) is not None:
@@ -207,7 +207,10 @@ class Feeds:
     # --- questions for gateways -------------------------------------------------------------------------------------
 
     def ask(self, question: bytes, origins: Collection[int], deadline: float, done: Answered) -> None:
-        """The answers of these gateways (delivery/cluster_query.py). One that is congested, or does not answer in time, is left out."""
+        """The answers of these gateways (delivery/cluster_query.py).
+
+        One that is congested, or does not answer in time, is left out.
+        """
         feeds = [self.linked[origin] for origin in origins]
         if not (feeds := [feed for feed in feeds if feed.view is not None and feed.room_bytes > 0]):
             done({})
@@ -249,16 +252,16 @@ class Feeds:
 
     def on_write(self, command: Command, outcome: object) -> None:
         assert self._items is not None
-        if isinstance(command, Attend):
-            attendance = self._node.shards[self._shard].replica.machine.keyspace.attendance
-            if attendance.is_full:  # it has left some out
-                come = [each for each in command.come if attendance.is_held(command.origin, each[:2])]
+        if isinstance(command, PresenceUpdate):
+            presence = self._node.shards[self._shard].replica.machine.keyspace.presence
+            if presence.is_full:  # it has left some out
+                come = [each for each in command.come if presence.is_held(command.origin, each[:2])]
                 command = command._replace(come=tuple(come))
-            self._items.append(Attended(self._shard, command, attendance.is_full))
+            self._items.append(PresenceUpdated(self._shard, command, presence.is_full))
         elif isinstance(command, Dismiss):
             self._items.append(UserDismissed(command))
-        elif isinstance(command, PagesLost):
-            self._items.append(PlacesLost(command))
+        elif isinstance(command, WebClientsLost):
+            self._items.append(OffsetsLost(command))
 
     def on_user_changed(self, name: str, user: User | None) -> None:
         assert self._items is not None
@@ -290,7 +293,7 @@ class Feeds:
     def on_tick(self) -> None:
         self._ticks += 1
         self.has_news |= not self._ticks % _PULSE_TICKS
-        self.lives.on_tick()
+        self.liveness.on_tick()
         self.registry.gateways.on_tick()
         for feed in list(self._open.values()):
             feed.on_tick()
@@ -319,7 +322,7 @@ class Feeds:
             return
         if feed.view is not view and feed.cursor is not None and not (feed.cursor.ahead or feed.lags_in_users):
             feed.view, pulse = view, pulse or self._pulse()
-            feed.cursor.tell_positions()
+            feed.cursor.send_positions()
             feed.frame.add(self.views.for_level(feed.level))
         if pulse is not None:
             shards = self._node.shards  # during an election all homes may lack entries, and none is better

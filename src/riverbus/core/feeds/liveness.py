@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.reports import Given
     from riverbus.core.sessions.registry import Registry
 
-_TOPIC = "gateway origins"
+_REPORT = "gateway origins"
 _TELL_S, _BELIEVED_S = 1.0, 2.5
 
 
-class Lives:
+class Liveness:
     def __init__(self, node: Registry, own: Collection[int], tell: Callable[[bytes], None]) -> None:
         """`own` are the origins of this node's gateways, at any time. `tell` asks the other nodes a question."""
         self._tell = tell
@@ -28,7 +28,7 @@ class Lives:
         self._own = own
         self._heard: dict[int, float] = {}
         self._tell_at = 0.0
-        node.topics.add(_TOPIC, self._on_told)
+        node.reports.add(_REPORT, self._on_told)
 
     def origins(self) -> set[int]:
         self._forget()
@@ -41,7 +41,7 @@ class Lives:
             if self._backend.view.level >= LOST_EDGES:
                 feeds = [each.feed for each in self._gateways.linked.values()]
                 given["edges"] = "\n".join(f"{it.origin} {it.name}" for it in feeds if not it.is_worker)
-            self._tell(cluster_query.encode(cluster_query.About(_TOPIC, given)))
+            self._tell(cluster_query.encode(cluster_query.About(_REPORT, given)))
 
     def _on_told(self, given: Given) -> None:
         self._forget()

@@ -123,8 +123,8 @@ class Proxy:
             session.on_blocked()
         elif session.is_blocked and not is_blocked:
             session.on_writable()
-        if self._unsent_bytes >= limits.HOLDINGS_SMALL_BYTES:
-            session.registry.holdings.weigh(session)
+        if self._unsent_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
+            session.registry.client_memory.weigh(session)
 
     def send(self, frame: Frame) -> None:
         if self._unsent_bytes > limits.FEED_RECORD_BYTES_MAX:
@@ -204,7 +204,7 @@ class Proxies:
         proxy.is_busy = True
         proxy.mark_ready()
         session.handle([self._command(each, session, is_traced) for each in batch.commands])
-        self._registry.holdings.weigh(session)
+        self._registry.client_memory.weigh(session)
 
     def _command(self, forwarded: list[bytes] | Unparsed, session: Session, is_traced: bool) -> Command:
         if isinstance(forwarded, Unparsed):

@@ -18,9 +18,9 @@ import msgspec
 from riverbus import limits
 from riverbus._native import Runs
 from riverbus.core.ports.results import BatchResult
-from riverbus.messages.feed import Attended, Ephemeral, PlacesLost, Position, UserDismissed, UsersChanged
+from riverbus.messages.feed import Ephemeral, OffsetsLost, Position, PresenceUpdated, UserDismissed, UsersChanged
 
-Item: TypeAlias = list[Runs] | Ephemeral | Attended | UserDismissed | PlacesLost | UsersChanged
+Item: TypeAlias = list[Runs] | Ephemeral | PresenceUpdated | UserDismissed | OffsetsLost | UsersChanged
 
 _ENTRY_COST, _OPERATION_COST = 1000, 400  # memory beside an entry's bytes
 

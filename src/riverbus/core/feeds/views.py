@@ -14,19 +14,19 @@ from riverbus.messages.feed import UsersChanged, View
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
-    from riverbus.core.pusher.service import Edge
+    from riverbus.core.pusher.service import PusherService
 
 
 class Views:
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
+    def __init__(self, pusher: PusherService) -> None:
+        self._pusher = pusher
         self._sources: tuple[object, ...] = ()
         self._view: View | None = None
         self._older: View | None = None  # `_view` for gateways below ORDERED_FEED
 
     def current(self) -> View:
         """The same object until something changes."""
-        registry = self._edge.registry
+        registry = self._pusher.registry
         view, pause = registry.backend.view, registry.pause
         sources = (
             *view.levels,
@@ -34,7 +34,7 @@ class Views:
             view.users,
             view.users.changes,
             registry.backend.access().users(),
-            self._edge.apps,
+            self._pusher.apps,
             registry.monitors.are_on,
             pause.is_on and (pause.until, pause.writes_only),
             registry.settings.slow_usec,
@@ -55,17 +55,17 @@ class Views:
         return self._older
 
     def _users(self) -> list[User]:
-        users = self._edge.registry.users
+        users = self._pusher.registry.users
         return [replace(user, hashes={}) for name in users.names() if (user := users.get(name))]
 
     def _make(self) -> View:
-        registry = self._edge.registry
+        registry = self._pusher.registry
         backend, pause = registry.backend, registry.pause
         return View(
             list(backend.view.levels),
             list(map(rules_to_bytes, backend.view.rules)),
             encode_users(self._users()),
-            list(self._edge.apps.values()),
+            list(self._pusher.apps.values()),
             {name: text.encode(errors="replace").decode() for name, text in backend.access().config().items()},
             registry.monitors.are_on,
             max(0.0, pause.until - backend.time()) if pause.is_on else 0.0,

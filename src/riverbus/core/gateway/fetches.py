@@ -1,7 +1,8 @@
-"""Reads that need the home. They use the mechanism of reads from disk (core/loop/cold_reads.py): a miss raises `NotYet`.
+"""Reads that need the home.
 
-What a read has fetched stays current only while the home feeds its channel. So each name has a lease, which keeps it
-watched for some seconds after its last use.
+They use the mechanism of reads from disk (core/loop/cold_reads.py): a miss raises `NotYet`. What a read has fetched
+stays current only while the home feeds its channel. So each name has a lease, which keeps it watched for some seconds
+after its last use.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ from riverbus.core.ports import queries
 from riverbus.core.ports.interfaces import Done, FeedLink, NodeAddress, Topology
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.ports.writes import Write, hand_out, split_by_shard
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
 
 if TYPE_CHECKING:
@@ -77,18 +77,18 @@ class Gateway:
         self.history = RemoteHistory(self, self._home, self._reads, self._streams)
         self.registry = registry = GatewayRegistry(self, self._reads, origin, self._home)
         self._forwarding, registry.warming = registry.forwarding, self._streams
-        self.edge = Edge(registry, origin)
-        self.rooms = Rooms(self.edge, self._home, self._reads, origin)
+        self.pusher = PusherService(registry, origin)
+        self.rooms = Rooms(self.pusher, self._home, self._reads, origin)
         self.follower = Follower(registry, self.history, self.rooms)
         registry.journal.open(journal_bytes, {})
-        self.reporter = Reporter(self.edge, self._home)
+        self.reporter = Reporter(self.pusher, self._home)
         add_explain(registry, lambda shard: self.follower.positions[shard].index)
-        client_list.add_topics(registry)
+        client_list.add_reports(registry)
         self.routes: list[GatewayRoute] = []
         self._dirty: set[GatewayRoute] = set()  # these may have writes to send
         self._group_commit = GroupCommit(self.timers, touch)
         self._uncounted = Counters()  # the home counts what it relays
-        self.on_apps: Callable[[Sequence[App]], None] = self.edge.configure
+        self.on_apps: Callable[[Sequence[App]], None] = self.pusher.configure
         self.has_other_homes = self.is_worker = self.is_started = False
         self.home = 0  # its peer number
         self._cluster_id: str | None = None
@@ -124,7 +124,7 @@ class Gateway:
         self.history.leases.on_tick()
         self.rooms.leases.on_tick()
         self.follower.on_tick()
-        self.registry.look()
+        self.registry.poll()
         self._ticks += 1
         if self._home.link is not None and not self.is_worker and (why := self._reason_to_leave()):
             self._leave(why)
@@ -133,9 +133,9 @@ class Gateway:
 
     def _reason_to_leave(self) -> str | None:
         if not self.has_other_homes:
-            return self._stay.look_at_only_home()
+            return self._stay.check_only_home()
         is_attached = self._home.is_attached
-        return self._stay.look(
+        return self._stay.poll(
             is_led=is_attached and all(route.term for route in self.routes),
             is_unfit=self._pulse.is_unfit,
             is_hurried=self._pulse.is_cut_off and not self.deadline.is_cut_off,
@@ -195,9 +195,9 @@ class Gateway:
             feed.Withheld: self.follower.on_withheld,
             feed.Passed: self.follower.on_passed,
             feed.Ephemeral: self.follower.on_ephemeral,
-            feed.Attended: self.rooms.on_attended,
-            feed.UserDismissed: lambda it: self.edge.on_write(it.command, None),
-            feed.PlacesLost: lambda it: self.edge.on_write(it.command, None),
+            feed.PresenceUpdated: self.rooms.on_attended,
+            feed.UserDismissed: lambda it: self.pusher.on_write(it.command, None),
+            feed.OffsetsLost: lambda it: self.pusher.on_write(it.command, None),
             feed.Outcome: self._on_outcome,
             feed.Unproposed: self._on_unproposed,
             feed.Skipped: self._on_skipped,
@@ -397,7 +397,7 @@ class Gateway:
         return self._access
 
     def status(self) -> Status:
-        return gateway_status(self.edge, self.home, self.unready())
+        return gateway_status(self.pusher, self.home, self.unready())
 
     # --- the world asks ---------------------------------------------------------------------------------------------
 
@@ -409,7 +409,7 @@ class Gateway:
 
     def is_unfit(self) -> bool:
         """For load balancers. It ignores elections and a change of home, which are over in a moment."""
-        return not self.is_started or self.edge.reach.is_alone or (self._pulse.is_unfit and not self.has_other_homes)
+        return not self.is_started or self.pusher.reach.is_alone or (self._pulse.is_unfit and not self.has_other_homes)
 
     def invariants(self) -> None:
         self.registry.invariants()

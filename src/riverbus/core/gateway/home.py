@@ -64,7 +64,7 @@ class HomeLink:
         self._unsent = OrderedDict[int, Request]()  # of those
         self._unanswered = 0  # requests on this link, also those that have run out of time
         self._numbers = count(1)
-        self.interests_told = 0  # how often
+        self.interests_sent = 0  # how often
 
     def watch_for(self, fanout: Fanout) -> None:
         """The home is to feed all that these subscribers want."""
@@ -116,7 +116,7 @@ class HomeLink:
             self._changed[name] = None
 
     def _tell_interests(self) -> None:
-        self.interests_told += 1
+        self.interests_sent += 1
         changed = list(self._changed) if self.link is not None else []
         self._changed.clear()
         for some in slices(changed):

@@ -56,14 +56,14 @@ class GatewayRegistry(Registry):
 
     @property
     def has_room_for_subscriptions(self) -> bool:
-        return self.fanout.held_bytes <= min(self.holdings.budget_bytes, limits.GATEWAY_SUBSCRIPTIONS_BYTES_MAX)
+        return self.fanout.held_bytes <= min(self.client_memory.budget_bytes, limits.GATEWAY_SUBSCRIPTIONS_BYTES_MAX)
 
     def end_turn(self) -> None:
         if self.forwarding.window.line:
             self.forwarding.window.let_in()
         Registry.end_turn(self)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         self.reads.on_tick()
         self.forwarding.on_tick(self.backend.time())
 

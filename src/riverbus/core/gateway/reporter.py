@@ -20,24 +20,24 @@ from riverbus.messages.feed import Reported
 
 if TYPE_CHECKING:
     from riverbus.core.gateway.home import HomeLink
-    from riverbus.core.pusher.service import Edge
+    from riverbus.core.pusher.service import PusherService
 
 _SLOW_MAX = 512  # entries for SLOWLOG in one report, of up to 5 kB each
 
 
 class Reporter:
-    def __init__(self, edge: Edge, home: HomeLink) -> None:
-        self._edge = edge
-        self._registry = edge.registry
+    def __init__(self, pusher: PusherService, home: HomeLink) -> None:
+        self._pusher = pusher
+        self._registry = pusher.registry
         self._home = home
         self.usage: Callable[[], Usage] = Usage  # the world sets it
         self._counted: Totals = {}  # as of the last report
         self._apps: Totals = {}
         self._rejected = 0
         self._subscribers = 0
-        self._subscribers_of = 0  # `interests_told` when they were counted
+        self._subscribers_of = 0  # `interests_sent` when they were counted
         self._is_stopping = False
-        edge.registry.topics.add(REPORT_NOW, self._tell)
+        pusher.registry.reports.add(REPORT_NOW, self._tell)
 
     def on_stop(self) -> None:
         """The gateway stops on purpose, so its home is not to report it as lost."""
@@ -51,13 +51,13 @@ class Reporter:
 
     def _report(self) -> Report:
         registry, counters, now = self._registry, self._registry.counters, self._registry.backend.time()
-        counted, apps = counters.totals(), self._edge.status()
+        counted, apps = counters.totals(), self._pusher.status()
         gauges = Gauges(
             connected=len(registry.by_id),
             subscribers=self._count_subscribers(),
-            browsers=len(registry.pages),
-            memory_bytes=registry.holdings.bytes,
-            held_back=registry.holdings.held_back_count,
+            browsers=len(registry.web_clients),
+            memory_bytes=registry.client_memory.bytes,
+            held_back=registry.client_memory.held_back_count,
             watched=sum(registry.fanout.sizes().values()),
             apps={app: traffic.pop("connected") for app, traffic in apps.items()},
             usage=self.usage(),
@@ -77,7 +77,7 @@ class Reporter:
     def _count_subscribers(self) -> int:
         """It looks at all Redis clients, but only after a subscription has begun or ended."""
         registry = self._registry
-        if self._subscribers_of != self._home.interests_told:
-            self._subscribers_of = self._home.interests_told
+        if self._subscribers_of != self._home.interests_sent:
+            self._subscribers_of = self._home.interests_sent
             self._subscribers = sum(each.is_subscriber for each in registry.by_id.values())
         return self._subscribers

@@ -10,25 +10,25 @@ from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
-from riverbus.commands import Attend, Attendee
+from riverbus.commands import PresenceMember, PresenceUpdate
 from riverbus.core.gateway.fetches import HomeReads, Leases, Remote
 from riverbus.core.model.presence import MemberChange, Present
-from riverbus.core.state.presence import Attendance, FrozenRoom
-from riverbus.messages.feed import Attended, ReadMembers, Room
+from riverbus.core.state.presence import FrozenRoom, PresenceState
+from riverbus.messages.feed import PresenceUpdated, ReadMembers, Room
 
 if TYPE_CHECKING:
     from riverbus.core.gateway.home import HomeLink
-    from riverbus.core.pusher.service import Edge
+    from riverbus.core.pusher.service import PusherService
 
 
 class Rooms:
-    def __init__(self, edge: Edge, home: HomeLink, reads: HomeReads, origin: int) -> None:
-        self._edge = edge
+    def __init__(self, pusher: PusherService, home: HomeLink, reads: HomeReads, origin: int) -> None:
+        self._pusher = pusher
         self._reads = reads
         self._origin = origin
-        self.known: dict[bytes, Attendance] = {}  # each has one channel
+        self.known: dict[bytes, PresenceState] = {}  # each has one channel
         self._remotes: dict[bytes, Remote] = {}
-        self.leases = Leases("members", home, edge.registry.backend, self._forget, self._is_needed)
+        self.leases = Leases("members", home, pusher.registry.backend, self._forget, self._is_needed)
         self.full_shards: set[int] = set()
 
     def members(self, channel: bytes) -> Mapping[bytes, Present]:
@@ -49,23 +49,23 @@ class Rooms:
         self._compare_own(channel)
 
     def _put(self, channel: bytes, room: Room) -> None:
-        known = self.known[channel] = Attendance()
+        known = self.known[channel] = PresenceState()
         known.restore([FrozenRoom(channel, room)] if room else [])
 
     def _compare_own(self, channel: bytes) -> None:
         if held := self.known[channel].origins.get(self._origin):
-            self._edge.on_write(Attend(self._origin, tuple([Attendee(*pair) for pair in held])), [])
+            self._pusher.on_write(PresenceUpdate(self._origin, tuple([PresenceMember(*pair) for pair in held])), [])
 
-    def on_attended(self, attended: Attended) -> None:
+    def on_attended(self, attended: PresenceUpdated) -> None:
         (self.full_shards.add if attended.is_full else self.full_shards.discard)(attended.shard)
         origin, come, gone = attended.command
-        steps = [(pair[0], Attend(origin, gone=(pair,))) for pair in gone]
-        steps += [(attendee.channel, Attend(origin, (attendee,))) for attendee in come]
+        steps = [(pair[0], PresenceUpdate(origin, gone=(pair,))) for pair in gone]
+        steps += [(member.channel, PresenceUpdate(origin, (member,))) for member in come]
         changes: list[MemberChange] = []
         for channel, step in steps:
             if (known := self.known.get(channel)) is not None:
                 changes += known.change(step, 0)
-        self._edge.on_write(attended.command, changes)
+        self._pusher.on_write(attended.command, changes)
 
     def on_skipped(self, rooms: Mapping[bytes, Room]) -> None:
         for channel in rooms:
@@ -75,7 +75,7 @@ class Rooms:
 
     def _is_needed(self, channel: bytes) -> bool:
         known = self.known.get(channel)
-        return (known is not None and self._origin in known.origins) or self._edge.users.is_watched(channel)
+        return (known is not None and self._origin in known.origins) or self._pusher.users.is_watched(channel)
 
     def _forget(self, channel: bytes) -> None:
         self.known.pop(channel, None)

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Command, PageOpen, Publish
+from riverbus.commands import Command, Publish, WebClientOpen
 from riverbus.core.consensus.route import BaseRoute, refusal_of
 from riverbus.core.gateway.publishers import runs_of
 from riverbus.core.journal.pages import RUN
-from riverbus.core.model.presence import PagePlace
+from riverbus.core.model.presence import WebOffset
 from riverbus.core.ports.writes import Result, Write, payloads_of
 from riverbus.core.state.entries import OF_GATEWAY
 from riverbus.messages import ErrorReply, MessageId, Repeated, RunIds
@@ -40,7 +40,7 @@ class GatewayRoute(BaseRoute):
         self._backend = registry.backend
         self._sent_at = 0.0  # since then the first batch in flight waits
         self.term = 0  # whose leader is in reach
-        self.places: dict[bytes, PagePlace | None] = {}  # what the `PageOpen`s that are being answered have found
+        self.places: dict[bytes, WebOffset | None] = {}  # what the `WebClientOpen`s that are being answered have found
 
     @property
     def _level(self) -> int:
@@ -121,7 +121,7 @@ class GatewayRoute(BaseRoute):
     def _result(self, command: Command, outcome: Any) -> Result:
         if type(outcome) is str:
             return ErrorReply(outcome)
-        if type(command) is PageOpen:
-            self.places[command.page] = outcome and msgspec.convert(outcome, PagePlace)
+        if type(command) is WebClientOpen:
+            self.places[command.web_client] = outcome and msgspec.convert(outcome, WebOffset)
             return None
         return [self._result(command, each) for each in outcome] if type(outcome) is list else outcome

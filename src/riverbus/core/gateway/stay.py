@@ -20,18 +20,18 @@ _STAY_TICKS = 10  # ... and it stays at least so long at one that was unfit from
 
 
 class Stay:
-    """One link's time. Call `look` or `look_at_only_home` at each tick; they return the reason to leave, or None."""
+    """One link's time. Call `poll` or `check_only_home` at each tick; they return the reason to leave, or None."""
 
     def __init__(self, forwarding: Forwarding) -> None:
         self._forwarding = forwarding
         self.silent_ticks = 0  # each frame resets it
         self._ticks = self._leaderless_ticks = self._behind_ticks = self._leaving_ticks = 0
 
-    def look_at_only_home(self) -> str | None:
+    def check_only_home(self) -> str | None:
         self.silent_ticks += 1
         return self._silence(limits.ONLY_HOME_SILENT_S)
 
-    def look(
+    def poll(
         self, is_led: bool, is_unfit: bool, is_hurried: bool, is_behind: bool, is_writing: bool, untold_names: int
     ) -> str | None:
         """`is_behind`: a new home says that it is catching up. `untold_names`: the interests it may be learning.

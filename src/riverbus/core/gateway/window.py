@@ -26,7 +26,7 @@ class SendWindow:
 
     def admits(self, session: Session, size: int) -> bool:
         """If so, the batch counts from now on. If not, the session goes on in its turn."""
-        if size < limits.HOLDINGS_SMALL_BYTES:
+        if size < limits.CLIENT_MEMORY_SMALL_BYTES:
             return True
         if self._bytes >= limits.GATEWAY_FORWARDED_BYTES or next(iter(self.line), session.id) != session.id:
             self.line[session.id] = session

@@ -47,10 +47,10 @@ class _Killing(msgspec.Struct):
     spared: set[int]
 
 
-def add_topics(registry: Registry) -> None:
+def add_reports(registry: Registry) -> None:
     """For a gateway."""
-    registry.topics.add(_LIST, partial(_tell_lines, registry))
-    registry.topics.add(_KILL, partial(_tell_killed, registry))
+    registry.reports.add(_LIST, partial(_tell_lines, registry))
+    registry.reports.add(_KILL, partial(_tell_killed, registry))
 
 
 def _standing(asker: Session) -> tuple[list[Session], set[int]]:

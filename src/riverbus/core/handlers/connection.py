@@ -184,13 +184,13 @@ def client_reply(session: Session, command: ClientReply) -> Reply:
     return OK if command.mode == "on" else NOTHING
 
 
-def wish(session: Session, command: ClientNoEvict | ClientNoTouch | ReadOnly) -> Reply:
+def client_flag(session: Session, command: ClientNoEvict | ClientNoTouch | ReadOnly) -> Reply:
     """CLIENT LIST shows it. No client is evicted, no access times are kept, and every node takes writes."""
     flag = {ClientNoEvict: "e", ClientNoTouch: "T", ReadOnly: "r"}[type(command)]
     if command.on:
-        session.wishes.add(flag)
+        session.flags.add(flag)
     else:
-        session.wishes.discard(flag)
+        session.flags.discard(flag)
     return OK
 
 

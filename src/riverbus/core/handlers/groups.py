@@ -73,9 +73,9 @@ class GroupRead(BlockingWrite):
         if error is not None:
             self._on_error(error, may_retry=True)
         else:
-            self._session.registry.reads.call(self._look, self._submit, self._on_unreadable)
+            self._session.registry.reads.call(self._poll, self._submit, self._on_unreadable)
 
-    def _look(self) -> dict[int, XReadGroup]:
+    def _poll(self) -> dict[int, XReadGroup]:
         if (wrong := self._without_group()) is not None:
             return by_shard(self._session, wrong)  # the answer to this says what is wrong
         self._last_ids = self._read_last_ids()

@@ -139,7 +139,7 @@ def unsubscribe(session: Session, command: Unsubscribe) -> Reply:
         return NOTHING
     names = _first_part(session, command if names else Unsubscribe(space, tuple(held)))
     if session.durable is not None:
-        session.durable.look()  # the client may go on elsewhere, and needs nothing twice
+        session.durable.poll()  # the client may go on elsewhere, and needs nothing twice
     pushes = []
     for name in names:
         session.unsubscribe(space, name)
@@ -232,7 +232,7 @@ def pubsub_numsub(session: Session, command: PubsubNumsub) -> Reply:
         return items
 
     topology = session.backend.topology()
-    if "r" in session.wishes and topology.node not in topology.leaders:
+    if "r" in session.flags and topology.node not in topology.leaders:
         # Clients of a cluster, such as Socket.IO's adapters, add up what all nodes say, and the master says all.
         return [item for channel in channels for item in (channel, 0)]
     if not channels:

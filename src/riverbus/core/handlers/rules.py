@@ -85,8 +85,8 @@ def list_(session: Session, _: BusRuleList) -> Reply:
 
 
 def _with_prefix(session: Session, pattern: bytes, app_id: bytes) -> bytes | ErrorReply:
-    edge = session.registry.applied.pages
-    app = next((each for each in edge.apps.values() if each.id.encode() == app_id), None) if edge else None
+    pusher = session.registry.applied.web_clients
+    app = next((each for each in pusher.apps.values() if each.id.encode() == app_id), None) if pusher else None
     if app is None:
         return _NO_APP
     whole = literal(app.prefix) + pattern

@@ -17,7 +17,7 @@ from riverbus.core.handlers.info import REDIS_VERSION, is_wanted
 from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
-from riverbus.limits import HOLDINGS_BYTES_MIN
+from riverbus.limits import CLIENT_MEMORY_BYTES_MIN
 from riverbus.messages import ErrorReply, Reply, Verbatim
 
 _ALLOWED = frozenset(
@@ -65,7 +65,7 @@ class SentinelRegistry(Registry):
         self.users = Users(access, AclState, backend.history.is_stream)
         self.users.is_current = True  # none of them is replicated
         self.durable = _PlainNames(self)
-        self.holdings.budget_bytes = HOLDINGS_BYTES_MIN
+        self.client_memory.budget_bytes = CLIENT_MEMORY_BYTES_MIN
 
 
 def _role(session: Session, _: Role) -> Reply:

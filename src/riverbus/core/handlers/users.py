@@ -63,8 +63,8 @@ def log_in(session: Session, user: bytes | None, password: bytes, command: bytes
     now = session.backend.time()
     held_s = users.failures.held_s(session.address, name, now)
     refusal = ErrorReply(f"ERR too many failed logins of this user from this address: try again in {held_s} seconds")
-    look_at = users.failures.look_at(session.address, now) if held_s else now
-    if look_at is None:
+    check = users.failures.check(session.address, now) if held_s else now
+    if check is None:
         return refusal
     pending: PendingReply | None = None
     answers: list[Reply] = []
@@ -99,7 +99,7 @@ def log_in(session: Session, user: bytes | None, password: bytes, command: bytes
             users.is_current = True
             users.check_password(name, password, checked)
 
-    def look() -> None:
+    def poll() -> None:
         if session.is_closed:
             return
         if held_s and not users.failures.was_right(login):
@@ -109,10 +109,10 @@ def log_in(session: Session, user: bytes | None, password: bytes, command: bytes
         else:
             session.backend.await_read_index((USERS_SHARD,), caught_up)
 
-    if look_at > now:
-        session.backend.schedule(look_at, look)
+    if check > now:
+        session.backend.schedule(check, poll)
     else:
-        look()
+        poll()
     if answers:
         return answers[0]
     pending = PendingReply(session.pipeline.owner, Order.FREE)

@@ -220,7 +220,7 @@ class Journal:
             return
         self.notes.append(note)
         self._notes_bytes += _bytes_of(note)
-        if type(note) is Party and not note.is_page:
+        if type(note) is Party and not note.is_web_client:
             self.parties[note.id] = note
         while self._notes_bytes > self._size // 4:
             oldest = self.notes.popleft()

@@ -22,7 +22,7 @@ class Party(msgspec.Struct, eq=False):
     """A connection. `name`, `user` and `why` are as of its end; of one that lives, as when it was last noted."""
 
     id: int  # of the session; a page's are counted apart
-    is_page: bool
+    is_web_client: bool
     address: str
     name: str = ""
     user: str = ""
@@ -35,7 +35,7 @@ class Party(msgspec.Struct, eq=False):
     @property
     def shown_id(self) -> str:
         """By which an operator names it: that of CLIENT LIST, or a page's socket id."""
-        return self.name if self.is_page else str(self.id)
+        return self.name if self.is_web_client else str(self.id)
 
 
 class CaughtUp(msgspec.Struct, eq=False):

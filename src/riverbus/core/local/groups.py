@@ -1,7 +1,7 @@
 """Reports on consumer groups: how many entries wait for them, and for how long.
 
 Only the leader of a stream's shard reports on it, so each group is reported once. To find the streams that have groups,
-all keys in memory are looked at, but no more than LOOKED_AT_PER_S a second, however often somebody asks.
+all keys in memory are looked at, but no more than EXAMINED_PER_S a second, however often somebody asks.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from riverbus.core.state.keys.key import StreamKey
 if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import Backend
 
-LOOKED_AT_PER_S = 20_000
+EXAMINED_PER_S = 20_000
 
 
-class GroupTold(msgspec.Struct, frozen=True):
+class GroupReport(msgspec.Struct, frozen=True):
     """Ages are in seconds; None where there is nothing."""
 
     stream: str
@@ -53,12 +53,12 @@ class Groups:
         self._streams: list[tuple[int, bytes]] = []  # the shard and name of each stream that has groups
         self._look_at = float("-inf")
 
-    def tell(self, given: Given) -> Task[list[GroupTold]]:
-        """The topic `groups`: a list of `GroupTold`, the most entries first. `limit`: at most so many."""
+    def tell(self, given: Given) -> Task[list[GroupReport]]:
+        """The topic `groups`: a list of `GroupReport`, the most entries first. `limit`: at most so many."""
         limit = limit_of(given)
         if self._backend.time() >= self._look_at:
-            yield from self._look()
-        found: list[GroupTold] = []
+            yield from self._poll()
+        found: list[GroupReport] = []
         volume = self._local.machines[0].catalog.archive.volume
         for shard, name in self._streams:
             if self._backend.leads(shard):
@@ -68,7 +68,7 @@ class Groups:
                     yield 80
         return nlargest(limit, found, key=lambda group: group.weight)
 
-    def _look(self) -> Task[None]:
+    def _poll(self) -> Task[None]:
         streams: list[tuple[int, bytes]] = []
         looked_at = 0
         for shard in self._local.view.shards:
@@ -78,13 +78,13 @@ class Groups:
                 looked_at += len(keys)
                 yield 1 + len(keys)
         self._streams = streams
-        self._look_at = self._backend.time() + looked_at / LOOKED_AT_PER_S
+        self._look_at = self._backend.time() + looked_at / EXAMINED_PER_S
 
     def _heads(self, shard: int, name: bytes) -> list[dict[bytes, Any]]:
         heads = self._local.query(shard, XInfoGroups(name))
         return heads if isinstance(heads, list) else []
 
-    def _group(self, shard: int, name: bytes, head: dict[bytes, Any]) -> GroupTold | None:
+    def _group(self, shard: int, name: bytes, head: dict[bytes, Any]) -> GroupReport | None:
         channel, now_ms = self._local.machines[shard].keyspace.store.log_of(name), self._backend.time_ms(shard)
         if channel is None or (stream := channel.stream) is None or head[b"name"] not in stream.groups:
             return None  # removed between two steps
@@ -95,7 +95,7 @@ class Groups:
             waiting = next(pieces_from(channel, *group.last_id.next()), None)
         seen_ms = max((consumer.seen_ms for consumer in group.consumers.values()), default=None)
         oldest = group.pending.longest_held()
-        return GroupTold(
+        return GroupReport(
             stream=text_of(shown),
             group=text_of(group.name),
             consumers=head[b"consumers"],

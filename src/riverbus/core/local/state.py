@@ -110,7 +110,7 @@ def report_replacement(registry: Registry, shard: int, old: StateMachine, new: S
             if last_id > (after := old.last_id(name)):
                 missed[name] = after
     except OSError as error:
-        for session in [*registry.by_id.values(), *registry.pages.values()]:
+        for session in [*registry.by_id.values(), *registry.web_clients.values()]:
             if session.is_subscriber:
                 session.on_unreadable(registry.reads.report(error))
     registry.on_state_replaced(shard, missed)

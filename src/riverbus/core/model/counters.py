@@ -34,11 +34,11 @@ CURSORS_UNSAVED = "cursors_unsaved"  # the last saves of durable subscribers, wh
 DURABLE_UNAVAILABLE = "durable_unavailable"  # a durable SUBSCRIBE found no leader: disconnected, to try elsewhere
 MEMORY_UNCONFIRMED = "memory_unconfirmed"  # a message of durability memory, answered, then not seen committed in time
 POP_UNDELIVERED = "pop_undelivered"  # an element whose blocked client left during the pop: not confirmed as put back
-PAGE_SILENT = "page_silent"  # a browser did not answer a ping: disconnected
-PAGE_REFUSED = "page_refused"  # its app does not take this page, or the node has no majority: disconnected
-PAGE_UNSIGNED = "page_unsigned"  # a page subscribed or signed in with a wrong signature: refused
-PAGES_FULL = "pages_full"  # its app or this node has as many pages as it may: disconnected, to try elsewhere
-PAGES_FAST = "pages_fast"  # too many pages of one address came in a second: disconnected, to try elsewhere
+WEB_SILENT = "page_silent"  # a browser did not answer a ping: disconnected
+WEB_REFUSED = "page_refused"  # its app does not take this page, or the node has no majority: disconnected
+WEB_UNSIGNED = "page_unsigned"  # a page subscribed or signed in with a wrong signature: refused
+WEB_FULL = "pages_full"  # its app or this node has as many pages as it may: disconnected, to try elsewhere
+WEB_TOO_FAST = "pages_fast"  # too many pages of one address came in a second: disconnected, to try elsewhere
 MEMBERS_FULL = "members_full"  # a presence channel has as many members as it may, or a page as many channels: refused
 CLIENT_EVENTS_FAST = "client_events_fast"  # a page sent too many events in a second: refused
 EVENTS_FAST = "events_fast"  # an app's backends published too many events in a second: refused
@@ -65,11 +65,11 @@ REASONS = (
     DURABLE_UNAVAILABLE,
     MEMORY_UNCONFIRMED,
     POP_UNDELIVERED,
-    PAGE_SILENT,
-    PAGE_REFUSED,
-    PAGE_UNSIGNED,
-    PAGES_FULL,
-    PAGES_FAST,
+    WEB_SILENT,
+    WEB_REFUSED,
+    WEB_UNSIGNED,
+    WEB_FULL,
+    WEB_TOO_FAST,
     MEMBERS_FULL,
     CLIENT_EVENTS_FAST,
     EVENTS_FAST,

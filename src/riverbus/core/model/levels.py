@@ -5,7 +5,7 @@ between nodes. A release that changes one of these brings the next level, and ca
 has the level in force, and the state of each shard follows it. Nothing that needs a higher level is written or sent. So
 until an operator raises the level (`riverbus upgrade finalize`), every node can go back to the release before.
 
-Code that needs a new level checks first: `members.roster.level` for frames, `machine.level` for a shard's log.
+Code that needs a new level checks first: `members.membership.level` for frames, `machine.level` for a shard's log.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"
 RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
-ROSTER = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
-PAGES = 2  # from this level on, the log has the members of channels, and hooks for webhooks
+MEMBERSHIP = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
+WEB_STATE = 2  # from this level on, the log has the members of channels, and hooks for webhooks
 AT_HOME = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
 LINKS = 3  # from this level on, nodes say which other nodes they are linked to
 SHARED_TOMBSTONES = 4  # from this level on, the shards of a node divide the memory for tombstones among them

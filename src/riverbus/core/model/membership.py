@@ -24,7 +24,7 @@ NODE_BITS = 32
 FORMER_MAX = 1024  # the roster remembers so many lives of nodes that are gone, so that no peer comes twice
 _TEXT_MAX = 300  # characters of an address or a release
 
-Wish = Literal["voter", "learner", "gone"]
+TargetRole = Literal["voter", "learner", "gone"]
 
 
 class Refusal(Exception):
@@ -40,18 +40,18 @@ class NodeFacts(msgspec.Struct, frozen=True, array_like=True):
     levels: Levels = OURS
     sentinel_address: str = ""  # not in its row; older releases skip it
 
-    def for_row(self) -> dict[str, Any]:
-        return {name: getattr(self, name) for name in self.__struct_fields__ if name in Row.__struct_fields__}
+    def for_member(self) -> dict[str, Any]:
+        return {name: getattr(self, name) for name in self.__struct_fields__ if name in Member.__struct_fields__}
 
 
 OLDER = NodeFacts(levels=Levels(1, 1))  # the facts of a node that says nothing: its release is older than levels
 
 
-class Row(msgspec.Struct, frozen=True, array_like=True):
+class Member(msgspec.Struct, frozen=True, array_like=True):
     """One life of a node."""
 
     peer: int
-    wish: Wish = "voter"
+    role: TargetRole = "voter"
     incarnation: str = ""  # 32 hex digits
     address: str = ""
     client_address: str = ""
@@ -62,129 +62,131 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
     @property
     def is_member(self) -> bool:
         """The node has entered, and is not meant to leave."""
-        return self.wish != "gone" and bool(self.incarnation)
+        return self.role != "gone" and bool(self.incarnation)
 
 
-class Roster(msgspec.Struct, frozen=True, array_like=True):
+class Membership(msgspec.Struct, frozen=True, array_like=True):
     """`version` counts its changes. `founders` are incarnations by node: the cluster's id is made of them."""
 
     version: int = 0
     founders: dict[int, str] = {}
-    rows: tuple[Row, ...] = ()
+    listed: tuple[Member, ...] = ()
     away: tuple[int, ...] = ()  # peers that are stopping, or have stopped in order
     pins: dict[int, int] = {}  # by shard: the peer that is to lead it
     level: int = 1
 
-    def __getitem__(self, peer: int) -> Row:
-        return next(row for row in self.rows if row.peer == peer)
+    def __getitem__(self, peer: int) -> Member:
+        return next(member for member in self.listed if member.peer == peer)
 
-    def row_of(self, node: int) -> Row | None:
+    def member_of(self, node: int) -> Member | None:
         """The node's present life, entered or invited."""
-        return next((row for row in self.rows if node_of(row.peer) == node and row.wish != "gone"), None)
+        return next((member for member in self.listed if node_of(member.peer) == node and member.role != "gone"), None)
 
     @property
-    def members(self) -> tuple[Row, ...]:
-        return tuple(row for row in self.rows if row.is_member)
+    def members(self) -> tuple[Member, ...]:
+        return tuple(member for member in self.listed if member.is_member)
 
     @property
     def voters(self) -> tuple[int, ...]:
         """The peers that are meant to vote."""
-        return tuple(row.peer for row in self.members if row.wish == "voter")
+        return tuple(member.peer for member in self.members if member.role == "voter")
 
     @property
-    def wishes(self) -> dict[int, Literal["voter", "learner"]]:
+    def roles(self) -> dict[int, Literal["voter", "learner"]]:
         """The role that each peer should have in the Raft group of each shard."""
-        return {row.peer: "voter" if row.wish == "voter" else "learner" for row in self.members}
+        return {member.peer: "voter" if member.role == "voter" else "learner" for member in self.members}
 
     # --- changes that an operator asks for ----------------------------------------------------------------------------
 
-    def invite(self, node: int, wish: Wish = "voter") -> Roster:
+    def invite(self, node: int, role: TargetRole = "voter") -> Membership:
         """The node may enter, with an empty disk."""
         _check_node(node)
-        row = self.row_of(node)
-        if row is not None:
-            if row.wish == wish:
+        member = self.member_of(node)
+        if member is not None:
+            if member.role == role:
                 return self
-            raise Refusal(f"node {node} is a {row.wish} already: `riverbus member {_turn(wish)} {node}` changes that")
-        if sum(row.wish != "gone" for row in self.rows) >= NODES_MAX:
+            raise Refusal(
+                f"node {node} is a {member.role} already: `riverbus member {_turn(role)} {node}` changes that"
+            )
+        if sum(member.role != "gone" for member in self.listed) >= NODES_MAX:
             raise Refusal(f"a cluster has {NODES_MAX} nodes at most")
-        return self._next(rows=(*self.rows, Row(self._next_life(node), wish)))
+        return self._next(listed=(*self.listed, Member(self._next_peer(node), role)))
 
-    def remove(self, node: int) -> Roster:
-        row = self.row_of(node)
-        if row is None:
-            if any(node_of(each.peer) == node for each in self.rows):
+    def remove(self, node: int) -> Membership:
+        member = self.member_of(node)
+        if member is None:
+            if any(node_of(each.peer) == node for each in self.listed):
                 return self
             raise self._unknown(node)
-        self._keep_a_voter(row)
-        if not row.incarnation:
-            return self._next(rows=tuple(each for each in self.rows if each is not row))
-        return self._change(row, wish="gone")
+        self._keep_a_voter(member)
+        if not member.incarnation:
+            return self._next(listed=tuple(each for each in self.listed if each is not member))
+        return self._change(member, role="gone")
 
-    def replace(self, node: int) -> Roster:
+    def replace(self, node: int) -> Membership:
         """The node's disk is lost. A new life of it is invited, and takes the old one's place."""
-        row = self.row_of(node)
-        if row is None:
+        member = self.member_of(node)
+        if member is None:
             raise Refusal(f"{self._unknown(node)}. `riverbus member add {node}` invites a new one")
-        if not row.incarnation:
+        if not member.incarnation:
             return self
-        self._keep_a_voter(row)
-        successor = Row(self._next_life(node), row.wish)
-        rows = tuple(msgspec.structs.replace(each, wish="gone") if each is row else each for each in self.rows)
-        return self._next(rows=_forgetting((*rows, successor)), away=_without(self.away, row.peer))
+        self._keep_a_voter(member)
+        successor = Member(self._next_peer(node), member.role)
+        listed = tuple(msgspec.structs.replace(each, role="gone") if each is member else each for each in self.listed)
+        return self._next(listed=_forgetting((*listed, successor)), away=_without(self.away, member.peer))
 
-    def turn(self, node: int, wish: Wish) -> Roster:
+    def turn(self, node: int, role: TargetRole) -> Membership:
         """Promote it to a voter, or demote it to a learner."""
-        row = self._row(node)
-        if row.wish == wish:
+        member = self._member(node)
+        if member.role == role:
             return self
-        if wish != "voter":
-            self._keep_a_voter(row)
-        return self._change(row, wish=wish)
+        if role != "voter":
+            self._keep_a_voter(member)
+        return self._change(member, role=role)
 
-    def drain(self, node: int, is_drained: bool) -> Roster:
-        row = self._row(node)
-        others = [each for each in self.members if each.peer != row.peer]
+    def drain(self, node: int, is_drained: bool) -> Membership:
+        member = self._member(node)
+        others = [each for each in self.members if each.peer != member.peer]
         if is_drained and all(each.is_drained for each in others):
             cure = "end the drain of another one" if others else "add another node"
             raise Refusal(f"node {node} is the last one that may lead: {cure} first")
-        return self if row.is_drained == is_drained else self._change(row, is_drained=is_drained)
+        return self if member.is_drained == is_drained else self._change(member, is_drained=is_drained)
 
-    def pin(self, shard: int, node: int | None) -> Roster:
+    def pin(self, shard: int, node: int | None) -> Membership:
         """Makes the node the one that should lead the shard. With None, the preferred node leads it."""
         pins = {number: peer for number, peer in self.pins.items() if number != shard}
         if node is not None:
-            row = self._row(node)
-            if row.wish != "voter":
+            member = self._member(node)
+            if member.role != "voter":
                 raise Refusal(f"node {node} does not vote: run `riverbus member promote {node}` first")
-            if not row.incarnation:
+            if not member.incarnation:
                 raise Refusal(f"node {node} does not vote yet: start it first, with an empty directory")
-            if row.is_drained:
+            if member.is_drained:
                 raise Refusal(f"node {node} is drained: run `riverbus drain {node} --end` first")
-            pins[shard] = row.peer
+            pins[shard] = member.peer
         return self if pins == self.pins else self._next(pins=pins)
 
     # --- changes that nodes make --------------------------------------------------------------------------------------
 
-    def enter(self, node: int, incarnation: str, facts: NodeFacts) -> Roster:
+    def enter(self, node: int, incarnation: str, facts: NodeFacts) -> Membership:
         """An invited node has come, with an empty disk. Or a member has moved."""
-        row = self.row_of(node)
-        if row is None:
+        member = self.member_of(node)
+        if member is None:
             raise Refusal(uninvited(node))
-        if row.incarnation not in ("", incarnation):
+        if member.incarnation not in ("", incarnation):
             raise Refusal(
                 f"node {node} is a member with another disk: if that one is lost, run `riverbus member replace {node}`"
             )
-        return self._change(row, incarnation=incarnation, **facts.for_row())
+        return self._change(member, incarnation=incarnation, **facts.for_member())
 
-    def correct(self, facts: Mapping[int, NodeFacts]) -> Roster:
+    def correct(self, facts: Mapping[int, NodeFacts]) -> Membership:
         """Corrects the rows by what the members say about themselves now. `facts` is by peer."""
-        rows = self._corrected(facts)
-        return self if rows == self.rows else self._next(rows=rows)
+        listed = self._corrected(facts)
+        return self if listed == self.listed else self._next(listed=listed)
 
-    def _corrected(self, facts: Mapping[int, NodeFacts]) -> tuple[Row, ...]:
-        known = {row.peer: facts[row.peer].for_row() for row in self.members if row.peer in facts}
-        return tuple(msgspec.structs.replace(row, **known.get(row.peer, {})) for row in self.rows)
+    def _corrected(self, facts: Mapping[int, NodeFacts]) -> tuple[Member, ...]:
+        known = {member.peer: facts[member.peer].for_member() for member in self.members if member.peer in facts}
+        return tuple(msgspec.structs.replace(member, **known.get(member.peer, {})) for member in self.listed)
 
     def obstacles(self, level: int, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> list[str]:
         """Why a level can't be in force yet. `facts` are those of the members in reach.
@@ -192,29 +194,29 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
         The nodes `without` may be out of reach. If one comes back with an old release, the others refuse it.
         """
         found = []
-        for row in self.members:
-            known, name = facts.get(row.peer), f"node {name_of(row.peer)}"
-            if known is None and node_of(row.peer) not in without:
+        for member in self.members:
+            known, name = facts.get(member.peer), f"node {name_of(member.peer)}"
+            if known is None and node_of(member.peer) not in without:
                 found.append(f"{name} is not in reach")
             elif known is not None and not known.levels.low <= level <= known.levels.high:
                 release = f"Riverbus {known.release}" if known.release else "an older release"
                 found.append(f"{name} runs {release}")
         return found
 
-    def finalize(self, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> Roster:
+    def finalize(self, facts: Mapping[int, NodeFacts], without: Collection[int] = ()) -> Membership:
         """Raise the level to the highest that a member in reach knows, if all can work at it."""
         for node in without:
-            self._row(node)
+            self._member(node)
         level = max(each.levels.high for each in facts.values())
         if level <= self.level:
             return self
         if obstacles := self.obstacles(level, facts, without):
-            down = [node_of(row.peer) for row in self.members if row.peer not in facts]
+            down = [node_of(member.peer) for member in self.members if member.peer not in facts]
             cure = f". Start it, or add `--without {','.join(map(str, down))}`" if set(down) - set(without) else ""
             raise Refusal(f"level {level} has to wait: {'; '.join(obstacles)}{cure}")
-        return self._next(rows=self._corrected(facts), level=level)
+        return self._next(listed=self._corrected(facts), level=level)
 
-    def leave(self, peer: int) -> Roster:
+    def leave(self, peer: int) -> Membership:
         """The peer stops. Refused while the others would be no majority without it."""
         if peer in self.away:
             return self
@@ -224,54 +226,54 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
             raise Refusal(f"without this node there is no majority while nodes {nodes} are away")
         return self._next(away=(*self.away, peer))
 
-    def come_back(self, peer: int) -> Roster:
+    def come_back(self, peer: int) -> Membership:
         return self._next(away=_without(self.away, peer)) if peer in self.away else self
 
     # --- parts --------------------------------------------------------------------------------------------------------
 
-    def _next(self, **changes: object) -> Roster:
+    def _next(self, **changes: object) -> Membership:
         changed = msgspec.structs.replace(self, version=self.version + 1, **changes)
-        there = {row.peer for row in changed.members}
+        there = {member.peer for member in changed.members}
         pins = {shard: peer for shard, peer in changed.pins.items() if peer in there}
         return msgspec.structs.replace(changed, pins=pins)
 
-    def _change(self, row: Row, **changes: object) -> Roster:
-        changed = msgspec.structs.replace(row, **changes)
-        if changed == row:
+    def _change(self, member: Member, **changes: object) -> Membership:
+        changed = msgspec.structs.replace(member, **changes)
+        if changed == member:
             return self
-        return self._next(rows=_forgetting(tuple(changed if each is row else each for each in self.rows)))
+        return self._next(listed=_forgetting(tuple(changed if each is member else each for each in self.listed)))
 
-    def _row(self, node: int) -> Row:
-        row = self.row_of(node)
-        if row is None:
+    def _member(self, node: int) -> Member:
+        member = self.member_of(node)
+        if member is None:
             raise self._unknown(node)
-        return row
+        return member
 
     def _unknown(self, node: int) -> Refusal:
-        nodes = ", ".join(map(str, sorted(node_of(row.peer) for row in self.rows if row.wish != "gone")))
+        nodes = ", ".join(map(str, sorted(node_of(member.peer) for member in self.listed if member.role != "gone")))
         return Refusal(f"there is no node {node}: the cluster has {nodes}")
 
-    def _next_life(self, node: int) -> int:
-        lives = [life_of(row.peer) for row in self.rows if node_of(row.peer) == node]
+    def _next_peer(self, node: int) -> int:
+        lives = [incarnation_of(member.peer) for member in self.listed if node_of(member.peer) == node]
         return peer_of(node, max(lives) + 1 if lives else 0)
 
-    def _keep_a_voter(self, row: Row) -> None:
-        if self.voters == (row.peer,):
-            node = node_of(row.peer)
+    def _keep_a_voter(self, member: Member) -> None:
+        if self.voters == (member.peer,):
+            node = node_of(member.peer)
             raise Refusal(f"node {node} is the last voter: add another node first, with `riverbus member add`")
 
 
-def founded(founders: Mapping[int, str], addresses: Mapping[int, str], level: int = 1) -> Roster:
+def founded(founders: Mapping[int, str], addresses: Mapping[int, str], level: int = 1) -> Membership:
     """The roster of a cluster whose members nobody has changed yet. Its version is 0 if it began without a roster."""
-    rows = tuple(Row(node, "voter", founders[node], addresses.get(node, "")) for node in sorted(founders))
-    return Roster(int(level >= levels.ROSTER), dict(founders), rows, level=level)
+    listed = tuple(Member(node, "voter", founders[node], addresses.get(node, "")) for node in sorted(founders))
+    return Membership(int(level >= levels.MEMBERSHIP), dict(founders), listed, level=level)
 
 
-def _forgetting(rows: tuple[Row, ...]) -> tuple[Row, ...]:
+def _forgetting(listed: tuple[Member, ...]) -> tuple[Member, ...]:
     """Drops the oldest rows of nodes that are gone, if there are too many."""
-    gone = [row for row in rows if row.wish == "gone"]
+    gone = [member for member in listed if member.role == "gone"]
     dropped = gone[: max(len(gone) - FORMER_MAX, 0)]
-    return tuple(row for row in rows if row not in dropped) if dropped else rows
+    return tuple(member for member in listed if member not in dropped) if dropped else listed
 
 
 def _without(peers: Sequence[int], peer: int) -> tuple[int, ...]:
@@ -282,8 +284,8 @@ def uninvited(node: int) -> str:
     return f"node {node} is not invited: on a member, run `riverbus member add {node}`"
 
 
-def _turn(wish: Wish) -> str:
-    return "promote" if wish == "voter" else "demote"
+def _turn(role: TargetRole) -> str:
+    return "promote" if role == "voter" else "demote"
 
 
 def _check_node(node: int) -> None:
@@ -302,37 +304,39 @@ def node_of(peer: int) -> int:
     return peer & (1 << NODE_BITS) - 1
 
 
-def life_of(peer: int) -> int:
+def incarnation_of(peer: int) -> int:
     return peer >> NODE_BITS
 
 
 def name_of(peer: int) -> str:
     """A peer's name as people read it: `3`, and after a lost disk `3.1`."""
-    return f"{node_of(peer)}.{life_of(peer)}" if life_of(peer) else str(node_of(peer))
+    return f"{node_of(peer)}.{incarnation_of(peer)}" if incarnation_of(peer) else str(node_of(peer))
 
 
 # --- bytes ------------------------------------------------------------------------------------------------------------
 
 
-def fault_of(roster: Roster) -> str | None:
+def fault_of(membership: Membership) -> str | None:
     """Why this release can't work with these members any more, and what to install. None if it can."""
-    able = {row.release for row in roster.members if row.release and row.levels.high >= roster.level}
-    return levels.fault_of(roster.level, *(f"Riverbus {release}" for release in sorted(able)[-1:]))
+    able = {
+        member.release for member in membership.members if member.release and member.levels.high >= membership.level
+    }
+    return levels.fault_of(membership.level, *(f"Riverbus {release}" for release in sorted(able)[-1:]))
 
 
 to_bytes = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Roster).decode
+_decode = msgspec.msgpack.Decoder(Membership).decode
 
 
-def from_bytes(table: bytes) -> Roster:
+def from_bytes(table: bytes) -> Membership:
     """Reads a roster. Raises ValueError if the bytes are not a roster."""
-    roster = _decode(table)
-    peers = [row.peer for row in roster.rows]
-    if len(set(peers)) < len(peers) or not all(node_of(peer) for peer in peers) or not roster.voters:
+    membership = _decode(table)
+    peers = [member.peer for member in membership.listed]
+    if len(set(peers)) < len(peers) or not all(node_of(peer) for peer in peers) or not membership.voters:
         raise ValueError("a roster with a peer twice, with node 0, or without voters")
-    for row in roster.rows:
-        if row.incarnation and len(bytes.fromhex(row.incarnation)) != 16:
-            raise ValueError(f"the incarnation {row.incarnation!r}")
-        if max(map(len, (row.address, row.client_address, row.release))) > _TEXT_MAX:
+    for member in membership.listed:
+        if member.incarnation and len(bytes.fromhex(member.incarnation)) != 16:
+            raise ValueError(f"the incarnation {member.incarnation!r}")
+        if max(map(len, (member.address, member.client_address, member.release))) > _TEXT_MAX:
             raise ValueError("a text that is too long")
-    return roster
+    return membership

@@ -26,7 +26,7 @@ class MemberChange(NamedTuple):
     hooks: tuple[str, ...] = ()  # the names of the hooks that the app wants for this change
 
 
-class PagePlace(msgspec.Struct, frozen=True, array_like=True):
+class WebOffset(msgspec.Struct, frozen=True, array_like=True):
     """`sockets` are the ids of the page's connections, the newest last. `digests` stand for the channels that it had.
 
     `digests` is None if nobody knows the channels. `number` says in which order pages have connected, and `left_ms`

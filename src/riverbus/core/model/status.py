@@ -1,7 +1,7 @@
 """A node's status. /status, metrics, INFO, `riverbus doctor`, `top`, the console and the log all read it.
 
-observe/health.py gathers it. The field names are those of the JSON, so they are public. Every field has a default, so that the
-status of an earlier release decodes too. Counts of events are totals since the node's start.
+observe/health.py gathers it. The field names are those of the JSON, so they are public. Every field has a default, so
+that the status of an earlier release decodes too. Counts of events are totals since the node's start.
 
 A node's figures include its workers. Those of its edges stand apart, because each edge has metrics of its own.
 """

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from riverbus._native import LEADER, Log
-from riverbus.core.cluster.maintenance import Upkeep
+from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.members import Members
@@ -21,7 +21,7 @@ from riverbus.core.model.membership import name_of
 from riverbus.core.model.rules import Rules
 from riverbus.core.model.status import DataStatus, GatewaysStatus, SessionsStatus, ShardStatus, Status, summed
 from riverbus.core.ports.interfaces import Links
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.streams.apart import MIXED
@@ -39,9 +39,9 @@ class Reporting(Protocol):
     log: Log
     shards: list[Shard]
     registry: Registry
-    edge: Edge
+    pusher: PusherService
     clocks: Clocks
-    upkeep: Upkeep
+    maintenance: Maintenance
     bad_messages: int
     last_bad_message: str | None
     disk: DiskWatch
@@ -61,9 +61,9 @@ def node_status(engine: Reporting) -> Status:
         peers_up=[peer for peer in peers if engine.links.is_up(peer)],
         shards=[_shard_status(shard) for shard in engine.shards],
         data=data_status([shard.replica.machine for shard in engine.shards]),
-        history=engine.upkeep.history.status(),
+        history=engine.maintenance.history.status(),
         sessions=sessions_status(engine.registry),
-        apps=engine.registry.gateways.with_apps(engine.edge.status()),
+        apps=engine.registry.gateways.with_apps(engine.pusher.status()),
         gateways=gateways_status(engine.registry),
         log=engine.log.statistics(),
         log_stalled=engine.log.stalled(),
@@ -75,9 +75,9 @@ def node_status(engine: Reporting) -> Status:
         reasons=reasons,
         clock_ahead_ms=engine.clocks.ahead_ms(engine.settings.node),
         time_ahead_ms=engine.clocks.time_ahead_ms(),
-        erased_on_disk=bool(engine.upkeep.cleaning.waiting) or engine.upkeep.history.is_erasing,
-        history_cut=dict(engine.upkeep.retention.cut),
-        writes_refused=dict(engine.upkeep.retention.refused),
+        erased_on_disk=bool(engine.maintenance.cleaning.waiting) or engine.maintenance.history.is_erasing,
+        history_cut=dict(engine.maintenance.retention.cut),
+        writes_refused=dict(engine.maintenance.retention.refused),
         warnings=alarming(warnings),
         warnings_by_subject=warnings,
     )
@@ -88,9 +88,9 @@ def alarming(warnings: dict[str, str]) -> list[str]:
     return [text for subject, text in warnings.items() if subject != MIXED]
 
 
-def gateway_status(edge: Edge, home: int, reasons: list[str]) -> Status:
-    registry = edge.registry
-    shortage = registry.holdings.shortage(registry.backend.time())
+def gateway_status(pusher: PusherService, home: int, reasons: list[str]) -> Status:
+    registry = pusher.registry
+    shortage = registry.client_memory.shortage(registry.backend.time())
     warnings = ({} if shortage is None else {"clients' memory": shortage}) | registry.front_warnings
     return Status(
         is_gateway=True,
@@ -100,7 +100,7 @@ def gateway_status(edge: Edge, home: int, reasons: list[str]) -> Status:
         warnings=alarming(warnings),
         warnings_by_subject=warnings,
         sessions=sessions_status(registry),
-        apps=edge.status(),
+        apps=pusher.status(),
     )
 
 
@@ -110,14 +110,14 @@ def sessions_status(registry: Registry) -> SessionsStatus:
     own = replace(
         _counted(registry.counters),
         connected=connected - sum(each.is_proxy for each in registry.by_id.values()) if gateways.linked else connected,
-        browsers=len(registry.pages),
+        browsers=len(registry.web_clients),
         rejected=registry.rejected,
         blocked_reads=registry.blocked.count,
         durable=registry.durable.status(),
         subscriptions=registry.fanout.sizes(),
-        memory_bytes=registry.holdings.bytes,
-        memory_bytes_max=registry.holdings.budget_bytes,
-        held_back=registry.holdings.held_back_count,
+        memory_bytes=registry.client_memory.bytes,
+        memory_bytes_max=registry.client_memory.budget_bytes,
+        held_back=registry.client_memory.held_back_count,
     )
     return own.plus(gateways.sessions(is_worker=True))
 
@@ -129,9 +129,9 @@ def gateways_status(registry: Registry) -> GatewaysStatus:
     return status
 
 
-def tell_apps(edge: Edge, _: Given) -> Task[Totals]:
+def report_apps(pusher: PusherService, _: Given) -> Task[Totals]:
     """The topic `apps`: the traffic of each app here, and at all gateways that are linked now."""
-    total = edge.status()
+    total = pusher.status()
     for _origin, _name, apps in (yield from ask_gateways("apps", {}, Totals)):
         total = {app: summed(traffic, apps.get(app, {})) for app, traffic in total.items()}
     return total

@@ -127,7 +127,7 @@ class SnapshotFile(Protocol):
 
 
 class Snapshots(Protocol):
-    """The node's snapshot files, one a (shard, index), as sequences of framed slices (benchmarks/snapshot.py frames them)."""
+    """The node's snapshot files, one a (shard, index), as sequences of framed slices."""
 
     def create(self, shard: int, index: int) -> SnapshotFile: ...
 

@@ -12,7 +12,7 @@ from typing import Generic, NamedTuple, TypeVar
 from msgspec import Struct
 
 from riverbus.commands import Command, Hook
-from riverbus.core.model.presence import PagePlace, Present
+from riverbus.core.model.presence import Present, WebOffset
 from riverbus.core.model.rules import Rules
 from riverbus.core.model.slots import Position
 from riverbus.messages import MessageId, Reply
@@ -93,7 +93,7 @@ class CursorCount(Query[int]):
     owner: tuple[bytes, bytes]
 
 
-class ResumePosition(Query[PagePlace | None]):
+class ResumePosition(Query[WebOffset | None]):
     name: bytes
 
 

@@ -23,13 +23,13 @@ from riverbus.messages.pusher import ClientEvent, Event, Failure
 
 if TYPE_CHECKING:
     from riverbus.core.pusher.members import Presence
-    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.core.pusher.session import WebSession
     from riverbus.core.pusher.sightings import Sightings
 
 _REFUSED = 4301
 
 
-def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said: ClientEvent) -> None:
+def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said: ClientEvent) -> None:
     if (reason := _refusal(session, said)) is not None:
         _refuse(session, said, reason)
         return
@@ -61,15 +61,15 @@ def pass_on(sightings: Sightings, presence: Presence, session: EdgeSession, said
         _refuse(session, said, "clients of this node send more client events than webhooks can take")
 
 
-def _count(session: EdgeSession, began: float, result: Result) -> None:
+def _count(session: WebSession, began: float, result: Result) -> None:
     session.counters.count_publishes(1, session.backend.time() - began, isinstance(result, BusError))
 
 
-def _refuse(session: EdgeSession, said: ClientEvent, reason: str) -> None:
+def _refuse(session: WebSession, said: ClientEvent, reason: str) -> None:
     session.fail(Failure(_REFUSED, reason, channel=said.channel))
 
 
-def _refusal(session: EdgeSession, said: ClientEvent) -> str | None:
+def _refusal(session: WebSession, said: ClientEvent) -> str | None:
     name = said.channel
     if not session.app.has_client_events:
         return "this app has no client events"
@@ -78,8 +78,8 @@ def _refusal(session: EdgeSession, said: ClientEvent) -> str | None:
     channel = session.app.prefix + name.encode()
     if channel not in session.subscribed["bus"] and (channel not in session.joining or name.startswith("presence-")):
         return f"this client is not subscribed to {name}"
-    if len(said.event) > limits.PAGE_EVENT_LENGTH_MAX:
-        return f"an event's name has at most {limits.PAGE_EVENT_LENGTH_MAX} characters"
+    if len(said.event) > limits.WEB_EVENT_LENGTH_MAX:
+        return f"an event's name has at most {limits.WEB_EVENT_LENGTH_MAX} characters"
     app = session.app
     if len(said.data) > app.data_max:
         session.counters.drop(EVENT_LARGE, session.label)

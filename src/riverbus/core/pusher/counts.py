@@ -18,10 +18,10 @@ from riverbus.commands import COUNTS, CountSubscribers
 from riverbus.core.delivery import cluster_query
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.ports.queries import LoggedCounts
-from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.wanted import hooks_wanted
 from riverbus.core.pusher.writing import write
-from riverbus.messages.pusher import Told
+from riverbus.messages.pusher import Notice
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 COUNT = "pusher_internal:subscription_count"
 _LARGE, _LARGE_S = 100, 5.0  # above so many subscribers, a count is told at most once in so many seconds
-_LOOK_S = 1.0
+_POLL_S = 1.0
 
 
 class SubscriberCounts:
@@ -46,10 +46,10 @@ class SubscriberCounts:
         if self._has_hooks and not self._is_looking:
             self._look_for_hooks()
 
-    def on_subscribed(self, session: EdgeSession, channel: bytes) -> None:
+    def on_subscribed(self, session: WebSession, channel: bytes) -> None:
         if session.app.has_counts:
             self._told[channel] = 0, self._told.get(channel, (0, 0.0))[1]  # a new page has not heard the old count
-            if len(self._told) > limits.COUNTED_CHANNELS_MAX:  # pages may leave channels faster than `look` finds out
+            if len(self._told) > limits.COUNTED_CHANNELS_MAX:  # pages may leave channels faster than `poll` finds out
                 for oldest in list(islice(self._told, 2)):
                     told = self._told.pop(oldest)
                     if self._registry.fanout.subscriber_count(oldest, shard=False):
@@ -67,7 +67,7 @@ class SubscriberCounts:
 
     # --- pages --------------------------------------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Call it once a second."""
         channels = list(islice(self._told, limits.COUNTED_CHANNELS_MAX))
         for channel in channels:  # if there are more, they have their turn
@@ -92,11 +92,11 @@ class SubscriberCounts:
         for (space, _, _), outboxes in self._registry.fanout.receiving([channel]):
             for outbox in outboxes if space == "bus" else ():
                 session = outbox.session
-                if not isinstance(session, EdgeSession) or session.is_blocked:
+                if not isinstance(session, WebSession) or session.is_blocked:
                     continue
                 if (frame := frames.get(session.encoder.key)) is None:
                     name = channel[len(session.app.prefix) :].decode()
-                    frame = session.encoder.tell(Told(COUNT, {"subscription_count": count}, name))
+                    frame = session.encoder.tell(Notice(COUNT, {"subscription_count": count}, name))
                     frames[session.encoder.key] = frame
                 session.send(frame)
 
@@ -106,7 +106,7 @@ class SubscriberCounts:
         self._is_looking = self._has_hooks
         if not self._is_looking:
             return
-        self._backend.schedule(self._backend.time() + _LOOK_S, self._look_for_hooks)
+        self._backend.schedule(self._backend.time() + _POLL_S, self._look_for_hooks)
         led = filter(self._backend.leads, self._backend.view.shards)
         ours = [self._backend.query(shard, LoggedCounts()) for shard in led]
         most, total = limits.COUNTED_CHANNELS_MAX, sum(map(len, ours))
@@ -127,5 +127,10 @@ class SubscriberCounts:
                 new[self._backend.shard_of(channel)].append((channel, count))
                 self._written[channel] = now
         for shard, some in new.items():
-            for at in range(0, len(some), limits.ATTEND_MAX):
-                write(self._backend, shard, CountSubscribers(tuple(some[at : at + limits.ATTEND_MAX])), level=AT_HOME)
+            for at in range(0, len(some), limits.PRESENCE_UPDATE_MAX):
+                write(
+                    self._backend,
+                    shard,
+                    CountSubscribers(tuple(some[at : at + limits.PRESENCE_UPDATE_MAX])),
+                    level=AT_HOME,
+                )

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from riverbus.messages import BusError
     from riverbus.messages.pusher import App, Webhook
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 _NO_LIFE = -1  # the `life` of a hook that its webhook need not get any more
 _SENT_S = 0.25  # the time between two entries that say which hooks have arrived
 
@@ -135,10 +135,10 @@ class Hooks:
     def _look_again(self) -> None:
         self._is_looking = bool(self._receivers)
         if self._is_looking:
-            self.look()
-            self._backend.schedule(self._backend.time() + _LOOK_S, self._look_again)
+            self.poll()
+            self._backend.schedule(self._backend.time() + _POLL_S, self._look_again)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """The log may have new hooks, and the shards other leaders."""
         if not self._receivers or self.poster is None:
             return
@@ -287,7 +287,10 @@ class Hooks:
     def _tell(self) -> None:
         self._is_telling = False
         for shard, numbers in self._sent.items():
-            some, self._sent[shard] = tuple(numbers[: limits.ATTEND_MAX]), numbers[limits.ATTEND_MAX :]
+            some, self._sent[shard] = (
+                tuple(numbers[: limits.PRESENCE_UPDATE_MAX]),
+                numbers[limits.PRESENCE_UPDATE_MAX :],
+            )
             if some:
                 write(self._backend, shard, HooksSent(some), partial(self._on_told, shard, some))
         if any(self._sent.values()):

@@ -43,11 +43,11 @@ def read_member(channel_data: str) -> tuple[bytes, bytes]:
 def member_of(user_id: int | str, user_info: msgspec.Raw) -> tuple[bytes, bytes]:
     """Like `read_member`, for values that are decoded already."""
     member = str(user_id)
-    if not 0 < len(member) <= limits.PAGE_USER_LENGTH_MAX:
-        raise ValueError(f"a user's id has 1 to {limits.PAGE_USER_LENGTH_MAX} characters")
+    if not 0 < len(member) <= limits.WEB_USER_LENGTH_MAX:
+        raise ValueError(f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
     info = b'{"user_id":%b%b%b}' % (msgspec.json.encode(user_id), _MIDDLE, bytes(user_info))
-    if len(info) > limits.PAGE_USER_BYTES_MAX:
-        raise ValueError(f"what is said of a user has at most {limits.PAGE_USER_BYTES_MAX} bytes")
+    if len(info) > limits.WEB_USER_BYTES_MAX:
+        raise ValueError(f"what is said of a user has at most {limits.WEB_USER_BYTES_MAX} bytes")
     return member.encode(), info
 
 

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import COUNTS, OCCUPANCY, Attend, Attendee
+from riverbus.commands import COUNTS, OCCUPANCY, PresenceMember, PresenceUpdate
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.model.presence import Present, notified_count
@@ -33,12 +33,12 @@ from riverbus.core.pusher.member_info import id_of, list_of, parts_of, read_memb
 from riverbus.core.pusher.wanted import hooks_wanted
 from riverbus.core.pusher.writing import write
 from riverbus.messages import BusError, Message, MessageId, OutcomeUnknown
-from riverbus.messages.pusher import Failure, Join, Told
+from riverbus.messages.pusher import Failure, Join, Notice
 
 if TYPE_CHECKING:
     from riverbus.core.model.presence import MemberChange, Pair
     from riverbus.core.ports.interfaces import Backend
-    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.core.pusher.session import WebSession
     from riverbus.core.sessions.registry import Registry
 
 ADDED, REMOVED = "pusher_internal:member_added", "pusher_internal:member_removed"
@@ -59,17 +59,17 @@ class _Wait(NamedTuple):
 
 
 class _Local:
-    """A member that this node has, or had until `until`. `pages` have the infos that were signed for them.
+    """A member that this node has, or had until `until`. `web_clients` have the infos that were signed for them.
 
     `info` is that of the first page, and stays until all are gone and another one comes.
     """
 
-    __slots__ = ("hooks", "info", "pages", "until")
+    __slots__ = ("hooks", "info", "until", "web_clients")
 
     def __init__(self, hooks: int) -> None:
         self.info = b""
         self.hooks = hooks
-        self.pages: dict[EdgeSession, _Wait | bytes] = {}
+        self.web_clients: dict[WebSession, _Wait | bytes] = {}
         self.until = 0.0
 
 
@@ -80,7 +80,7 @@ class Presence:
         self._backend = registry.backend
         self._origin = origin
         self._local: dict[Pair, _Local] = {}
-        self._audience: dict[bytes, dict[EdgeSession, bytes]] = {}  # by channel: subscribed pages, and their members
+        self._audience: dict[bytes, dict[WebSession, bytes]] = {}  # by channel: subscribed pages, and their members
         self._lists: dict[bytes, subscribing.Answer] = {}  # by channel: the answer for a page that subscribes now
         self._unsure: defaultdict[int, dict[Pair, None]] = defaultdict(dict)  # by shard: to be compared with the log
         self._writing: set[int] = set()  # shards that an operation is on its way to
@@ -89,7 +89,7 @@ class Presence:
 
     # --- pages come and go --------------------------------------------------------------------------------------------
 
-    def join(self, session: EdgeSession, wanted: Join, channel: bytes) -> None:
+    def join(self, session: WebSession, wanted: Join, channel: bytes) -> None:
         """The page may subscribe. It is told so once the log has its member."""
         if session in self._audience.get(channel, ()):
             self._tell_list(session, channel)
@@ -106,7 +106,7 @@ class Presence:
         if member not in present and len(present) >= session.app.members_max:
             self._refuse_full(session, wanted, channel)
             return
-        if len(session.member_of) >= limits.PAGE_CHANNELS_MAX:
+        if len(session.member_of) >= limits.WEB_CHANNELS_MAX:
             subscribing.refuse(session, wanted.channel, "this client is in too many channels", 413)
             return
         wait = _Wait(wanted, self._backend.time(), info)
@@ -114,10 +114,10 @@ class Presence:
 
     def hold(
         self,
-        session: EdgeSession,
+        session: WebSession,
         channel: bytes,
         member: bytes,
-        page: _Wait | bytes = b"",
+        web_client: _Wait | bytes = b"",
         hooks: int = 0,
     ) -> None:
         """Keeps the member in the channel for this page.
@@ -126,28 +126,28 @@ class Presence:
         """
         local = self._local.setdefault((channel, member), _Local(hooks))
         local.hooks |= hooks
-        if not local.pages:
-            local.info = page.info if isinstance(page, _Wait) else page
-        local.pages[session] = page
+        if not local.web_clients:
+            local.info = web_client.info if isinstance(web_client, _Wait) else web_client
+        local.web_clients[session] = web_client
         session.member_of[channel] = member
         self._look_at((channel, member))
 
-    def occupy(self, session: EdgeSession, channel: bytes) -> None:
+    def occupy(self, session: WebSession, channel: bytes) -> None:
         """The page has subscribed to a channel without members. Its app may want to know which ones are occupied."""
         can_count = self._backend.view.levels[self._backend.shard_of(channel)] >= AT_HOME
         if hooks := hooks_wanted(session.app) & (OCCUPANCY | COUNTS if can_count else OCCUPANCY):
             self.hold(session, channel, b"", hooks=hooks)
 
-    def pages_of(self, pair: Pair) -> list[EdgeSession]:
+    def web_clients_of(self, pair: Pair) -> list[WebSession]:
         """The pages of this member on this node."""
         local = self._local.get(pair)
-        return [] if local is None else list(local.pages)
+        return [] if local is None else list(local.web_clients)
 
     def signed_id(self, channel: bytes, member: bytes) -> int | str:
         """The id of a member of one of this node's pages, as the app's backend has signed it."""
         return id_of(self._local[channel, member].info)
 
-    def quit(self, session: EdgeSession, channel: bytes, grace_s: float = 0.0) -> None:
+    def quit(self, session: WebSession, channel: bytes, grace_s: float = 0.0) -> None:
         """The page has left the channel, or with `grace_s` its connection is gone: then it may come back."""
         member = session.member_of.pop(channel, None)
         if member is None:
@@ -158,16 +158,16 @@ class Presence:
             self._audience.pop(channel, None)
             self._lists.pop(channel, None)
         local = self._local[channel, member]
-        del local.pages[session]
+        del local.web_clients[session]
         local.until = max(local.until, self._backend.time() + grace_s)
-        if not local.pages:
+        if not local.web_clients:
             self._backend.schedule(local.until, partial(self._look_at, (channel, member)))
 
-    def on_end(self, session: EdgeSession) -> None:
+    def on_end(self, session: WebSession) -> None:
         for channel in list(session.member_of):
             self.quit(session, channel, session.app.grace_s)
 
-    def on_writable(self, session: EdgeSession) -> None:
+    def on_writable(self, session: WebSession) -> None:
         """The page's socket was full, and it has missed changes. It gets the present lists, as after a reconnect."""
         missed, session.missed_members = session.missed_members, {}
         for channel in missed:
@@ -195,22 +195,22 @@ class Presence:
             for shard in shards:
                 if shard not in self._writing:
                     self._compare(shard)
-                yield 5 + min(len(self._unsure[shard]), limits.ATTEND_MAX)
+                yield 5 + min(len(self._unsure[shard]), limits.PRESENCE_UPDATE_MAX)
         self._is_turn_asked = False
 
     def _compare(self, shard: int) -> None:
         """Subscribe the pages whose members the log has, and write what it lacks."""
         if shard in self._unknown:  # this write follows the unknown one: then the outcome of that is known
-            self._write(shard, Attend(self._origin))
+            self._write(shard, PresenceUpdate(self._origin))
             return
         now = self._backend.time()
-        come: list[Attendee] = []
+        come: list[PresenceMember] = []
         gone: list[Pair] = []
         size = told = 0
         pairs = self._unsure[shard]
-        for pair in list(islice(pairs, limits.ATTEND_MAX)):
+        for pair in list(islice(pairs, limits.PRESENCE_UPDATE_MAX)):
             local = self._local.get(pair)
-            is_here = local is not None and (bool(local.pages) or now < local.until)
+            is_here = local is not None and (bool(local.web_clients) or now < local.until)
             members = self._members(pair[0])
             present = members.get(pair[1])
             is_old = local is not None and present is not None and self._is_old(present, local)
@@ -224,17 +224,17 @@ class Presence:
                     self._local.pop(pair, None)
                 continue
             if local is not None and is_here:
-                come.append(Attendee(*pair, local.info, local.hooks))
+                come.append(PresenceMember(*pair, local.info, local.hooks))
                 size += len(local.info)
             if is_old or not is_here:
                 gone.append(pair)
             told += notified_count(members, pair[1], self._origin) * (1 + is_old)
-            if size > limits.ENTRY_BYTES_TARGET or told > limits.ATTEND_TOLD_MAX:
+            if size > limits.ENTRY_BYTES_TARGET or told > limits.PRESENCE_NOTIFIED_MAX:
                 break
-            if len(come) + len(gone) >= limits.ATTEND_MAX:
+            if len(come) + len(gone) >= limits.PRESENCE_UPDATE_MAX:
                 break
         if come or gone:
-            self._write(shard, Attend(self._origin, tuple(come), tuple(gone)))
+            self._write(shard, PresenceUpdate(self._origin, tuple(come), tuple(gone)))
 
     def _members(self, channel: bytes) -> Mapping[bytes, Present]:
         return self._backend.query(self._backend.shard_of(channel), PresenceMembers(channel))
@@ -244,9 +244,9 @@ class Presence:
 
     def _is_old(self, present: Present, local: _Local) -> bool:
         """Does the log have the user's info from before the user left, while only this node has pages of the user?"""
-        return present.origins == (self._origin,) and bool(local.pages) and present.info != local.info
+        return present.origins == (self._origin,) and bool(local.web_clients) and present.info != local.info
 
-    def _write(self, shard: int, command: Attend) -> None:
+    def _write(self, shard: int, command: PresenceUpdate) -> None:
         self._writing.add(shard)
         write(self._backend, shard, command, partial(self._on_written, shard))
 
@@ -256,7 +256,7 @@ class Presence:
         if error is not None:
             if isinstance(error, OutcomeUnknown):
                 self._unknown.add(shard)
-            self._give_up(shard, now - limits.PAGE_JOIN_S)
+            self._give_up(shard, now - limits.WEB_JOIN_S)
             pause_s = _RETRY_S
         else:
             self._unknown.discard(shard)
@@ -272,7 +272,7 @@ class Presence:
     def _give_up(self, shard: int, since: float) -> None:
         """pusher-js repeats no subscription that was refused, but comes back when its connection is closed."""
         locals_ = [local for pair in self._unsure[shard] if (local := self._local.get(pair)) is not None]
-        for session, wait in [page for local in locals_ for page in local.pages.items()]:
+        for session, wait in [web_client for local in locals_ for web_client in local.web_clients.items()]:
             if isinstance(wait, _Wait) and wait.since < since:
                 session.fail(Failure(4100, "the log can't be told of this member now"))
 
@@ -282,11 +282,11 @@ class Presence:
         for pair in [pair for pair in pairs if pair in self._local]:
             if self._is_held(self._members(pair[0]).get(pair[1])):
                 continue
-            for session, wait in list(self._local[pair].pages.items()):
+            for session, wait in list(self._local[pair].web_clients.items()):
                 if isinstance(wait, _Wait):
                     self.quit(session, pair[0])
                     subscribing.refuse(session, wait.wanted.channel, "the cluster has as many members as it may", 413)
-            if self._local[pair].pages:
+            if self._local[pair].web_clients:
                 del pairs[pair]
 
     # --- pages are told -----------------------------------------------------------------------------------------------
@@ -296,7 +296,7 @@ class Presence:
         channel, member = pair
         members = self._members(channel)
         subscribed = 0
-        for session, wait in list(local.pages.items()):
+        for session, wait in list(local.web_clients.items()):
             if not isinstance(wait, _Wait):
                 continue
             most = session.app.members_max
@@ -307,24 +307,24 @@ class Presence:
             subscribed += 1
         return subscribed
 
-    def _confirm(self, session: EdgeSession, pair: Pair, local: _Local, wait: _Wait, recent: list[Message]) -> None:
+    def _confirm(self, session: WebSession, pair: Pair, local: _Local, wait: _Wait, recent: list[Message]) -> None:
         channel, member = pair
-        if local.pages.get(session) is wait:
-            local.pages[session] = local.info if wait.info == local.info else wait.info  # one copy for all
+        if local.web_clients.get(session) is wait:
+            local.web_clients[session] = local.info if wait.info == local.info else wait.info  # one copy for all
             self._audience.setdefault(channel, {})[session] = member
             subscribing.confirm(session, wait.wanted, channel, recent, self._list_for(session, channel))
 
-    def _refuse_full(self, session: EdgeSession, wanted: Join, channel: bytes) -> None:
+    def _refuse_full(self, session: WebSession, wanted: Join, channel: bytes) -> None:
         self.quit(session, channel)
         subscribing.refuse(session, wanted.channel, "this channel has as many members as it may", 413)
 
-    def _list_for(self, session: EdgeSession, channel: bytes) -> subscribing.Answer:
+    def _list_for(self, session: WebSession, channel: bytes) -> subscribing.Answer:
         """The list for one page, with the info that was signed for it.
 
         Others may see an older info of the same user.
         """
         members, member = self._members(channel), session.member_of[channel]
-        info = self._local[channel, member].pages[session]
+        info = self._local[channel, member].web_clients[session]
         if member in members and isinstance(info, bytes) and members[member].info != info:
             return subscribing.Answer(list_of({**members, member: Present(info, ())}))
         return self._list(channel)
@@ -336,7 +336,7 @@ class Presence:
             known = self._lists[channel] = subscribing.Answer(list_of(members))
         return known
 
-    def _tell_list(self, session: EdgeSession, channel: bytes) -> None:
+    def _tell_list(self, session: WebSession, channel: bytes) -> None:
         if session.is_blocked:
             session.missed_members[channel] = None
             return
@@ -350,7 +350,7 @@ class Presence:
             partial(self._backend.history.last_id, channel), tell, session.on_unreadable, is_patient=True
         )
 
-    def on_attend(self, command: Attend, changes: Sequence[MemberChange]) -> None:
+    def on_presence_update(self, command: PresenceUpdate, changes: Sequence[MemberChange]) -> None:
         """Some node's pages have come or gone, as the log says now."""
         # Perhaps a leader took this node for dead, or pages have moved on since; or another node has no page of a user
         # any more, and what was signed for that one is old.
@@ -359,15 +359,15 @@ class Presence:
             self._look_at(pair)
         for channel, some in groupby(changes, lambda change: change.channel):
             self._lists.pop(channel, None)
-            if (pages := self._audience.get(channel)) is not None:
-                self._tell_changes(channel, pages, list(some))
+            if (web_clients := self._audience.get(channel)) is not None:
+                self._tell_changes(channel, web_clients, list(some))
 
-    def _tell_changes(self, channel: bytes, pages: dict[EdgeSession, bytes], changes: list[MemberChange]) -> None:
+    def _tell_changes(self, channel: bytes, web_clients: dict[WebSession, bytes], changes: list[MemberChange]) -> None:
         """Tells pages about changes. No page is told about its own member."""
         self._registry.fanout.spill()
         concerned = {change.member for change in changes}
         joined: dict[str, bytes] = {}  # by the encoder's key: one append for each page
-        for session, member in pages.items():
+        for session, member in web_clients.items():
             if session.is_blocked:
                 session.missed_members[channel] = None
                 continue
@@ -385,16 +385,16 @@ class Presence:
         for pair in self._local:
             if self._backend.shard_of(pair[0]) == shard:
                 self._look_at(pair)
-        for channel, pages in self._audience.items():
+        for channel, web_clients in self._audience.items():
             if self._backend.shard_of(channel) == shard:
-                for session in pages:
+                for session in web_clients:
                     self._tell_list(session, channel)
 
 
-def _frames(session: EdgeSession, channel: bytes, changes: Sequence[MemberChange]) -> bytes:
+def _frames(session: WebSession, channel: bytes, changes: Sequence[MemberChange]) -> bytes:
     name = channel[len(session.app.prefix) :].decode()
     frames = []
     for change in changes:
         data = msgspec.Raw(change.info) if change.has_come else {"user_id": parts_of(change.info)[0]}
-        frames.append(session.encoder.tell(Told(ADDED if change.has_come else REMOVED, data, name)))
+        frames.append(session.encoder.tell(Notice(ADDED if change.has_come else REMOVED, data, name)))
     return b"".join(frames)

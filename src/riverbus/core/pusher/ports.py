@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.pusher.traffic import AppTraffic
-from riverbus.messages.pusher import Failure, Said, Told
+from riverbus.messages.pusher import Failure, Notice, Said
 
 if TYPE_CHECKING:
-    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.core.pusher.session import WebSession
     from riverbus.core.sessions.registry import Registry
 
-Handlers: TypeAlias = Mapping[type[Said], Callable[["EdgeSession", Any], None]]
+Handlers: TypeAlias = Mapping[type[Said], Callable[["WebSession", Any], None]]
 
 
-class EdgeEncoder(ReplyEncoder, Protocol):
+class WebEncoder(ReplyEncoder, Protocol):
     """wire/pusher/encoder.py has the one for WebSocket."""
 
-    def tell(self, told: Told) -> bytes: ...
+    def tell(self, told: Notice) -> bytes: ...
 
     def keepalive(self) -> bytes:
         """The transport's own keepalive: a WebSocket ping frame, or a comment in an event stream."""
@@ -42,17 +42,17 @@ class Poster(Protocol):
         ...
 
 
-class EdgeSessions(Protocol):
+class WebSessions(Protocol):
     """core/pusher/service.py implements this."""
 
     registry: Registry
     handlers: Handlers
     traffic: defaultdict[str, AppTraffic]
 
-    def forget(self, session: EdgeSession) -> None: ...
+    def forget(self, session: WebSession) -> None: ...
 
-    def on_writable(self, session: EdgeSession) -> None: ...
+    def on_writable(self, session: WebSession) -> None: ...
 
-    def on_subscribed(self, session: EdgeSession, channel: bytes) -> None: ...
+    def on_subscribed(self, session: WebSession, channel: bytes) -> None: ...
 
-    def on_cache_miss(self, session: EdgeSession, channel: bytes) -> None: ...
+    def on_cache_miss(self, session: WebSession, channel: bytes) -> None: ...

@@ -72,7 +72,7 @@ class NewEvent(msgspec.Struct):
 
     def payload(self, data_max: int) -> bytes:
         """Raises BadRequest."""
-        if not 0 < len(self.name) <= limits.PAGE_EVENT_LENGTH_MAX or self.name.startswith(RESERVED_EVENTS):
+        if not 0 < len(self.name) <= limits.WEB_EVENT_LENGTH_MAX or self.name.startswith(RESERVED_EVENTS):
             raise BadRequest(400, f"{_shown(self.name)} is no name for an event")
         if self.socket_id and SOCKET_ID.fullmatch(self.socket_id) is None:
             raise BadRequest(400, f"{_shown(self.socket_id)} is no socket_id")
@@ -84,7 +84,7 @@ class NewEvent(msgspec.Struct):
 
 
 def _shown(name: str) -> str:
-    return repr(name[: limits.PAGE_CHANNEL_LENGTH_MAX])
+    return repr(name[: limits.WEB_CHANNEL_LENGTH_MAX])
 
 
 def publish(registry: Delivery, app: App, events: Sequence[NewEvent], told: Told) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.limits import PAGE_ALONE_S
+from riverbus.limits import WEB_ALONE_S
 
 if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import Backend
@@ -21,9 +21,9 @@ class Reach:
 
     @property
     def is_alone(self) -> bool:
-        return self._failures >= PAGE_ALONE_S
+        return self._failures >= WEB_ALONE_S
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Call it once a second."""
         self._backend.await_read_index((0,), self._on_answer)
 

@@ -1,9 +1,9 @@
 """WebSocket clients that resume by name. pusher-js sends its `wsPath: "/page/NAME"` with each reconnect.
 
 Such a client can't say which event it had last. So it gets a `pusher:ping` now and then, which pusher-js answers by
-itself: then all that was sent before has arrived. The pong confirms a *mark* (core/state/web_offsets.py), which is saved as
-a checkpoint when the connection ends. When the client is back, at any node, its channels resume after the mark: nothing
-is missing, and some events come again. Until all of its channels are back, the mark stays where it is.
+itself: then all that was sent before has arrived. The pong confirms a *mark* (core/state/web_offsets.py), which is
+saved as a checkpoint when the connection ends. When the client is back, at any node, its channels resume after the
+mark: nothing is missing, and some events come again. Until all of its channels are back, the mark stays where it is.
 
 If a node dies, its clients resume from where the slowest of them was. A *lagging* client is saved as if it had left, so
 that it holds back no others.
@@ -19,26 +19,26 @@ from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from riverbus import limits
-from riverbus.commands import Command, PageLeft, PageOpen, PagesAt, PagesLost
+from riverbus.commands import Command, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
 from riverbus.core.delivery.checkpoints import Checkpoints
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.ports.queries import AppliedTime, ResumePosition
-from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.writing import write
 from riverbus.messages import SEQ_MAX, MessageId
 from riverbus.messages.pusher import Failure
 
 if TYPE_CHECKING:
-    from riverbus.core.model.presence import Mark, PagePlace
+    from riverbus.core.model.presence import Mark, WebOffset
     from riverbus.core.sessions.registry import Registry
     from riverbus.messages import BusError
 
 _RETRY_MS = 1000
 _OPEN_PINGS_MAX = 4  # a client may stay for ever by answering ping frames alone
-_AWAY_S = limits.PAGE_AWAY_MS / 1000
+_AWAY_S = limits.WEB_AWAY_MS / 1000
 
 
-class NamedSession(EdgeSession):
+class NamedSession(WebSession):
     __slots__ = (
         "asked",
         "asked_at",
@@ -47,18 +47,18 @@ class NamedSession(EdgeSession):
         "mark",
         "marked_at",
         "number",
-        "page",
         "quiet_bytes",
         "resumed",
         "returns",
         "shard",
+        "web_client",
     )
 
-    def __init__(self, returns: Returns, page: bytes, *known: Any, **more: Any) -> None:
+    def __init__(self, returns: Returns, web_client: bytes, *known: Any, **more: Any) -> None:
         super().__init__(*known, **more)
         self.returns = returns
-        self.page = page
-        self.shard = self.backend.shard_of(page)
+        self.web_client = web_client
+        self.shard = self.backend.shard_of(web_client)
         self.began_at = self.heard_at
         self.number = 0  # the number of its place in the log; 0: it has none yet
         self.mark: Mark = ()  # what the page has confirmed
@@ -72,9 +72,9 @@ class NamedSession(EdgeSession):
 
     def greet(self, more: Mapping[str, object]) -> None:
         """Greets the page once its place is known, because it subscribes as soon as it is greeted."""
-        self.returns.open(self, partial(EdgeSession.greet, self, more))
+        self.returns.open(self, partial(WebSession.greet, self, more))
 
-    def take_place(self, place: PagePlace) -> None:
+    def take_place(self, place: WebOffset) -> None:
         self.number, self.mark = place.number, place.mark
         self.digests = None if place.digests is None else set(place.digests)
         self.sockets.update([socket.decode() for socket in place.sockets])
@@ -89,7 +89,7 @@ class NamedSession(EdgeSession):
         """The digests of the page's channels, and of those that it may still come back to."""
         digests = {crc32(channel) for channel in self.subscribed["bus"]}
         if self.is_returning:
-            if self.digests is None or len(self.digests) > limits.PAGE_CHANNELS_MAX:  # or each return would add some
+            if self.digests is None or len(self.digests) > limits.WEB_CHANNELS_MAX:  # or each return would add some
                 return None
             digests |= self.digests
         return tuple(sorted(digests))
@@ -147,14 +147,16 @@ class Returns(Checkpoints[NamedSession]):
         super().__init__(registry, _RETRY_MS)
         self.mark: Mark = ()  # the mark of all that was sent by now to pages that keep up
         self._origin = origin
-        self._pages: dict[bytes, NamedSession] = {}
+        self._web_clients: dict[bytes, NamedSession] = {}
         self._early: list[NamedSession] = []  # looked at every second, until they are asked for the first time
         self._line: deque[NamedSession] = deque()  # the pages in the order in which they are asked
-        self._leaving: dict[NamedSession, PageLeft] = {}  # the last checkpoints of ended sessions, until they are saved
+        self._leaving: dict[
+            NamedSession, WebClientLeft
+        ] = {}  # the last checkpoints of ended sessions, until they are saved
         self._lagging: dict[NamedSession, bool] = {}  # False: its checkpoint may not be saved yet
         self._unsure: dict[NamedSession, int] = {}  # each with a shard whose log may have places unknown here
         self._numbers: dict[int, int] = {}  # by shard: the newest place
-        self._told: dict[int, PagesAt] = {}  # by shard
+        self._told: dict[int, WebClientsAt] = {}  # by shard
         self._tell_at = 0.0
 
     @property
@@ -168,42 +170,42 @@ class Returns(Checkpoints[NamedSession]):
     # --- pages come and go --------------------------------------------------------------------------------------------
 
     def open(self, session: NamedSession, greet: Callable[[], None]) -> None:
-        if (former := self._pages.get(session.page)) is not None:  # its end was not noticed yet
+        if (former := self._web_clients.get(session.web_client)) is not None:  # its end was not noticed yet
             self.on_end(former)
-        self._pages[session.page] = session
+        self._web_clients[session.web_client] = session
         self._look_at_logs()
         self._open(session, greet)
 
     def _open(self, session: NamedSession, greet: Callable[[], None]) -> None:
-        if not session.page:  # another connection has taken the name: this page is like any other
+        if not session.web_client:  # another connection has taken the name: this page is like any other
             greet()
             return
-        if not self._is_at_level(session.page):  # or this node has just started, and does not know yet
+        if not self._is_at_level(session.web_client):  # or this node has just started, and does not know yet
             self._backend.await_read_index((session.shard,), partial(self._on_read_index, session, greet))
             return
-        command = PageOpen(session.page, session.socket_id.encode(), self._origin, self.mark)
+        command = WebClientOpen(session.web_client, session.socket_id.encode(), self._origin, self.mark)
         write(self._backend, session.shard, command, partial(self._on_opened, session, greet), AT_HOME)
 
-    def _is_at_level(self, page: bytes) -> bool:
-        return self._backend.view.levels[self._backend.shard_of(page)] >= AT_HOME
+    def _is_at_level(self, web_client: bytes) -> bool:
+        return self._backend.view.levels[self._backend.shard_of(web_client)] >= AT_HOME
 
     def _on_read_index(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
-        if not session.page:
+        if not session.web_client:
             greet()
         elif error is not None:
             self._try_again(session, greet)
-        elif self._is_at_level(session.page):
+        elif self._is_at_level(session.web_client):
             self._open(session, greet)
         else:  # an upgrade is under way: this page is like any other
             self.on_end(session)
             greet()
 
     def _try_again(self, session: NamedSession, greet: Callable[[], None]) -> None:
-        if not self.retry_open(partial(self._open, session, greet), session.began_at + limits.PAGE_JOIN_S):
+        if not self.retry_open(partial(self._open, session, greet), session.began_at + limits.WEB_JOIN_S):
             session.fail(Failure(4100, "this client's resume position is unavailable now"))
 
     def _on_opened(self, session: NamedSession, greet: Callable[[], None], error: BusError | None) -> None:
-        if not session.page:
+        if not session.web_client:
             greet()
             return
         if error is not None:
@@ -214,60 +216,62 @@ class Returns(Checkpoints[NamedSession]):
         if (place := self._place_of(session)) is not None:
             session.take_place(place)
             self._early.append(session)
-        elif self._backend.query(session.shard, ResumePosition(session.page)) is not None:
+        elif self._backend.query(session.shard, ResumePosition(session.web_client)) is not None:
             self._try_again(session, greet)  # an earlier connection of the page came to the log later than this one
             return
         greet()
 
-    def _place_of(self, session: NamedSession) -> PagePlace | None:
+    def _place_of(self, session: NamedSession) -> WebOffset | None:
         """The page's place as the log has it now. None if the log had no room, or the page is somewhere else by now."""
-        place = self._backend.query(session.shard, ResumePosition(session.page))
+        place = self._backend.query(session.shard, ResumePosition(session.web_client))
         if place is None or place.sockets[-1] != session.socket_id.encode():
             return None
         self._numbers[session.shard] = max(place.number, self._numbers.get(session.shard, 0))
         return place
 
     def on_end(self, session: NamedSession) -> None:
-        page, session.page = session.page, b""
-        if not page:
+        web_client, session.web_client = session.web_client, b""
+        if not web_client:
             return
-        del self._pages[page]
+        del self._web_clients[web_client]
         self._lagging.pop(session, None)
-        if not self._is_at_level(page):
+        if not self._is_at_level(web_client):
             return
-        command = PageLeft(page, session.socket_id.encode())
+        command = WebClientLeft(web_client, session.socket_id.encode())
         if session.number:
             command = command._replace(mark=session.mark, digests=session.digests_now())
         else:
             self._unsure[session] = session.shard
         self._leaving[session] = command
-        self.save_now(session)  # ahead of the PageOpen of the client's next connection
+        self.save_now(session)  # ahead of the WebClientOpen of the client's next connection
 
-    def on_lost(self, command: PagesLost) -> None:
+    def on_lost(self, command: WebClientsLost) -> None:
         """This node was only cut off: its clients are still here, and the next flush says so."""
-        for page in command.pages if command.origin == self._origin else ():
-            if (session := self._pages.get(page)) is not None:
+        for web_client in command.web_clients if command.origin == self._origin else ():
+            if (session := self._web_clients.get(web_client)) is not None:
                 self._lagging.pop(session, None)
                 self.want_saved(session)
 
     # --- checkpoints --------------------------------------------------------------------------------------------------
 
     def _encode(self, checkpoints: Iterable[NamedSession]) -> list[tuple[Command, list[NamedSession]]]:
-        return [(self._checkpoint_of(session), [session]) for session in islice(checkpoints, limits.ATTEND_MAX)]
+        return [
+            (self._checkpoint_of(session), [session]) for session in islice(checkpoints, limits.PRESENCE_UPDATE_MAX)
+        ]
 
     def _checkpoint_of(self, session: NamedSession) -> Command:
-        if not session.page:
+        if not session.web_client:
             return self._leaving[session]
         if session in self._lagging:
-            return PageLeft(session.page, session.socket_id.encode(), session.mark, session.digests_now())
-        return PageOpen(session.page, session.socket_id.encode(), self._origin, session.mark)
+            return WebClientLeft(session.web_client, session.socket_id.encode(), session.mark, session.digests_now())
+        return WebClientOpen(session.web_client, session.socket_id.encode(), self._origin, session.mark)
 
     def _on_saved(self, session: NamedSession, command: Command) -> None:
-        if not session.page:
+        if not session.web_client:
             if command is self._leaving.get(session):
                 del self._leaving[session]
                 self._unsure.pop(session, None)
-        elif isinstance(command, PageOpen):
+        elif isinstance(command, WebClientOpen):
             self._place_of(session)
         elif session in self._lagging:
             self._lagging[session] = True
@@ -275,12 +279,14 @@ class Returns(Checkpoints[NamedSession]):
             self.want_saved(session)
 
     def _on_unsaved(self, session: NamedSession, command: Command) -> None:
-        if session.page or command is self._leaving.get(session):  # else its last checkpoint has replaced this one
+        if session.web_client or command is self._leaving.get(
+            session
+        ):  # else its last checkpoint has replaced this one
             self.want_saved(session)
 
     # --- how far they have come ---------------------------------------------------------------------------------------
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Call it once a second, while there is something to do."""
         if not self.is_busy:
             return
@@ -288,25 +294,25 @@ class Returns(Checkpoints[NamedSession]):
         self._flush()
         early, self._early = self._early, []
         for session in early:
-            if session.page:
+            if session.web_client:
                 (self._line if session.confirm() else self._early).append(session)
-        for _ in range(len(self._line) // limits.PAGE_MARK_S + 1):
-            if not self._line or self._line[0].asked_at + limits.PAGE_MARK_S > now:
+        for _ in range(len(self._line) // limits.WEB_MARK_S + 1):
+            if not self._line or self._line[0].asked_at + limits.WEB_MARK_S > now:
                 break
             session = self._line.popleft()
-            if session.page:
+            if session.web_client:
                 session.confirm()
                 self._line.append(session)
         if now >= self._tell_at:
-            self._tell_at = now + limits.PAGE_MARK_S
+            self._tell_at = now + limits.WEB_MARK_S
             behind = [session for session in (*self._early, *self._line) if self._is_behind(session, now)]
-            for session in sorted(behind, key=lambda session: session.marked_at)[: limits.ATTEND_MAX]:
+            for session in sorted(behind, key=lambda session: session.marked_at)[: limits.PRESENCE_UPDATE_MAX]:
                 self._lagging.setdefault(session, False)
                 self.save_now(session)  # also if it was lagging before, or its checkpoint would expire
             self._tell()
 
     def _is_behind(self, session: NamedSession, now: float) -> bool:
-        return session.number > 0 and session.page != b"" and session.marked_at + limits.PAGE_BEHIND_S < now
+        return session.number > 0 and session.web_client != b"" and session.marked_at + limits.WEB_BEHIND_S < now
 
     def take_back(self, session: NamedSession) -> None:
         """The page keeps up again. If the log believes that it is away, the next look says that it is here."""
@@ -321,7 +327,7 @@ class Returns(Checkpoints[NamedSession]):
             return
         oldest = tuple(map(min, zip(*marks, strict=True)))
         for shard, number in self._numbers.items():
-            command = PagesAt(self._origin, number, oldest)
+            command = WebClientsAt(self._origin, number, oldest)
             if shard not in self._unsure.values() and command != self._told.get(shard):
                 self._told[shard] = command
                 write(self._backend, shard, command, level=AT_HOME)

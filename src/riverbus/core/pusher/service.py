@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, cast
 from msgspec.structs import asdict
 
 from riverbus import limits
-from riverbus.commands import Attend, Command, Dismiss, PagesLost
+from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.access.logins import host_of
-from riverbus.core.model.counters import PAGES_FAST, PAGES_FULL
+from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
 from riverbus.core.pusher import client_events, subscribing
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.hooks import Hooks
@@ -24,9 +24,9 @@ from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.rates import Rates
 from riverbus.core.pusher.reach import Reach
 from riverbus.core.pusher.resuming import NamedSession, Returns
-from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.sightings import Sightings
-from riverbus.core.pusher.tally import APP_PAGES, ARRIVALS, PAGES, Tally
+from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, PAGES, Tally
 from riverbus.core.pusher.traffic import AppTraffic
 from riverbus.core.pusher.users import SignedIn
 from riverbus.core.pusher.wanted import hooks_wanted
@@ -35,14 +35,14 @@ from riverbus.messages.pusher import USER_CHANNEL, App, ClientEvent, Failure, Jo
 if TYPE_CHECKING:
     from riverbus.core.model.presence import MemberChange
     from riverbus.core.ports.interfaces import Output
-    from riverbus.core.pusher.ports import EdgeEncoder, Handlers
+    from riverbus.core.pusher.ports import Handlers, WebEncoder
     from riverbus.core.sessions.registry import Registry
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 _MALFORMED = 4302  # the page may go on
 
 
-class Edge:
+class PusherService:
     def __init__(self, registry: Registry, origin: int) -> None:
         """`origin` is a random number of 64 bits: no two starts of nodes have the same."""
         self.registry = registry
@@ -53,11 +53,11 @@ class Edge:
         self.reach = Reach(registry.backend)
         self.counts = SubscriberCounts(registry)
         self.returns = Returns(registry, origin)
-        registry.applied.pages = self
+        registry.applied.web_clients = self
         self.apps: dict[str, App] = {}  # by key
         self.traffic = defaultdict[str, AppTraffic](AppTraffic)  # by app id
-        self.sessions: dict[str, EdgeSession] = {}  # by socket id
-        registry.pages = self.sessions
+        self.sessions: dict[str, WebSession] = {}  # by socket id
+        registry.web_clients = self.sessions
         self.handlers: Handlers = {
             Join: partial(subscribing.join, self.presence),
             Quit: partial(subscribing.quit_, self.presence),
@@ -71,7 +71,7 @@ class Edge:
         self._opened = 0
         self.tally = Tally()
         self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
-        self._line: deque[EdgeSession] = deque()  # the pages in the order in which they are looked at
+        self._line: deque[WebSession] = deque()  # the pages in the order in which they are looked at
         self._is_looking = False
 
     def configure(self, apps: Sequence[App]) -> None:
@@ -90,7 +90,7 @@ class Edge:
             else:
                 self._catch_up(session, before)
 
-    def _catch_up(self, session: EdgeSession, before: App) -> None:
+    def _catch_up(self, session: WebSession, before: App) -> None:
         """The app may want to know now what it did not when the page subscribed."""
         has_counts = session.app.has_counts and not before.has_counts
         has_hooks = bool(hooks_wanted(session.app) & ~hooks_wanted(before)) and not session.is_mute
@@ -117,16 +117,19 @@ class Edge:
             return Failure(4003, "this app is disabled")
         return Failure(4100, "this node reaches no majority of its cluster") if self.reach.is_alone else None
 
-    def crowd(self, app: App, address: str, pages_max: int) -> Failure | None:
+    def crowd(self, app: App, address: str, web_clients_max: int) -> Failure | None:
         """Why there is no place for one more page now, or None. pusher-js comes back, perhaps to another node."""
         others = self.tally.of_others
-        if len(self.sessions) + others(PAGES) >= pages_max:
-            return self._no_place(PAGES_FULL, address, "this node is at its connection limit")
-        if app.pages_max and self.traffic[app.id].connected + others(APP_PAGES, app.id) >= app.pages_max:
-            return self._no_place(PAGES_FULL, address, "this app is at its connection limit on this node")
+        if len(self.sessions) + others(PAGES) >= web_clients_max:
+            return self._no_place(WEB_FULL, address, "this node is at its connection limit")
+        if (
+            app.web_clients_max
+            and self.traffic[app.id].connected + others(APP_WEB_CLIENTS, app.id) >= app.web_clients_max
+        ):
+            return self._no_place(WEB_FULL, address, "this app is at its connection limit on this node")
         who = f"{app.key} {host_of(address)}"
-        if self._arrivals.is_over(who, app.pages_per_second, self.registry.backend.time()):
-            return self._no_place(PAGES_FAST, address, "too many new connections from this address")
+        if self._arrivals.is_over(who, app.web_clients_per_second, self.registry.backend.time()):
+            return self._no_place(WEB_TOO_FAST, address, "too many new connections from this address")
         return None
 
     def _no_place(self, reason: str, address: str, text: str) -> Failure:
@@ -136,65 +139,67 @@ class Edge:
     def open(
         self,
         output: Output,
-        encoders: tuple[EdgeEncoder, EdgeEncoder],
+        encoders: tuple[WebEncoder, WebEncoder],
         app: App,
         address: str,
         *,
-        page: str = "",
+        web_client: str = "",
         is_mute: bool = False,
-    ) -> EdgeSession:
-        """A page has connected. See `EdgeSession` for the arguments. One that has a name resumes by it."""
+    ) -> WebSession:
+        """A page has connected. See `WebSession` for the arguments. One that has a name resumes by it."""
         self._opened += 1
         socket_id = f"{self._origin}.{self._opened}"
         known = self, self._opened, output, encoders, app, socket_id, address, is_mute
-        session = NamedSession(self.returns, app.prefix + page.encode(), *known) if page else EdgeSession(*known)
+        session = (
+            NamedSession(self.returns, app.prefix + web_client.encode(), *known) if web_client else WebSession(*known)
+        )
         self.sessions[socket_id] = session
         self._count(session, 1)
         session.traffic.opened += 1
         self._line.append(session)
         if not self._is_looking:
-            self._look()
+            self._poll()
         return session
 
-    def forget(self, session: EdgeSession) -> None:
-        """EdgeSession.on_end calls this."""
+    def forget(self, session: WebSession) -> None:
+        """WebSession.on_end calls this."""
         del self.sessions[session.socket_id]
         self._count(session, -1)
         self.presence.on_end(session)
         self.users.on_end(session)
 
-    def _count(self, session: EdgeSession, more: int) -> None:
+    def _count(self, session: WebSession, more: int) -> None:
         session.traffic.connected += more
         self.tally.note(PAGES, "", more)
-        self.tally.note(APP_PAGES, session.app.id, more)
+        self.tally.note(APP_WEB_CLIENTS, session.app.id, more)
 
-    def on_writable(self, session: EdgeSession) -> None:
-        """EdgeSession.on_writable calls this."""
+    def on_writable(self, session: WebSession) -> None:
+        """WebSession.on_writable calls this."""
         if session.missed_members:
             self.users.on_writable(session)
             self.presence.on_writable(session)
 
-    def on_subscribed(self, session: EdgeSession, channel: bytes) -> None:
+    def on_subscribed(self, session: WebSession, channel: bytes) -> None:
         """A page has subscribed to a channel without members."""
         self.presence.occupy(session, channel)
         self.counts.on_subscribed(session, channel)
 
-    def on_cache_miss(self, session: EdgeSession, channel: bytes) -> None:
+    def on_cache_miss(self, session: WebSession, channel: bytes) -> None:
         """A page has subscribed to a cache channel that has no event. Its app may want to send one."""
         self.sightings.on_cache_miss(session, channel)
 
-    # --- the log has something for pages (PagesOfNode) ----------------------------------------------------------------
+    # --- the log has something for pages (WebClients) ----------------------------------------------------------------
 
     def on_write(self, command: Command, outcome: object) -> None:
-        if isinstance(command, Attend):
+        if isinstance(command, PresenceUpdate):
             changes = cast("list[MemberChange]", outcome)
-            self.presence.on_attend(command, changes)
+            self.presence.on_presence_update(command, changes)
             self.users.on_changes(changes)
         elif isinstance(command, Dismiss):
             self.users.on_dismiss(command)
-        elif isinstance(command, PagesLost):
+        elif isinstance(command, WebClientsLost):
             self.returns.on_lost(command)
-        self.hooks.look()
+        self.hooks.poll()
 
     def on_state_replaced(self, shard: int) -> None:
         self.presence.on_state_replaced(shard)
@@ -202,23 +207,23 @@ class Edge:
 
     # --- silent pages -------------------------------------------------------------------------------------------------
 
-    def _look(self) -> None:
-        """Once a second, look at some of the pages, so that each has its turn every PAGE_LOOK_S."""
+    def _poll(self) -> None:
+        """Once a second, look at some of the pages, so that each has its turn every WEB_POLL_S."""
         backend, line = self.registry.backend, self._line
         now = backend.time()
         self._is_looking = bool(self.sessions) or self.reach.is_alone or self.returns.is_busy
         if self._is_looking:
-            backend.schedule(now + _LOOK_S, self._look)
-            self.reach.look()
-            self.counts.look()
-            self.returns.look(now)
+            backend.schedule(now + _POLL_S, self._poll)
+            self.reach.poll()
+            self.counts.poll()
+            self.returns.poll(now)
         if self.reach.is_alone:
             staying = [session for session in self.sessions.values() if not session.is_closing]
-            for session in staying[: len(self.sessions) // limits.PAGE_LEAVE_S + 1]:
+            for session in staying[: len(self.sessions) // limits.WEB_LEAVE_S + 1]:
                 session.fail(Failure(4200, "this node reaches no majority of its cluster"))
-        for _ in range(len(line) // limits.PAGE_LOOK_S + 1 if line else 0):
+        for _ in range(len(line) // limits.WEB_POLL_S + 1 if line else 0):
             session = line.popleft()
             if session.is_closed or session.is_closing:
                 continue
             line.append(session)
-            session.look(now)
+            session.poll(now)

@@ -12,25 +12,24 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.journal.notes import Party
-from riverbus.core.model.counters import PAGE_SILENT
+from riverbus.core.model.counters import WEB_SILENT
 from riverbus.core.pusher.rates import NOTHING
 from riverbus.messages import Message
-from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Said, SparingFrames, Told
+from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames
 
 if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import Output
-    from riverbus.core.pusher.ports import EdgeEncoder, EdgeSessions
+    from riverbus.core.pusher.ports import WebEncoder, WebSessions
     from riverbus.messages import MessageId
 
 _POSTPONED_MAX = 4  # further client events don't wait for a subscription
 
 
-class EdgeSession(Subscriber):
-    """Made by `Edge.open`. The front calls `handle`, and the methods that it calls of any subscriber."""
+class WebSession(Subscriber):
+    """Made by `PusherService.open`. The front calls `handle`, and the methods that it calls of any subscriber."""
 
     __slots__ = (
         "app",
-        "edge",
         "encoder",
         "encoders",
         "heard_at",
@@ -42,6 +41,7 @@ class EdgeSession(Subscriber):
         "member_of",
         "missed_members",
         "postponed",
+        "pusher",
         "second",
         "signed_in",
         "socket_id",
@@ -52,22 +52,22 @@ class EdgeSession(Subscriber):
 
     def __init__(
         self,
-        edge: EdgeSessions,
+        pusher: WebSessions,
         id_: int,
         output: Output,
-        encoders: tuple[EdgeEncoder, EdgeEncoder],
+        encoders: tuple[WebEncoder, WebEncoder],
         app: App,
         socket_id: str,
         address: str,
         is_mute: bool = False,
     ) -> None:
         """`encoders`: without events' ids, and with them for a page that resumes. `is_mute`: it only listens."""
-        super().__init__(edge.registry, id_, output, encoders[0], address)
-        self.edge = edge
+        super().__init__(pusher.registry, id_, output, encoders[0], address)
+        self.pusher = pusher
         self.encoders = encoders
         self.encoder = encoders[0]
         self.app = app
-        self.traffic = edge.traffic[app.id]
+        self.traffic = pusher.traffic[app.id]
         self.socket_id = socket_id
         self.sockets = {socket_id}  # also the page's earlier sockets: an event may be for all but one socket
         self.heard_at = self.backend.time()
@@ -90,7 +90,7 @@ class EdgeSession(Subscriber):
     @property
     def party(self) -> Party:
         party = super().party
-        party.is_page, party.name, party.user = True, self.socket_id, self.app.id
+        party.is_web_client, party.name, party.user = True, self.socket_id, self.app.id
         return party
 
     @property
@@ -100,11 +100,11 @@ class EdgeSession(Subscriber):
     @property
     def message_bytes_max(self) -> int:
         """The largest message that the page may send. Only a page that a backend has signed for may send events."""
-        return limits.PAGE_MESSAGE_BYTES_MAX + (self.app.data_max if self.is_let_in else 0)
+        return limits.WEB_MESSAGE_BYTES_MAX + (self.app.data_max if self.is_let_in else 0)
 
     def greet(self, more: Mapping[str, object]) -> None:
         """`more` is for pages that know what it means."""
-        about = {"socket_id": self.socket_id, "activity_timeout": limits.PAGE_ACTIVITY_S}
+        about = {"socket_id": self.socket_id, "activity_timeout": limits.WEB_ACTIVITY_S}
         self.tell("pusher:connection_established", {**about, **more})
 
     def handle(self, messages: Sequence[Said]) -> None:
@@ -120,14 +120,14 @@ class EdgeSession(Subscriber):
                 continue
             if self.postponed:
                 self.handle_postponed()
-            self.edge.handlers[type(message)](self, message)
+            self.pusher.handlers[type(message)](self, message)
 
     def handle_postponed(self) -> None:
         """Client events follow the subscriptions that were sent before them."""
         events, self.postponed = self.postponed, ()
         for event in events:
             if not self.is_closed and not self.is_closing:
-                self.edge.handlers[ClientEvent](self, event)
+                self.pusher.handlers[ClientEvent](self, event)
 
     def give_ids(self) -> None:
         """From now on events carry their ids."""
@@ -135,21 +135,22 @@ class EdgeSession(Subscriber):
             self.encoder = self.encoders[1]
             self.write_with(self.encoder)
 
-    def look(self, now: float) -> None:
-        """Called every PAGE_LOOK_S. Ask a silent page whether it still lives; without an answer, let it go."""
+    def poll(self, now: float) -> None:
+        """Called every WEB_POLL_S. Ask a silent page whether it still lives; without an answer, let it go."""
         silent_s = now - self.heard_at
         if self.is_mute:
-            if silent_s >= limits.PAGE_LOOK_S:
+            if silent_s >= limits.WEB_POLL_S:
                 self.heard_at = now
                 self.send(self.encoder.keepalive())
-        elif silent_s >= limits.PAGE_SILENT_S and not self.is_pinged:
+        elif silent_s >= limits.WEB_SILENT_S and not self.is_pinged:
             self.is_pinged = True
             self.ping()
-        elif silent_s >= limits.PAGE_SILENT_S + limits.PAGE_ANSWER_S:
-            self.count_drop(PAGE_SILENT)
+        elif silent_s >= limits.WEB_SILENT_S + limits.WEB_ANSWER_S:
+            self.count_drop(WEB_SILENT)
             self.fail(Failure(4201, "there was no answer to a ping"))
 
-    # --- for pages that resume by a name (resuming.py) -----------------------------------------------------------------
+    # --- for pages that resume by a name (resuming.py)
+    # -----------------------------------------------------------------
 
     def on_pong(self) -> None:
         """The page has answered a ping."""
@@ -161,7 +162,7 @@ class EdgeSession(Subscriber):
     # --- what the page gets -------------------------------------------------------------------------------------------
 
     def tell(self, event: str, data: object, channel: str | None = None, id_: MessageId | None = None) -> None:
-        self.send(self.encoder.tell(Told(event, data, channel, id_)))
+        self.send(self.encoder.tell(Notice(event, data, channel, id_)))
 
     def ping(self) -> None:
         """A silent client also gets a ping frame: some libraries, such as Pusher's for iOS, answer nothing else."""
@@ -197,7 +198,7 @@ class EdgeSession(Subscriber):
 
     def on_writable(self) -> None:
         super().on_writable()
-        self.edge.on_writable(self)
+        self.pusher.on_writable(self)
 
     def on_end(self) -> None:
-        self.edge.forget(self)
+        self.pusher.forget(self)

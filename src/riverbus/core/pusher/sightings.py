@@ -24,7 +24,7 @@ from riverbus.messages import MessageId, NotAccepted
 
 if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import Backend
-    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.core.pusher.session import WebSession
     from riverbus.messages import BusError
 
 _RETRY_S = 0.2
@@ -65,7 +65,7 @@ class Sightings:
             self._begin(shard)
         return True
 
-    def on_cache_miss(self, session: EdgeSession, channel: bytes) -> None:
+    def on_cache_miss(self, session: WebSession, channel: bytes) -> None:
         """The page has subscribed to a cache channel that has no event. Many may do so at once: one hook tells it."""
         now, name = self._backend.time(), channel[len(session.app.prefix) :].decode()
         if now < self._missed.get(channel, 0.0) or not wants(session.app, "cache_miss", channel):
@@ -96,7 +96,7 @@ class Sightings:
     def _begin(self, shard: int) -> None:
         gathered, size = self._gathered[shard], 0
         some: list[_Sighting] = []
-        while gathered and len(some) < limits.ATTEND_MAX and size < limits.ENTRY_BYTES_TARGET // 2:
+        while gathered and len(some) < limits.PRESENCE_UPDATE_MAX and size < limits.ENTRY_BYTES_TARGET // 2:
             some.append(gathered.popleft())
             size += len(some[-1].hook.more)
         if some:
@@ -116,7 +116,7 @@ class Sightings:
         now, oldest = self._backend.time(), self._writing[shard][1][0].at
         counts_once = self._backend.view.levels[shard] >= AT_HOME
         can_repeat = isinstance(error, NotAccepted) or (error is not None and counts_once)
-        if can_repeat and now - oldest < limits.PAGE_JOIN_S:
+        if can_repeat and now - oldest < limits.WEB_JOIN_S:
             self._backend.schedule(now + _RETRY_S, partial(self._write, shard))
         else:
             self._backend.schedule(now, partial(self._settle, shard, error is None))

@@ -14,30 +14,30 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.counters import MEMBERS_FULL, PAGE_UNSIGNED
+from riverbus.core.model.counters import MEMBERS_FULL, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher.signatures import is_authorized
 from riverbus.messages import ID_MIN, Kind, Message, MessageId
-from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Quit, Told
+from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Notice, Quit
 
 if TYPE_CHECKING:
     from riverbus.core.pusher.members import Presence
-    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.core.pusher.session import WebSession
 
 SUCCEEDED, FAILED, CACHE_MISS = (
     "pusher_internal:subscription_succeeded",
     "pusher:subscription_error",
     "pusher:cache_miss",
 )
-NO_NAME = f"a channel's name has 1 to {limits.PAGE_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
+NO_NAME = f"a channel's name has 1 to {limits.WEB_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _PRESENCE = "presence-"
 _PRIVATE = ("private-", _PRESENCE)
 _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
 
 
-def join(presence: Presence, session: EdgeSession, wanted: Join) -> None:
+def join(presence: Presence, session: WebSession, wanted: Join) -> None:
     name = wanted.channel
     channel = session.app.prefix + name.encode()
     if (refusal := _refusal(session, wanted, channel)) is not None:
@@ -52,13 +52,13 @@ def join(presence: Presence, session: EdgeSession, wanted: Join) -> None:
     elif name.startswith(USER_CHANNEL):
         begin(session, wanted, channel)
     else:
-        begin(session, wanted, channel, partial(session.edge.on_subscribed, session, channel))
+        begin(session, wanted, channel, partial(session.pusher.on_subscribed, session, channel))
 
 
-def refuse(session: EdgeSession, name: str, error: str, status: int) -> None:
+def refuse(session: WebSession, name: str, error: str, status: int) -> None:
     kind = "AuthError" if status == 401 else "LimitReached"
     if status != 400:
-        session.counters.drop(PAGE_UNSIGNED if status == 401 else MEMBERS_FULL, session.label)
+        session.counters.drop(WEB_UNSIGNED if status == 401 else MEMBERS_FULL, session.label)
     session.tell(FAILED, {"type": kind, "error": error, "status": status}, name)
 
 
@@ -71,16 +71,16 @@ class Answer:
         self._said = said
         self._frames: dict[str, tuple[MessageId, bytes]] = {}  # by encoder: the last place, and the frame with it
 
-    def give(self, session: EdgeSession, name: str, place: MessageId) -> None:
+    def give(self, session: WebSession, name: str, place: MessageId) -> None:
         """Sends the answer. `place` is for pages that resume."""
         known, frame = self._frames.get(session.encoder.key, (None, b""))
         if known != place:
-            frame = session.encoder.tell(Told(SUCCEEDED, self._said, name, place))
+            frame = session.encoder.tell(Notice(SUCCEEDED, self._said, name, place))
             self._frames[session.encoder.key] = place, frame
         session.send(frame)
 
 
-def begin(session: EdgeSession, wanted: Join, channel: bytes, then: Callable[[], None] = lambda: None) -> None:
+def begin(session: WebSession, wanted: Join, channel: bytes, then: Callable[[], None] = lambda: None) -> None:
     """Subscribes a client that is allowed to, as soon as the history that it needs is available."""
 
     def start(recent: list[Message]) -> None:
@@ -90,7 +90,7 @@ def begin(session: EdgeSession, wanted: Join, channel: bytes, then: Callable[[],
     with_history(session, wanted, channel, start)
 
 
-def with_history(session: EdgeSession, wanted: Join, channel: bytes, start: Callable[[list[Message]], None]) -> None:
+def with_history(session: WebSession, wanted: Join, channel: bytes, start: Callable[[list[Message]], None]) -> None:
     """Calls `start` with the recent events, once `confirm` needs no disk. A page has one read under way at most."""
     session.joining[channel] = wanted, start
     if not session.is_joining:
@@ -98,7 +98,7 @@ def with_history(session: EdgeSession, wanted: Join, channel: bytes, start: Call
         session.registry.reads.drive(_join_all(session))
 
 
-def _join_all(session: EdgeSession) -> Task[None]:
+def _join_all(session: WebSession) -> Task[None]:
     reads, joining = session.registry.reads, session.joining
     try:
         while joining and not session.is_closed:
@@ -117,7 +117,7 @@ def _join_all(session: EdgeSession) -> Task[None]:
     session.handle_postponed()
 
 
-def _recent_events(session: EdgeSession, wanted: Join, channel: bytes) -> list[Message]:
+def _recent_events(session: WebSession, wanted: Join, channel: bytes) -> list[Message]:
     """The events that decide where a subscription starts, newest first."""
     session.backend.history.last_id(channel)  # makes the channel resident
     if wanted.channel.startswith(_PRESENCE):  # ... and at a gateway its members
@@ -127,15 +127,15 @@ def _recent_events(session: EdgeSession, wanted: Join, channel: bytes) -> list[M
     return session.backend.history.newest(channel, 1) if not wanted.since and _CACHE.match(wanted.channel) else []
 
 
-def confirm(session: EdgeSession, wanted: Join, channel: bytes, recent: list[Message], answer: Answer) -> None:
+def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Message], answer: Answer) -> None:
     """Sends the answer, and starts the subscription."""
     name, since = wanted.channel, wanted.since
     session.registry.fanout.spill()
     if since is not None:
         session.give_ids()
-    if len(session.sockets) <= 2 * limits.PAGE_SOCKETS_MAX:  # an honest page names the same ones each time
-        was = wanted.was[-limits.PAGE_SOCKETS_MAX :]
-        session.sockets.update([socket for socket in was if len(socket) <= limits.PAGE_SOCKET_LENGTH_MAX])
+    if len(session.sockets) <= 2 * limits.WEB_SOCKETS_MAX:  # an honest page names the same ones each time
+        was = wanted.was[-limits.WEB_SOCKETS_MAX :]
+        session.sockets.update([socket for socket in was if len(socket) <= limits.WEB_SOCKET_LENGTH_MAX])
     last = start = session.backend.history.last_id(channel)
     cached: Message | None = None
     if session.backend.view.rule_of(channel).durability != NONE:
@@ -159,16 +159,16 @@ def confirm(session: EdgeSession, wanted: Join, channel: bytes, recent: list[Mes
         session.need_catch_up().restart(("bus", channel, None), start)
         session.want_turn()
     elif not since and _CACHE.match(name):
-        session.edge.on_cache_miss(session, channel)
+        session.pusher.on_cache_miss(session, channel)
 
 
-def _may_spare(session: EdgeSession, message: Message) -> bool:
+def _may_spare(session: WebSession, message: Message) -> bool:
     """False: the page gets it also by reading the history."""
     is_event = message.kind in (Kind.PUBLISH, Kind.SPUBLISH)
     return is_event and any(socket.encode() in message.body for socket in session.sockets)
 
 
-def _refusal(session: EdgeSession, wanted: Join, channel: bytes) -> tuple[str, int] | None:
+def _refusal(session: WebSession, wanted: Join, channel: bytes) -> tuple[str, int] | None:
     """The reason and its HTTP status."""
     name, app = wanted.channel, session.app
     if name.startswith(USER_CHANNEL):
@@ -181,8 +181,8 @@ def _refusal(session: EdgeSession, wanted: Join, channel: bytes) -> tuple[str, i
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
             return f"auth is not the signature of {texts[0]} by this app's secret", 401
     held = session.subscribed["bus"]
-    if len(held) + len(session.joining) >= limits.PAGE_CHANNELS_MAX and channel not in held:
-        return f"a client may subscribe to {limits.PAGE_CHANNELS_MAX} channels", 413
+    if len(held) + len(session.joining) >= limits.WEB_CHANNELS_MAX and channel not in held:
+        return f"a client may subscribe to {limits.WEB_CHANNELS_MAX} channels", 413
     return None
 
 
@@ -217,7 +217,7 @@ def _start(recent: list[Message], last: MessageId, since: MessageId | int) -> Me
     return recent[:HISTORY_EVENTS_MAX][-1].id.previous() if recent else last
 
 
-def quit_(presence: Presence, session: EdgeSession, wanted: Quit) -> None:
+def quit_(presence: Presence, session: WebSession, wanted: Quit) -> None:
     channel = session.app.prefix + wanted.channel.encode()
     session.registry.fanout.spill()
     session.joining.pop(channel, None)

@@ -17,7 +17,7 @@ from typing import TypeAlias
 CLIENTS = 0  # Redis connections
 HOST_CLIENTS = 1  # by host
 PAGES = 2
-APP_PAGES = 3  # by the app's id
+APP_WEB_CLIENTS = 3  # by the app's id
 MEMORY = 4  # bytes (core/sessions/client_memory.py)
 # These are spent:
 ARRIVALS = 5  # pages, by the app's key and the host

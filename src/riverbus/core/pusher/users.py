@@ -18,7 +18,7 @@ from riverbus import limits
 from riverbus.commands import Dismiss
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.counters import PAGE_UNSIGNED
+from riverbus.core.model.counters import WEB_UNSIGNED
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher.member_info import member_of
 from riverbus.core.pusher.signatures import is_authorized
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from riverbus.core.model.presence import MemberChange
     from riverbus.core.ports.interfaces import Backend, Done
     from riverbus.core.pusher.members import Presence
-    from riverbus.core.pusher.session import EdgeSession
+    from riverbus.core.pusher.session import WebSession
     from riverbus.messages.pusher import App
 
 _REFUSED, _TOO_MANY = 4009, 4302
@@ -56,12 +56,12 @@ class SignedIn:
     def __init__(self, presence: Presence, backend: Backend) -> None:
         self._presence = presence
         self._backend = backend
-        self._watchers: defaultdict[bytes, dict[EdgeSession, str]] = defaultdict(dict)  # by the watched user's channel
+        self._watchers: defaultdict[bytes, dict[WebSession, str]] = defaultdict(dict)  # by the watched user's channel
 
-    def sign_in(self, session: EdgeSession, said: SignIn) -> None:
+    def sign_in(self, session: WebSession, said: SignIn) -> None:
         """A refused page goes on without a user."""
         if not is_authorized(session.app, said.auth, f"{session.socket_id}::user::{said.user_data}"):
-            session.counters.drop(PAGE_UNSIGNED, session.label)
+            session.counters.drop(WEB_UNSIGNED, session.label)
             session.fail(Failure(_REFUSED, "auth is not the signature of user_data by this app's secret", stays=True))
             return
         try:
@@ -82,28 +82,28 @@ class SignedIn:
 
     # --- who is online ------------------------------------------------------------------------------------------------
 
-    def _watch(self, session: EdgeSession, users: Sequence[str]) -> None:
-        if len(users) > limits.PAGE_WATCHED_MAX:
-            session.fail(Failure(_TOO_MANY, f"a watchlist has at most {limits.PAGE_WATCHED_MAX} users"))
+    def _watch(self, session: WebSession, users: Sequence[str]) -> None:
+        if len(users) > limits.WEB_WATCHED_MAX:
+            session.fail(Failure(_TOO_MANY, f"a watchlist has at most {limits.WEB_WATCHED_MAX} users"))
             return
         for user in users:
             self._watchers[channel_of(session.app, user)][session] = user
         session.watched = tuple(dict.fromkeys(users))
-        self.tell_all(session)
+        self.notify_all(session)
 
-    def on_writable(self, session: EdgeSession) -> None:
-        """Its socket was full: see `EdgeSession.missed_members`."""
+    def on_writable(self, session: WebSession) -> None:
+        """Its socket was full: see `WebSession.missed_members`."""
         if _USER in session.missed_members:
-            self.tell_all(session)
+            self.notify_all(session)
 
-    def tell_all(self, session: EdgeSession) -> None:
+    def notify_all(self, session: WebSession) -> None:
         """Tells a page which users of its watchlist are online now, and which are not."""
         reads = session.registry.reads
         looks = [partial(self._is_online, session.app, user) for user in session.watched]
 
         def tell() -> Task[None]:
             try:
-                found = yield from fetching(reads.volume, lambda: [look() for look in looks], looks, is_patient=True)
+                found = yield from fetching(reads.volume, lambda: [poll() for poll in looks], looks, is_patient=True)
             except OSError as error:
                 session.on_unreadable(reads.report(error))
                 return
@@ -122,7 +122,7 @@ class SignedIn:
         return channel in self._watchers
 
     def on_changes(self, changes: Iterable[MemberChange]) -> None:
-        told: dict[EdgeSession, dict[str, list[str]]] = {}
+        told: dict[WebSession, dict[str, list[str]]] = {}
         for change in changes:
             for session, user in self._watchers.get(change.channel, {}).items():
                 by_event = told.setdefault(session, {})
@@ -135,11 +135,13 @@ class SignedIn:
 
     def on_state_replaced(self, shard: int) -> None:
         """Nobody was told what a snapshot has changed."""
-        concerned = [pages for channel, pages in self._watchers.items() if self._backend.shard_of(channel) == shard]
-        for session in dict.fromkeys([page for pages in concerned for page in pages]):
-            self.tell_all(session)
+        concerned = [
+            web_clients for channel, web_clients in self._watchers.items() if self._backend.shard_of(channel) == shard
+        ]
+        for session in dict.fromkeys([web_client for web_clients in concerned for web_client in web_clients]):
+            self.notify_all(session)
 
-    def on_end(self, session: EdgeSession) -> None:
+    def on_end(self, session: WebSession) -> None:
         for user in session.watched:
             channel = channel_of(session.app, user)
             del self._watchers[channel][session]
@@ -150,11 +152,11 @@ class SignedIn:
 
     def on_dismiss(self, command: Dismiss) -> None:
         """pusher-js does not come back by itself."""
-        for session in self._presence.pages_of((command.user, _USER)):
+        for session in self._presence.web_clients_of((command.user, _USER)):
             session.fail(Failure(_REFUSED, "the app has ended all connections of this user"))
 
 
-def _tell(session: EdgeSession, by_event: dict[str, list[str]]) -> None:
+def _tell(session: WebSession, by_event: dict[str, list[str]]) -> None:
     if events := [{"name": name, "user_ids": users} for name, users in by_event.items() if users]:
         session.tell(WATCHLIST, {"events": events})
 

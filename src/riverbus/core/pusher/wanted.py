@@ -22,7 +22,7 @@ EVENTS = (
 
 @lru_cache(64)
 def hooks_wanted(app: App) -> int:
-    """The flags of the hooks that the app wants, for `Attendee.hooks`."""
+    """The flags of the hooks that the app wants, for `PresenceMember.hooks`."""
     occupancy = OCCUPANCY if webhooks_of(app, "channel_occupied") or webhooks_of(app, "channel_vacated") else 0
     members = MEMBERS if webhooks_of(app, "member_added") or webhooks_of(app, "member_removed") else 0
     return occupancy | members | (COUNTS if app.has_counts and webhooks_of(app, "subscription_count") else 0)

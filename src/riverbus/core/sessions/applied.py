@@ -43,7 +43,7 @@ class WriteTap(Protocol):
     def on_user_changed(self, name: str, user: User | None) -> None: ...
 
 
-class PagesOfNode(Protocol):
+class WebClients(Protocol):
     """The node's pages, which the commands of `commands/pusher.py` concern (core/pusher/service.py)."""
 
     apps: dict[str, App]  # by key
@@ -70,7 +70,7 @@ class Applied:
         self._on_user_changed = on_user_changed
         self._durable = durable
         self._settings = settings
-        self.pages: PagesOfNode | None = None
+        self.web_clients: WebClients | None = None
         self.tap: WriteTap | None = None
 
     @property
@@ -109,8 +109,8 @@ class Applied:
             self._follow_users(command)
         elif type(command) is SettingsChange:
             self._settings.follow(dict(command.settings))
-        elif type(command) in _FOLLOWED and self.pages is not None:
-            self.pages.on_write(command, outcome)
+        elif type(command) in _FOLLOWED and self.web_clients is not None:
+            self.web_clients.on_write(command, outcome)
             if self.tap is not None:
                 self.tap.on_write(command, outcome)
 

@@ -16,12 +16,12 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from riverbus.limits import (
-    HOLDINGS_BYTES_DEFAULT,
-    HOLDINGS_FINISH_S,
-    HOLDINGS_LOOK_S,
-    HOLDINGS_SAID_S,
-    HOLDINGS_SMALL_BYTES,
-    HOLDINGS_WEIGHED_MAX,
+    CLIENT_MEMORY_BYTES_DEFAULT,
+    CLIENT_MEMORY_CHECK_S,
+    CLIENT_MEMORY_FINISH_S,
+    CLIENT_MEMORY_SMALL_BYTES,
+    CLIENT_MEMORY_WARNING_S,
+    CLIENT_MEMORY_WEIGHED_MAX,
     MIB,
     SESSION_INFLIGHT_BYTES_MAX,
 )
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
 
 
-class Holdings:
+class ClientMemory:
     """Call `weigh` when a session may hold more than before, and `settle` at the end of each turn."""
 
     def __init__(self) -> None:
-        self.budget_bytes = HOLDINGS_BYTES_DEFAULT
+        self.budget_bytes = CLIENT_MEMORY_BYTES_DEFAULT
         self.bytes = 0  # the sum of `_sizes`
         self._sizes: dict[Subscriber, int] = {}  # the sessions that hold much; those weighed longest ago are first
         self._waiting: dict[Subscriber, None] = {}  # held back, the longest first
@@ -52,7 +52,7 @@ class Holdings:
 
     def weigh(self, session: Subscriber) -> None:
         size = 0 if session.is_closed else session.held_bytes
-        if size < HOLDINGS_SMALL_BYTES:
+        if size < CLIENT_MEMORY_SMALL_BYTES:
             self.forget(session)
             return
         self.bytes += size - self._sizes.pop(session, 0)
@@ -80,8 +80,8 @@ class Holdings:
         """Weighs again the sessions that held much. Returns those that the caller has to disconnect."""
         if not self._sizes or (now < self._look_at and not self.is_short and not self._waiting):
             return []
-        self._look_at = now + HOLDINGS_LOOK_S
-        for session in list(islice(self._sizes, HOLDINGS_WEIGHED_MAX)):
+        self._look_at = now + CLIENT_MEMORY_CHECK_S
+        for session in list(islice(self._sizes, CLIENT_MEMORY_WEIGHED_MAX)):
             self.weigh(session)
         given_up = self._let_finish(now)
         while self.bytes > self.budget_bytes:
@@ -100,7 +100,7 @@ class Holdings:
         room = (self.budget_bytes - self.bytes) // SESSION_INFLIGHT_BYTES_MAX - len(self._finishing)
         for session in wanting[: max(room, not self._finishing)]:
             self._let_go_on(session)
-            self._finishing[session] = now + HOLDINGS_FINISH_S
+            self._finishing[session] = now + CLIENT_MEMORY_FINISH_S
         return given_up
 
     def _give_up(self, session: Subscriber, now: float) -> Subscriber:
@@ -111,7 +111,9 @@ class Holdings:
     def shortage(self, now: float) -> str | None:
         """A warning for the operator. None if all is well, and was so for a while."""
         given_up = (
-            "; some are disconnected, and the log names them" if now < self._given_up_at + HOLDINGS_SAID_S else ""
+            "; some are disconnected, and the log names them"
+            if now < self._given_up_at + CLIENT_MEMORY_WARNING_S
+            else ""
         )
         if not given_up and not self._waiting:
             return None

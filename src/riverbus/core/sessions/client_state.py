@@ -19,7 +19,7 @@ def state_of(session: Session) -> ClientState:
         session.database,
         session.name,
         dict(session.library),
-        sorted(session.wishes),
+        sorted(session.flags),
         session.moving_endpoint,
         session.user_created,
     )
@@ -34,7 +34,7 @@ def adopt(session: Session, state: ClientState) -> None:
     if state.user_created is not None:
         session.user_created = state.user_created
     session.database, session.name, session.library = state.database, state.name, dict(state.library)
-    session.wishes, session.moving_endpoint = set(state.wishes), state.moving_endpoint
+    session.flags, session.moving_endpoint = set(state.flags), state.moving_endpoint
     if session.is_authenticated:
         session.renew_rights(is_forced=True)
     else:

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from riverbus.core.delivery.reports import (
     ROWS_MAX,
     Given,
-    Tell,
+    MakeReport,
     as_given,
     ask_gateways,
     from_given,
@@ -55,7 +55,7 @@ class Lateness(msgspec.Struct, frozen=True):
     channels: int  # the number of channels in which it is behind
 
 
-class ClientTold(msgspec.Struct, frozen=True):
+class ClientReport(msgspec.Struct, frozen=True):
     """Rates are amounts a second. What a client gets includes replies."""
 
     id: str  # the id for CLIENT KILL ID; for a page, its socket id
@@ -87,11 +87,11 @@ class Busiest(msgspec.Struct, frozen=True):
     messages: float
     bytes: float
     channels: list[BusyChannel]
-    publishers: list[ClientTold]
-    subscribers: list[ClientTold]
+    publishers: list[ClientReport]
+    subscribers: list[ClientReport]
 
 
-class GapTold(msgspec.Struct, frozen=True):
+class GapReport(msgspec.Struct, frozen=True):
     """A subscriber was told of a gap: messages were gone before it had got them."""
 
     ago_s: float
@@ -121,7 +121,7 @@ class Listeners(msgspec.Struct):
 
 
 class _Row(msgspec.Struct):
-    client: ClientTold  # without `late`
+    client: ClientReport  # without `late`
     place: tuple[bytes, MessageId, int] | None  # the channel where it is furthest behind, its cursor, and how many
 
 
@@ -179,7 +179,7 @@ class Connected(Protocol):
         ...
 
     @property
-    def pages(self) -> Mapping[str, Subscriber]: ...
+    def web_clients(self) -> Mapping[str, Subscriber]: ...
 
 
 class Clients:
@@ -191,23 +191,23 @@ class Clients:
         self._marks: list[tuple[float, dict[tuple[int, str], _Sums]]] = []
         self._is_forgetting = False
 
-    def add_topics(self) -> None:
-        tells: dict[str, Tell] = {
+    def add_reports(self) -> None:
+        tells: dict[str, MakeReport] = {
             "clients": self.tell,
-            "busiest": self.tell_busiest,
-            "gaps": self.tell_gaps,
+            "busiest": self.report_busiest,
+            "gaps": self.report_gaps,
             "disconnect": self.disconnect,
             "clients here": self._tell_here,
             "disconnect here": self._disconnect_here,
             "listeners here": lambda given: _listeners_here(self._node, name_of_text(given.get("channel", ""))),
         }
-        for topic, tell in tells.items():
-            self._node.topics.add(topic, tell)
+        for report_name, tell in tells.items():
+            self._node.reports.add(report_name, tell)
 
     # --- the topics ---------------------------------------------------------------------------------------------------
 
     def tell(self, given: Given) -> Task[dict[str, object]]:
-        """The topic `clients`: `count`, and `clients`, a list of `ClientTold`.
+        """The topic `clients`: `count`, and `clients`, a list of `ClientReport`.
 
         `sort`: by which rate, the highest first. `late`: only those that are behind, first the one that has least time
         left. `match`: a part of the name, user or address, or a channel. `limit`: at most so many.
@@ -223,7 +223,7 @@ class Clients:
         [found] = yield from self._find(_Wanted([sort], limit, match))
         return {"count": found.count, "clients": (yield from self._shown(found.rows[:limit]))}
 
-    def tell_busiest(self, given: Given) -> Task[Busiest]:
+    def report_busiest(self, given: Given) -> Task[Busiest]:
         """The topic `busiest`. All nodes see the traffic of all channels, but each only its own clients."""
         limit = limit_of(given)
         whole, channels = self._node.fanout.traffic.busiest(self._backend.time(), limit)
@@ -246,18 +246,20 @@ class Clients:
 
     def _disconnect_here(self, given: Given) -> bool:
         id_ = given.get("id", "")
-        client = self._connected.by_id.get(int(id_)) if id_.isdecimal() else self._connected.pages.get(id_)
+        client = self._connected.by_id.get(int(id_)) if id_.isdecimal() else self._connected.web_clients.get(id_)
         if client is None or client.is_closed:
             return False
         client.disconnect(None)
         return True
 
-    def tell_gaps(self, given: Given) -> list[GapTold]:
+    def report_gaps(self, given: Given) -> list[GapReport]:
         """The topic `gaps`: the last subscribers that came too late for the history, the newest first."""
         now, view, found = self._backend.time(), self._backend.view, []
         for gap in reversed(self._node.counters.gaps):
             rule = view.rules[self._backend.shard_of(gap.channel)].stated(view.rule_of(gap.channel))
-            found.append(GapTold(round(now - gap.at, 1), text_of(gap.channel), gap.needed_ms / 1000, gap.client, *rule))
+            found.append(
+                GapReport(round(now - gap.at, 1), text_of(gap.channel), gap.needed_ms / 1000, gap.client, *rule)
+            )
         return found
 
     # --- rates --------------------------------------------------------------------------------------------------------
@@ -269,7 +271,7 @@ class Clients:
         seconds = now - at
         sums: dict[tuple[int, str], _Sums] = {}
         found: list[_Rated] = []
-        for client in [*self._connected.by_id.values(), *self._connected.pages.values()]:
+        for client in [*self._connected.by_id.values(), *self._connected.web_clients.values()]:
             if not client.is_closed:
                 key = client.id, client.address
                 mine = sums[key] = _Sums(client.published, client.published_bytes, client.taken_bytes)
@@ -340,7 +342,7 @@ class Clients:
                 yield 20
         return lists
 
-    def _shown(self, rows: list[_Row]) -> Task[list[ClientTold]]:
+    def _shown(self, rows: list[_Row]) -> Task[list[ClientReport]]:
         found = []
         for row in rows:
             late = row.place and (yield from fetching(self._node.reads.volume, partial(self._lateness, *row.place)))
@@ -352,9 +354,9 @@ class Clients:
         client, party = rated.client, rated.client.party
         library, idle_s = client.manner
         names = [name for held in client.subscribed.values() for name in islice(held, _CHANNELS_SHOWN)]
-        told = ClientTold(
+        told = ClientReport(
             id=party.shown_id,
-            kind="page" if party.is_page else "redis",
+            kind="page" if party.is_web_client else "redis",
             name=text_of(client.name),
             user=shown(party.user),
             address=client.address,
@@ -400,7 +402,7 @@ def _listeners_here(node: Delivery, channel: bytes) -> Listeners:
     return found
 
 
-def _left_s(client: ClientTold) -> float:
+def _left_s(client: ClientReport) -> float:
     return float("inf") if client.late is None or client.late.left_s is None else client.late.left_s
 
 

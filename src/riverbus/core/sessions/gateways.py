@@ -4,7 +4,8 @@ Once a second each gateway is asked what it has counted since (core/gateway/repo
 counters, so totals never go back when a gateway ends, and a message costs the node nothing here. What edges count is
 kept apart: INFO shows it, and /metrics does not, because each edge has metrics of its own.
 
-All else is asked for when somebody wants it: a task that `run` drives may use `ask_gateways` (core/delivery/reports.py).
+All else is asked for when somebody wants it: a task that `run` drives may use `ask_gateways`
+(core/delivery/reports.py).
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 import msgspec
 
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.reports import NO_ANSWER, Inquiry, Told, ask_gateways
+from riverbus.core.delivery.reports import NO_ANSWER, Inquiry, NodeReport, ask_gateways
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import Counters, LostHistory, Totals
 from riverbus.core.model.levels import LOST_EDGES
@@ -115,7 +116,7 @@ class Gateways:
         self._round, self._round_at = 0, 0.0
         self._is_refreshing = False
         self._waiting: list[tuple[int, Callable[[], None]]] = []  # for the next round of reports
-        node.topics.add("refresh", self._tell_refreshed)
+        node.reports.add("refresh", self._tell_refreshed)
 
     # --- feeds tell ---------------------------------------------------------------------------------------------------
 
@@ -187,11 +188,11 @@ class Gateways:
 
         def on_answers(answers: Mapping[int, bytes]) -> None:
             for origin, title in titles.items():
-                told = cluster_query.decode_answers([answers.get(origin, b"")], Told)
-                inquiry.answers.append((origin, title, told[0] if told else Told(0, refusal=NO_ANSWER)))
+                told = cluster_query.decode_answers([answers.get(origin, b"")], NodeReport)
+                inquiry.answers.append((origin, title, told[0] if told else NodeReport(0, refusal=NO_ANSWER)))
             done()
 
-        question = cluster_query.encode(cluster_query.About(inquiry.topic, dict(inquiry.given)))
+        question = cluster_query.encode(cluster_query.About(inquiry.report_name, dict(inquiry.given)))
         self.ask(question, list(titles), self._backend.time() + inquiry.wait_s, on_answers)
 
     def refresh(self, done: Callable[[], None], client: int) -> None:

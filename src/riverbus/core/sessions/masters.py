@@ -35,7 +35,7 @@ class Masters:
             del self._asked[next(iter(self._asked))]
         self._asked[name] = None
 
-    def look(self, master: NodeAddress) -> None:
+    def poll(self, master: NodeAddress) -> None:
         """Call it at each tick. It tells subscribers if the master has changed."""
         before, self._master = self._master, master
         if before is None or before == self._master:

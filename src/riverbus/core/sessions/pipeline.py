@@ -454,8 +454,8 @@ class Pipeline:
 
     def _on_long_bytes(self, size: int) -> None:
         self._long_bytes = size
-        if size >= limits.HOLDINGS_SMALL_BYTES:
-            self._session.registry.holdings.weigh(self._session)
+        if size >= limits.CLIENT_MEMORY_SMALL_BYTES:
+            self._session.registry.client_memory.weigh(self._session)
 
     def close(self) -> None:
         """Nothing behind the present command is carried out."""

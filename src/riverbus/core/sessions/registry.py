@@ -18,7 +18,7 @@ from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.durable.names import DurableNames
-from riverbus.core.delivery.reports import Told
+from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.loop.steps import Task
@@ -26,7 +26,7 @@ from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL
 from riverbus.core.sessions.admission import Admission
 from riverbus.core.sessions.applied import Applied
-from riverbus.core.sessions.client_memory import Holdings
+from riverbus.core.sessions.client_memory import ClientMemory
 from riverbus.core.sessions.clients import Clients
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
@@ -72,12 +72,12 @@ class Registry(Delivery):
         self.users = Users(backend.access(), lambda: backend.view.users, backend.history.is_stream)
         self.durable = DurableNames(self)
         self.applied = Applied(self, self.durable, self.settings, self.users, self.on_user_changed)
-        self.holdings = Holdings()
+        self.client_memory = ClientMemory()
         self.script_scheduler = ScriptScheduler(self.spawn)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
         self.by_user: dict[str, list[Session]] = {}  # made on demand, and valid until a login or the turn's end
-        self.pages: Mapping[str, Subscriber] = {}  # the sessions of browsers (core/pusher/)
+        self.web_clients: Mapping[str, Subscriber] = {}  # the sessions of browsers (core/pusher/)
         self.write_each: WriteEach = _write_each
         self._started_at: float | None = None  # the time of the first turn; before it no time is known
         self.front_warnings: dict[str, str] = {}  # the front's warnings, for `Engine.warnings`
@@ -86,7 +86,7 @@ class Registry(Delivery):
         self.seeds = 0  # how many random numbers commands have drawn
         self._last_id = 0
         self.gateways = Gateways(self, self.slowlog)
-        Clients(self, self).add_topics()
+        Clients(self, self).add_reports()
 
     def open(
         self,
@@ -109,7 +109,7 @@ class Registry(Delivery):
 
     @property
     def has_room_for_subscriptions(self) -> bool:
-        return self.fanout.held_bytes <= self.holdings.budget_bytes
+        return self.fanout.held_bytes <= self.client_memory.budget_bytes
 
     @property
     def uptime_s(self) -> int:
@@ -119,11 +119,11 @@ class Registry(Delivery):
         """Session.on_closed calls this."""
         del self.by_id[session.id]
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Call it at each tick."""
         self.reads.on_tick()
         topology = self.backend.topology()
-        self.masters.look(topology.nodes[0])
+        self.masters.poll(topology.nodes[0])
         if not topology.is_led:  # this node may not hear of changes
             for session in self.by_id.values():
                 if session.tracking is not None:
@@ -203,8 +203,8 @@ class Registry(Delivery):
             self._write_some(self.receivers)
             if self.receivers:
                 self.ask_for_turn()
-        if self.holdings.bytes:
-            for session in self.holdings.settle(self.backend.time()):
+        if self.client_memory.bytes:
+            for session in self.client_memory.settle(self.backend.time()):
                 session.refuse(CLIENTS_MEMORY, CLIENTS_MEMORY_FULL)
 
     def _write_some(self, line: deque[Subscriber]) -> None:
@@ -242,15 +242,15 @@ class Registry(Delivery):
         self.answer(question, lambda own: self.backend.ask_peers(question, lambda others: done([own, *others])))
         self.ask_for_turn()
 
-    def ask_all(self, topic: str, given: Mapping[str, str], done: Callable[[list[Told]], None]) -> None:
+    def ask_all(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
         """Like `ask_cluster`, about a topic (topics.py)."""
-        question = cluster_query.encode(cluster_query.About(topic, dict(given)))
-        self.ask_cluster(question, lambda answers: done(cluster_query.decode_answers(answers, Told)))
+        question = cluster_query.encode(cluster_query.About(report_name, dict(given)))
+        self.ask_cluster(question, lambda answers: done(cluster_query.decode_answers(answers, NodeReport)))
 
-    def ask_this(self, topic: str, given: Mapping[str, str], done: Callable[[list[Told]], None]) -> None:
+    def ask_this(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
         """Like `ask_all`, but asks only this node."""
-        question = cluster_query.encode(cluster_query.About(topic, dict(given)))
-        self.answer(question, lambda own: done(cluster_query.decode_answers([own], Told)))
+        question = cluster_query.encode(cluster_query.About(report_name, dict(given)))
+        self.answer(question, lambda own: done(cluster_query.decode_answers([own], NodeReport)))
 
     def _answer(self, question: bytes, reply: Callable[[bytes], None]) -> Task[None]:
         reply((yield from cluster_query.answer_bytes(self, question)))
@@ -263,8 +263,8 @@ class Registry(Delivery):
         self.on_missed(missed)
         self.blocked.wake_all()
         self.durable.on_state_replaced()
-        if self.applied.pages is not None:
-            self.applied.pages.on_state_replaced(shard)
+        if self.applied.web_clients is not None:
+            self.applied.web_clients.on_state_replaced(shard)
         self.ask_for_turn()
 
     def on_missed(self, missed: Mapping[bytes, MessageId]) -> None:
@@ -282,7 +282,7 @@ class Registry(Delivery):
         self.fanout.spill()
         for pattern, members in self.fanout.receiving_patterns():
             for outbox in members:
-                outbox.session.need_catch_up().tell_of_forgotten(pattern, shard, after, until)
+                outbox.session.need_catch_up().report_forgotten(pattern, shard, after, until)
                 outbox.session.want_turn()
         names = dict.fromkeys([*self.fanout.names(shard=False), *self.fanout.names(shard=True)])
         return [name for name in names if self.backend.shard_of(name) == shard]
@@ -290,7 +290,7 @@ class Registry(Delivery):
     def invariants(self) -> None:
         self.fanout.invariants()
         self.blocked.invariants()
-        self.holdings.invariants()
+        self.client_memory.invariants()
         for session in self.by_id.values():
             assert not session.is_closed
             session.invariants()

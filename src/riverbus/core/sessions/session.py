@@ -48,6 +48,7 @@ class Session(Subscriber):
         "active_at",
         "blocked_read",
         "database",
+        "flags",
         "is_authenticated",
         "last_command",
         "library",
@@ -63,7 +64,6 @@ class Session(Subscriber):
         "user_version",
         "watched",
         "watched_bytes",
-        "wishes",
     )
     is_proxy = False  # it runs commands for a gateway's client (core/feeds/proxies.py)
     registry: Registry
@@ -106,7 +106,7 @@ class Session(Subscriber):
         self.watched: dict[bytes, int] = {}  # versions by key
         self.watched_bytes = 0  # about the memory that they take, while there are any
         self.moving_endpoint: str | None = None  # CLIENT MAINT_NOTIFICATIONS: set if the client wants news of a stop
-        self.wishes: set[str] = set()  # e: CLIENT NO-EVICT, T: CLIENT NO-TOUCH, r: READONLY
+        self.flags: set[str] = set()  # e: CLIENT NO-EVICT, T: CLIENT NO-TOUCH, r: READONLY
         self.track(None)
         self.pipeline.reply_mode = "on"
         self.pipeline.update_plain()
@@ -149,7 +149,7 @@ class Session(Subscriber):
         self.transaction = None
         self.registry.monitors.remove(self)
         self.registry.forget(self)
-        self.registry.holdings.forget(self)
+        self.registry.client_memory.forget(self)
 
     def release(self) -> None:
         super().release()
@@ -415,7 +415,7 @@ def client_line(session: Session, command: str) -> str:
         + "x" * (session.transaction is not None)
         + "b" * (session.blocked_read is not None)
         + "t" * (session.tracking is not None)
-        + "".join(flag for flag in "eTr" if flag in session.wishes)
+        + "".join(flag for flag in "eTr" if flag in session.flags)
     )
     transaction = session.transaction
     subscribed = session.subscribed

@@ -38,12 +38,12 @@ class BadBackup(ValueError):
     """The file is no backup, or not a whole one. The text is for the operator."""
 
 
-class Header(msgspec.Struct, frozen=True):
+class Header(msgspec.Struct, frozen=True, rename={"membership_version": "roster_version"}):
     cluster: Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]  # its id
     release: Annotated[str, Meta(pattern=r"^[\w.+-]{1,99}$")]  # the release of the node that wrote the backup
     shards: int
     begun_ms: Annotated[int, Meta(ge=0, lt=2**47)]  # the wall clock of the node
-    roster_version: int = 0  # this and the next two only if it was salvaged (salvage.py)
+    membership_version: int = 0  # this and the next two only if it was salvaged (salvage.py)
     voters: tuple[int, ...] = ()
     salvaged: tuple[int, ...] = ()
     format: int = FORMAT

@@ -21,8 +21,8 @@ import msgspec
 
 from riverbus.commands import (
     DurableCursor,
+    DurableOffset,
     DurableOpen,
-    DurablePlace,
     DurableSave,
     DurableTarget,
     earlier,
@@ -38,7 +38,7 @@ from riverbus.limits import (
 )
 from riverbus.messages import MessageId
 
-NAME_COST, CURSOR_COST, PLACE_COST, EXACT_COST = 300, 300, 200, 150
+NAME_COST, CURSOR_COST, OFFSET_COST, EXACT_COST = 300, 300, 200, 150
 SWEEP_NAMES = 4  # names that each write checks for expired cursors, the longest untouched ones
 
 Owner = tuple[bytes, bytes]  # user, name
@@ -61,12 +61,12 @@ class Cursor(msgspec.Struct, gc=False, frozen=True):
     """
 
     expire_ms: int
-    places: Mapping[int, DurablePlace]
+    places: Mapping[int, DurableOffset]
 
     @property
     def memory(self) -> int:
         names = sum(EXACT_COST + len(name) for place in self.places.values() for name, _ in place.exact)
-        return CURSOR_COST + PLACE_COST * len(self.places) + names
+        return CURSOR_COST + OFFSET_COST * len(self.places) + names
 
 
 class FrozenCursor(NamedTuple):
@@ -76,7 +76,7 @@ class FrozenCursor(NamedTuple):
     durable: bytes
     target: DurableTarget
     expire_ms: int
-    places: tuple[tuple[int, DurablePlace], ...]
+    places: tuple[tuple[int, DurableOffset], ...]
 
 
 class Cursors:
@@ -89,7 +89,7 @@ class Cursors:
         self.dropped = 0
         self.memory = 0
 
-    def open(self, command: DurableOpen, time_ms: int, now: Callable[[DurableTarget], DurablePlace]) -> list[object]:
+    def open(self, command: DurableOpen, time_ms: int, now: Callable[[DurableTarget], DurableOffset]) -> list[object]:
         """See DurableOpen. `now` gives the place of a subscriber that has received everything."""
         owner = (command.user, command.durable)
         replies: list[object] = []
@@ -101,22 +101,22 @@ class Cursors:
         self._tidy(time_ms)
         return replies
 
-    def save(self, command: DurableSave, time_ms: int, has_one_place: bool) -> int:
-        """`has_one_place`: the log is at level AT_HOME."""
+    def save(self, command: DurableSave, time_ms: int, has_one_offset: bool) -> int:
+        """`has_one_offset`: the log is at level AT_HOME."""
         for cursor in command.cursors:
-            self._save(cursor, time_ms, has_one_place)
+            self._save(cursor, time_ms, has_one_offset)
         self._tidy(time_ms)
         return self.count
 
-    def _save(self, command: DurableCursor, time_ms: int, has_one_place: bool) -> None:
+    def _save(self, command: DurableCursor, time_ms: int, has_one_offset: bool) -> None:
         owner = (command.user, command.durable)
         if command.place is None:
             cursor = self.names.get(owner, {}).get(command.target)
-            if cursor is not None and (command.token in cursor.places or not has_one_place):
+            if cursor is not None and (command.token in cursor.places or not has_one_offset):
                 self._remove(owner, command.target)
             return
         places = dict(self._places(owner, command.target, time_ms))
-        if has_one_place:
+        if has_one_offset:
             places = {next(iter(places), command.token): reduce(further, places.values(), command.place)}
         else:
             places.pop(command.token, None)
@@ -126,7 +126,7 @@ class Cursors:
             self.dropped += 1
         self._put(owner, command.target, Cursor(time_ms + command.keep_ms, places))
 
-    def _places(self, owner: Owner, target: DurableTarget, time_ms: int) -> Mapping[int, DurablePlace]:
+    def _places(self, owner: Owner, target: DurableTarget, time_ms: int) -> Mapping[int, DurableOffset]:
         """None if the cursor has expired."""
         cursor = self.names.get(owner, {}).get(target)
         return cursor.places if cursor is not None and cursor.expire_ms > time_ms else {}
@@ -231,6 +231,6 @@ def frozen_cursors(owner: Owner, held: Sequence[tuple[DurableTarget, Cursor]]) -
     return [FrozenCursor(*owner, target, each.expire_ms, tuple(each.places.items())) for target, each in held]
 
 
-def place_now(space: str, last_id: MessageId, time_ms: int) -> DurablePlace:
+def offset_now(space: str, last_id: MessageId, time_ms: int) -> DurableOffset:
     """The place of a subscriber that has everything. For a pattern, messages of this millisecond may still come."""
-    return DurablePlace(whole_ms(time_ms - 1) if space == "pattern" else last_id)
+    return DurableOffset(whole_ms(time_ms - 1) if space == "pattern" else last_id)

@@ -1,8 +1,8 @@
 """One shard's queue of hooks for the apps' webhooks. It is replicated, so the death of a node loses none.
 
 The entry that changes the attendance also queues its hooks. So each is there once, whoever made the change. The shard's
-leader posts them (core/pusher/hooks.py), and writes which ones have arrived. If there are too many, the oldest go first.
-Events that pages send to each other take at most half of the room, so hooks about presence still fit.
+leader posts them (core/pusher/hooks.py), and writes which ones have arrived. If there are too many, the oldest go
+first. Events that pages send to each other take at most half of the room, so hooks about presence still fit.
 """
 
 from __future__ import annotations

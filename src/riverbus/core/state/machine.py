@@ -19,7 +19,7 @@ from xxhash import xxh3_128_digest
 from riverbus._native import Cut, Job, Volume, apply_batch
 from riverbus.commands import OTHERS, Transaction, plain_name
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.membership import Membership
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.ports.history import ReadResult
 from riverbus.core.ports.results import AppliedEntry, BatchResult
@@ -196,9 +196,9 @@ class StateMachine:
         return key.memory + (channel.memory() + channel.stored() if channel is not None else 0)
 
     @property
-    def roster(self) -> Roster | None:
+    def membership(self) -> Membership | None:
         """The roster, which only shard 0 has. None while the founders are the members."""
-        return self.keyspace.roster
+        return self.keyspace.membership
 
     @property
     def level(self) -> int:
@@ -241,7 +241,7 @@ class StateMachine:
     @property
     def forgotten_until(self) -> MessageId:
         """A channel with neither state nor a tombstone never had an id above this."""
-        return max(self._store.floor, self._store.tears.last)
+        return max(self._store.floor, self._store.restore_gaps.last)
 
     def forgotten_after(self, id_: MessageId, partition: int | None = None) -> list[tuple[bytes, MessageId]]:
         """Channels without state whose last id was above `id_`, with that last id."""
@@ -321,7 +321,7 @@ class StateMachine:
 
     def end(self, name: bytes) -> MessageId:
         """A reader that starts after this id gets all messages from now on, and no gap."""
-        return max(self.last_id(name), self._store.tears.last)
+        return max(self.last_id(name), self._store.restore_gaps.last)
 
     def range(
         self, name: bytes, first: MessageId, last: MessageId, count: int | None = None, reverse: bool = False
@@ -364,17 +364,17 @@ class StateMachine:
         else:
             cut_ms = self._store.cut_ms(channel, self.time_ms)
             read = history.read_after(channel, cut_ms, after, count, bytes_max, kinds)
-        return self._store.tears.split(read, after)
+        return self._store.restore_gaps.split(read, after)
 
     @property
-    def awaits_tear(self) -> bool:
-        """The state was restored from a backup, and no entry has followed yet that says so (`Tear`)."""
-        return self._store.tears.due_since is not None
+    def awaits_restore_gap(self) -> bool:
+        """The state was restored from a backup, and no entry has followed yet that says so (`MarkRestore`)."""
+        return self._store.restore_gaps.due_since is not None
 
     @property
-    def torn_ms(self) -> int:
-        """The time of the last `Tear`, or 0."""
-        return self._store.tears.last.ms
+    def restore_gap_ms(self) -> int:
+        """The time of the last `MarkRestore`, or 0."""
+        return self._store.restore_gaps.last.ms
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -404,20 +404,20 @@ class StateMachine:
             self.keyspace.discard_some()
 
     @property
-    def tear_count(self) -> int:
-        return len(self._store.tears.places)
+    def restore_gap_count(self) -> int:
+        return len(self._store.restore_gaps.places)
 
     def skip(self, ms: int) -> None:
         """Entries are missing here, and the next one is of a later time than `ms`. Only for a salvage."""
-        self._store.tears = self._store.tears.with_hole(ms)
+        self._store.restore_gaps = self._store.restore_gaps.with_hole(ms)
 
     def leave_cluster(self) -> None:
         """Prepares the state of a backup to begin the log of another cluster. Everything after the backup is lost.
 
         Like any new cluster, it begins at the highest level that its only node knows.
         """
-        self._store.tears.due_since = self.time_ms
-        self.keyspace.level, self.keyspace.roster, self.keyspace.erased = LEVEL, None, 0
+        self._store.restore_gaps.due_since = self.time_ms
+        self.keyspace.level, self.keyspace.membership, self.keyspace.erased = LEVEL, None, 0
 
     def release_some(self) -> bool:
         """Frees a part of a state that another one has replaced. False once nothing is left."""

@@ -114,7 +114,7 @@ def _check_kind(command: commands.Publish | commands.PublishOnce) -> None:
         raise UnknownEntry(f"message of kind {command.kind}")
 
 
-def _check_roster(command: commands.RosterSet) -> None:
+def _check_membership(command: commands.MembershipSet) -> None:
     if (table := membership.from_bytes(command.table)).level > levels.LEVEL:
         raise UnknownEntry(membership.fault_of(table))
 
@@ -150,7 +150,7 @@ _CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
     commands.Publish: _check_kind,
     commands.PublishOnce: _check_kind,
     commands.RulesCopy: lambda it: commanded_from_bytes(it.commanded),
-    commands.RosterSet: _check_roster,
+    commands.MembershipSet: _check_membership,
     commands.LevelSet: _check_level,
 }
 

@@ -46,7 +46,7 @@ class _Channels(Store):
         self.sources: dict[bytes, Store] = {}  # by borrowed name
         self.partitions, self.database_flushes = [{}], {}
         self.epoch, self.applies_rules = _EPOCH, False
-        self.level, self.tears, self.window_ms_max = real.level, real.tears, real.window_ms_max
+        self.level, self.restore_gaps, self.window_ms_max = real.level, real.restore_gaps, real.window_ms_max
         self.archive, self.stored_max = real.catalog.archive, real.stored_max and UNLIMITED
 
     def window_for(self, name: bytes) -> Window:

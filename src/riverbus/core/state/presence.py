@@ -15,16 +15,16 @@ from typing import NamedTuple
 
 import msgspec
 
-from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, Attend, Attendee, CountSubscribers
+from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, CountSubscribers, PresenceMember, PresenceUpdate
 from riverbus.core.model.presence import MemberChange, Pair, Present
-from riverbus.limits import ATTENDEES_MAX
+from riverbus.limits import PRESENCE_MEMBERS_MAX
 
-ATTENDEE_COST = 600  # the memory of an origin that holds a member, without names and info
+MEMBER_COST = 600  # the memory of an origin that holds a member, without names and info
 ROOM_COST = 400
 
 
 class Room(msgspec.Struct):
-    """The members of one channel, by id, in the order in which they came. `hooks`: see `Attendee`."""
+    """The members of one channel, by id, in the order in which they came. `hooks`: see `PresenceMember`."""
 
     epoch: int
     members: dict[bytes, Present]
@@ -39,7 +39,7 @@ class FrozenRoom(NamedTuple):
     hooks: int = 0
 
 
-class Attendance:
+class PresenceState:
     def __init__(self) -> None:
         self.rooms: dict[bytes, Room] = {}
         self.origins: dict[int, dict[Pair, None]] = {}  # the members that each origin holds
@@ -49,7 +49,7 @@ class Attendance:
 
     @property
     def is_full(self) -> bool:
-        return self.count >= ATTENDEES_MAX
+        return self.count >= PRESENCE_MEMBERS_MAX
 
     def members(self, channel: bytes) -> dict[bytes, Present]:
         """The members of a channel, in the order in which they came."""
@@ -59,15 +59,15 @@ class Attendance:
     def is_held(self, origin: int, pair: Pair) -> bool:
         return pair in self.origins.get(origin, ())
 
-    def change(self, command: Attend, epoch: int) -> list[MemberChange]:
+    def change(self, command: PresenceUpdate, epoch: int) -> list[MemberChange]:
         """Applies who has gone and who has come. A member that comes while the shard is full is left out."""
         changes: list[MemberChange] = []
         for channel, member in command.gone:
             if self.is_held(command.origin, (channel, member)):
                 changes += self._leave(command.origin, channel, member, epoch)
-        for attendee in command.come:
-            if not self.is_full and not self.is_held(command.origin, attendee[:2]):
-                changes += self._come(command.origin, attendee, epoch)
+        for joining in command.come:
+            if not self.is_full and not self.is_held(command.origin, joining[:2]):
+                changes += self._come(command.origin, joining, epoch)
         return changes
 
     def recount(self, command: CountSubscribers) -> list[tuple[bytes, int]]:
@@ -76,8 +76,8 @@ class Attendance:
         self.counted.update(new)
         return new
 
-    def _come(self, origin: int, attendee: Attendee, epoch: int) -> list[MemberChange]:
-        channel, member, info, hooks = attendee
+    def _come(self, origin: int, joining: PresenceMember, epoch: int) -> list[MemberChange]:
+        channel, member, info, hooks = joining
         members = self._changeable(channel, epoch)
         self.rooms[channel].hooks |= hooks
         if hooks & COUNTS:
@@ -99,7 +99,7 @@ class Attendance:
         if not self.origins[origin]:
             del self.origins[origin]
         self.count -= 1
-        self.memory -= ATTENDEE_COST + len(member) + len(info)
+        self.memory -= MEMBER_COST + len(member) + len(info)
         if origins:
             members[member] = Present(info, origins)
             return []
@@ -134,7 +134,7 @@ class Attendance:
     def _hold(self, origin: int, channel: bytes, member: bytes, info: bytes) -> None:
         self.origins.setdefault(origin, {})[channel, member] = None
         self.count += 1
-        self.memory += ATTENDEE_COST + len(member) + len(info)
+        self.memory += MEMBER_COST + len(member) + len(info)
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -170,16 +170,16 @@ class Attendance:
             for origin in present.origins
         }
         assert held.keys() == {(origin, *pair) for origin, pairs in self.origins.items() for pair in pairs}
-        assert self.count == len(held) <= ATTENDEES_MAX
+        assert self.count == len(held) <= PRESENCE_MEMBERS_MAX
         assert all(self.origins.values())
         assert self.counted.keys() == {channel for channel, room in self.rooms.items() if room.hooks & COUNTS}
         assert all(room.members for room in self.rooms.values())
         names = sum(map(len, self.rooms))
-        assert self.memory == ATTENDEE_COST * self.count + sum(held.values()) + ROOM_COST * len(self.rooms) + names
+        assert self.memory == MEMBER_COST * self.count + sum(held.values()) + ROOM_COST * len(self.rooms) + names
 
 
 def frozen_rooms(rooms: Iterable[tuple[bytes, dict[bytes, Present], int]], most: int) -> Iterator[list[FrozenRoom]]:
-    """Splits the result of `Attendance.frozen` into parts of `most` members.
+    """Splits the result of `PresenceState.frozen` into parts of `most` members.
 
     A part may have twice as many. Small channels share a part, and a large one has several.
     """

@@ -15,7 +15,7 @@ from xxhash import xxh3_128
 from riverbus._native import Volume
 from riverbus.core.model.rules import Rules, rules_from_bytes
 from riverbus.core.state.channels.channel import Channel, Head
-from riverbus.core.state.channels.restore_gaps import Tears, Torn
+from riverbus.core.state.channels.restore_gaps import RestoreGap, RestoreGaps
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -39,12 +39,12 @@ from riverbus.core.state.snapshot.writer import (
     RECORD_CHUNK,
     RECORD_END,
     RECORD_HEAD,
+    RECORD_RESTORE_GAPS,
     RECORD_SHARE,
-    RECORD_TEARS,
     RECORD_TOMBSTONES,
+    RESTORE_GAP,
+    RESTORE_GAPS,
     SHARE,
-    TEAR,
-    TEARS,
     TOMBSTONE,
     DamagedSnapshot,
     is_intact,
@@ -152,10 +152,12 @@ class Restore:
         elif kind == RECORD_SHARE:
             (self._store.share,) = SHARE.unpack_from(record, RECORD.size)
             self._store.memory_max = self._store.share
-        elif kind == RECORD_TEARS:
-            (since,) = TEARS.unpack_from(record, RECORD.size)
-            places = [Torn(*fields) for fields in TEAR.iter_unpack(record[RECORD.size + TEARS.size :])]
-            self._store.tears = Tears(places, None if since < 0 else since)
+        elif kind == RECORD_RESTORE_GAPS:
+            (since,) = RESTORE_GAPS.unpack_from(record, RECORD.size)
+            places = [
+                RestoreGap(*fields) for fields in RESTORE_GAP.iter_unpack(record[RECORD.size + RESTORE_GAPS.size :])
+            ]
+            self._store.restore_gaps = RestoreGaps(places, None if since < 0 else since)
         elif kind == RECORD_TOMBSTONES:
             self._take_tombstones(record)
         elif kind in RECORDS and self._has_keys:

@@ -1,7 +1,8 @@
 """Leaders bring `limits.stored` into force: they put the budget, and each shard's share of it, into the logs.
 
 A setting holds if most voters have it. If most have none, the budget is fitted to the smallest voter's disk, and never
-falls below what is stored (model/budget.py). Otherwise it stays as it is. The sweeper cuts a shard that nears its share.
+falls below what is stored (model/budget.py). Otherwise it stays as it is. The sweeper cuts a shard that nears its
+share.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Gives the log's disk space back before the disk is full, whatever `limits.snapshot_log` says.
 
-A pass begins when the log is half as large as the spare space (consensus/disk_watch.py). It snapshots the shards, cuts their logs
-without a tail, and deletes the files that this empties. It waits for no follower: one that is behind gets a snapshot.
+A pass begins when the log is half as large as the spare space (consensus/disk_watch.py). It snapshots the shards, cuts
+their logs without a tail, and deletes the files that this empties. It waits for no follower: one that is behind gets a
+snapshot.
 """
 
 from __future__ import annotations

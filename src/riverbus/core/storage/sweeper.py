@@ -209,7 +209,7 @@ class _ShardSweeper:
             nonlocal due_ms
             age_ms = store.window_for(channel.name).age_ms
             is_due = self._is_overdue(channel, now_ms)
-            expiry_ms = now_ms if is_due else store.tears.due_ms(_oldest_ms(channel), age_ms)
+            expiry_ms = now_ms if is_due else store.restore_gaps.due_ms(_oldest_ms(channel), age_ms)
             due_ms = min(due_ms, expiry_ms + age_ms // _SLACK_PARTS)
             if ages is not None:
                 ages.add(_oldest_ms(channel), channel.last_ms, channel.stored())

@@ -1,7 +1,8 @@
 """The JSON of the admin endpoints that commands read. A node builds these types, and the command line decodes by them.
 
 The field names are public. A new field is `NotRequired`, so that the answer of an earlier release decodes too. The
-other answers are in core/model/status.py, core/observe/explain/answers.py, console/facts.py and runtime/tracing/records.py.
+other answers are in core/model/status.py, core/observe/explain/answers.py, console/facts.py and
+runtime/tracing/records.py.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ class ByNode(TypedDict, Generic[T]):
     silent: dict[str, str]
 
 
-class Member(TypedDict):
+class MemberAnswer(TypedDict):
     node: int
     name: str
     wants: str  # voter, learner, invited or gone
@@ -43,7 +44,7 @@ class RefusedNode(TypedDict):
     reason: str
 
 
-class Membership(TypedDict):
+class MembersAnswer(TypedDict):
     """GET /members, and the answer to a change, which lacks the last two fields."""
 
     version: int
@@ -52,7 +53,7 @@ class Membership(TypedDict):
     refused: str
     is_removed: bool
     lacks: list[str]
-    members: list[Member]
+    members: list[MemberAnswer]
     visitors: NotRequired[list[RefusedNode]]
     trouble: NotRequired[str]
 

@@ -11,14 +11,14 @@ import msgspec
 from riverbus.console.doctor import Finding, examine
 from riverbus.console.facts import Facts, Machine
 from riverbus.core.delivery.reports import NO_ANSWER
-from riverbus.core.local.groups import GroupTold
-from riverbus.core.sessions.clients import Busiest, ClientTold, GapTold
+from riverbus.core.local.groups import GroupReport
+from riverbus.core.sessions.clients import Busiest, ClientReport, GapReport
 
 About = Callable[[str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]
 
 
 class _Clients(msgspec.Struct):
-    clients: list[ClientTold]
+    clients: list[ClientReport]
 
 
 class _Told(NamedTuple):
@@ -42,14 +42,14 @@ async def examined(about: About) -> Examined:
     return Examined(examine(facts), list(facts.machines), facts.silent)
 
 
-async def facts_of(about: About, rows: int = 1) -> Facts:
-    """`rows`: so many of the busiest. Raises BusError: the node that is asked is not ready to ask others."""
+async def facts_of(about: About, listed: int = 1) -> Facts:
+    """`listed`: so many of the busiest. Raises BusError: the node that is asked is not ready to ask others."""
     machines, busiest, late, groups, gaps = await asyncio.gather(
         _ask(about, "machine", {}, Machine),
-        _ask(about, "busiest", {"limit": str(rows)}, Busiest),
+        _ask(about, "busiest", {"limit": str(listed)}, Busiest),
         _ask(about, "clients", {"late": "1"}, _Clients),
-        _ask(about, "groups", {"limit": "1000"}, list[GroupTold]),
-        _ask(about, "gaps", {}, list[GapTold]),
+        _ask(about, "groups", {"limit": "1000"}, list[GroupReport]),
+        _ask(about, "gaps", {}, list[GapReport]),
     )
     return Facts(
         silent=[node for node, reason in machines.silent.items() if reason == NO_ANSWER],
@@ -62,9 +62,9 @@ async def facts_of(about: About, rows: int = 1) -> Facts:
     )
 
 
-async def _ask(about: About, topic: str, given: Mapping[str, str], kind: Any) -> _Told:
+async def _ask(about: About, report_name: str, given: Mapping[str, str], kind: Any) -> _Told:
     """A node whose answer has another form is of another release."""
-    told = await about(topic, given)
+    told = await about(report_name, given)
     answers, silent = {}, dict(told["silent"])
     for node, answer in told["nodes"].items():
         try:

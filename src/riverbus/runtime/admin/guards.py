@@ -23,7 +23,7 @@ _UNSET = (
 )
 
 
-class Door(NamedTuple):
+class Guard(NamedTuple):
     """One way in: the admin port, or the socket."""
 
     token: str | None = None
@@ -58,7 +58,7 @@ class Door(NamedTuple):
         return PlainTextResponse(f"give {name} as a bearer token\n", 401, {"WWW-Authenticate": "Bearer"})
 
 
-EVERYBODY_READS = Door()
+EVERYBODY_READS = Guard()
 
 
 def _has(request: Request, token: str) -> bool:

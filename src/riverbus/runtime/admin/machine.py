@@ -1,6 +1,6 @@
 """Looks after the process and the machine under a node, for the topic `machine` (console/facts.py).
 
-`look` takes a sample once a second, which costs some microseconds. Rates are differences of samples. What takes longer,
+`poll` takes a sample once a second, which costs some microseconds. Rates are differences of samples. What takes longer,
 as certificates and users do, is looked at when somebody asks, once in some seconds.
 """
 
@@ -68,18 +68,18 @@ class MachineWatch:
         self._stalls = stalls
         self._data = config.node.data
         self._samples: deque[_Sample] = deque(maxlen=_MINUTE_S + 1)
-        self._looks = 0
+        self._polls = 0
         self._ticks = (0, 0, 0)
         self._free: deque[tuple[float, int]] = deque(maxlen=_DISK_SAMPLES)
         self._started_at = time.monotonic()
         self._slow: _Slow | None = None
 
-    def look(self, status: Status, flushed_batch: int) -> None:
+    def poll(self, status: Status, flushed_batch: int) -> None:
         """Call it once a second."""
         now = time.monotonic()
-        if not self._looks % _TICKS_EVERY:
+        if not self._polls % _TICKS_EVERY:
             self._ticks = system.processor_ticks()
-        self._looks += 1
+        self._polls += 1
         times = now, time.process_time() + status.gateways.workers_processor_s, time.thread_time()
         self._samples.append(_Sample(*times, *self._ticks, flushed_batch, self._stalls.take_worst_s(), status))
         if not self._free or now - self._free[-1][0] >= _DISK_EVERY_S:
@@ -87,7 +87,7 @@ class MachineWatch:
 
     def tell(self, status: Status, engine: Engine, config: Config, links: PeerLinks) -> Machine:
         """The topic `machine`."""
-        now, disk, row = time.monotonic(), os.statvfs(self._data), engine.members.roster[status.node]
+        now, disk, member = time.monotonic(), os.statvfs(self._data), engine.members.membership[status.node]
         slow = self._look_slowly(engine, config)
         leads = [len(each.led_shards) for each in (status, *(sample.status for sample in self._samples))]
         sessions, ended = status.all_sessions, engine.registry.gateways.ended
@@ -126,7 +126,9 @@ class MachineWatch:
             lacks=lacking(engine),
             margin=max(0, margin([shard.replica for shard in engine.shards], engine.members, links)),
             behind_s=self._behind_s(engine),
-            is_to_lead=row.wish == "voter" and not row.is_drained and row.peer not in engine.members.roster.away,
+            is_to_lead=member.role == "voter"
+            and not member.is_drained
+            and member.peer not in engine.members.membership.away,
             clients=sessions.connected,
             pages=sessions.browsers,
             dropped={reason: count for reason, count in sessions.dropped.items() if count},

@@ -1,6 +1,7 @@
 """Shows an operator the cluster's members, and has the operations that change them.
 
-Any node carries a change out (core/cluster/changes.py), and answers when it has happened. The shards follow it by themselves.
+Any node carries a change out (core/cluster/changes.py), and answers when it has happened. The shards follow it by
+themselves.
 """
 
 from __future__ import annotations
@@ -13,31 +14,33 @@ import msgspec
 from riverbus.core.cluster.changes import Edit
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.engine import Engine
-from riverbus.core.model.membership import Roster, Row, life_of, name_of, node_of
+from riverbus.core.model.membership import Member, Membership, incarnation_of, name_of, node_of
 from riverbus.limits import NODES_MAX
-from riverbus.runtime.admin.answers import Member, Membership, RefusedNode
+from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode
 
 Given = Mapping[str, Any]
 
 
-def members_of(engine: Engine, trouble_with: Callable[[int], str]) -> Membership:
+def members_of(engine: Engine, trouble_with: Callable[[int], str]) -> MembersAnswer:
     """The cluster's members, as this node knows them.
 
     `trouble_with` says why a peer has no link. A node that was removed misses nobody: the others leave it.
     """
-    roster, shards, is_removed = engine.members.roster, engine.shards, engine.regrouping.is_removed
+    membership, shards, is_removed = engine.members.membership, engine.shards, engine.regrouping.is_removed
     done = sum(engine.regrouping.is_as_wanted(shard) for shard in shards)
-    rows = [row for row in roster.rows if row.wish != "gone" or row.peer in engine.regrouping.departing]
+    listed = [
+        member for member in membership.listed if member.role != "gone" or member.peer in engine.regrouping.departing
+    ]
     return {
-        "version": roster.version,
+        "version": membership.version,
         "shards": len(shards),
         "shards_done": done,
         "refused": engine.regrouping.refused,
         "is_removed": is_removed,
         "lacks": [] if is_removed else lacking(engine),
         "members": [
-            _row_of(engine, row, "" if is_removed else trouble_with(row.peer))
-            for row in sorted(rows, key=lambda row: (node_of(row.peer), life_of(row.peer)))
+            _member_of(engine, member, "" if is_removed else trouble_with(member.peer))
+            for member in sorted(listed, key=lambda member: (node_of(member.peer), incarnation_of(member.peer)))
         ],
     }
 
@@ -48,23 +51,23 @@ def lacking(engine: Engine) -> list[str]:
     return [name_of(peer) for peer in missing_majority(replicas, engine.members, engine.links)]
 
 
-def _row_of(engine: Engine, row: Row, trouble: str) -> Member:
-    peer, replicas = row.peer, [shard.replica for shard in engine.shards]
+def _member_of(engine: Engine, member: Member, trouble: str) -> MemberAnswer:
+    peer, replicas = member.peer, [shard.replica for shard in engine.shards]
     votes = sum(any(peer in half for half in replica.electorate.halves) for replica in replicas)
     return {
         "node": node_of(peer),
         "name": name_of(peer),
-        "wants": row.wish if row.incarnation or row.wish == "gone" else "invited",
+        "wants": member.role if member.incarnation or member.role == "gone" else "invited",
         "votes_in": votes,
         "learns_in": sum(peer in replica.electorate.learners for replica in replicas),
         "leads": [replica.shard for replica in replicas if replica.leader == peer],
-        "is_to_lead": [shard for shard, pinned in sorted(engine.members.roster.pins.items()) if pinned == peer],
+        "is_to_lead": [shard for shard, pinned in sorted(engine.members.membership.pins.items()) if pinned == peer],
         "is_linked": peer == engine.members.node or engine.links.is_up(peer),
-        "is_drained": row.is_drained,
-        "is_away": peer in engine.members.roster.away,
-        "address": row.address,
-        "client_address": row.client_address,
-        "release": row.release,
+        "is_drained": member.is_drained,
+        "is_away": peer in engine.members.membership.away,
+        "address": member.address,
+        "client_address": member.client_address,
+        "release": member.release,
         "trouble": trouble,
     }
 
@@ -76,11 +79,12 @@ class Seen(msgspec.Struct, frozen=True):
     trouble: str = ""  # its own trouble
 
 
-def with_seen(members: Membership, told: Mapping[str, Any]) -> Membership:
+def with_seen(members: MembersAnswer, told: Mapping[str, Any]) -> MembersAnswer:
     """The members, with who knocks and is not let in, and with the troubles that the nodes in reach tell."""
     seen = {name: msgspec.json.decode(answer, type=Seen) for name, answer in told["nodes"].items()}
-    rows: list[Member] = [
-        {**row, "trouble": seen[row["name"]].trouble} if row["name"] in seen else row for row in members["members"]
+    listed: list[MemberAnswer] = [
+        {**member, "trouble": seen[member["name"]].trouble} if member["name"] in seen else member
+        for member in members["members"]
     ]
     visitors = [visitor for each in seen.values() for visitor in each.visitors]
     found = {}
@@ -90,42 +94,43 @@ def with_seen(members: Membership, told: Mapping[str, Any]) -> Membership:
             found[node, host] = RefusedNode(node=node, host=host, reason=visitor["reason"])
     return {
         **members,
-        "members": rows,
+        "members": listed,
         "visitors": [found[key] for key in sorted(found)],
         "trouble": no_majority(members) or "",
     }
 
 
-def being_replaced(members: Membership) -> set[int]:
+def being_replaced(members: MembersAnswer) -> set[int]:
     """The nodes that are in reach with a new disk, while their old one has not left all shards yet."""
-    rows = members["members"]
-    there = {row["node"] for row in rows if row["wants"] != "gone" and row["is_linked"]}
-    return {row["node"] for row in rows if row["wants"] == "gone"} & there
+    listed = members["members"]
+    there = {member["node"] for member in listed if member["wants"] != "gone" and member["is_linked"]}
+    return {member["node"] for member in listed if member["wants"] == "gone"} & there
 
 
-def obstacle_of(members: Membership, given: Given) -> str | None:
+def obstacle_of(members: MembersAnswer, given: Given) -> str | None:
     """Why a change that `edit_of` knows can't be made in this cluster now. `members`: as the asked node sees them."""
     if given.get("change") == "replace":
-        for row in members["members"]:
-            if row["node"] in given["nodes"] and row["is_linked"]:
-                if row["name"] != str(row["node"]):
+        for member in members["members"]:
+            if member["node"] in given["nodes"] and member["is_linked"]:
+                if member["name"] != str(member["node"]):
                     return (
-                        f"node {row['node']} is in reach with a new disk, {row['name']}: nothing is left to replace. "
+                        f"node {member['node']} is in reach with a new disk, {member['name']}: "
+                        "nothing is left to replace. "
                         "To replace that disk too, stop the node first"
                     )
-                return f"node {row['node']} is in reach, so its disk is not lost: stop the node first"
+                return f"node {member['node']} is in reach, so its disk is not lost: stop the node first"
     if given.get("change") in ("remove", "demote"):
-        voters = [row for row in members["members"] if row["wants"] == "voter"]
-        left = [row for row in voters if row["node"] not in given["nodes"]]
-        missing = [row["name"] for row in left if not row["is_linked"]]
+        voters = [member for member in members["members"] if member["wants"] == "voter"]
+        left = [member for member in voters if member["node"] not in given["nodes"]]
+        missing = [member["name"] for member in left if not member["is_linked"]]
         if len(left) < len(voters) and missing and 2 * len(missing) >= len(left):
             nodes = ", ".join(missing)
             return f"the rest would be no majority, as node {nodes} is out of reach: start it again or remove it first"
     if given.get("change") == "drain" and not given.get("end"):
-        voters = [row for row in members["members"] if row["wants"] == "voter"]
-        able = [row["node"] for row in voters if not row["is_drained"]]
+        voters = [member for member in members["members"] if member["wants"] == "voter"]
+        able = [member["node"] for member in voters if not member["is_drained"]]
         if able and set(able) <= set(given["nodes"]):
-            ends = (f"run `riverbus drain {row['node']} --end` first" for row in voters if row["is_drained"])
+            ends = (f"run `riverbus drain {member['node']} --end` first" for member in voters if member["is_drained"])
             cure = next(ends, "add another node first, or promote a learner")
             return f"node {able[-1]} is the last one that may lead: {cure}"
     if int(given.get("shard", 0)) >= members["shards"]:
@@ -134,7 +139,7 @@ def obstacle_of(members: Membership, given: Given) -> str | None:
     return None
 
 
-def no_majority(members: Membership) -> str | None:
+def no_majority(members: MembersAnswer) -> str | None:
     """Why no change is possible, if too many voters are out of the asked node's reach."""
     if not members["lacks"]:
         return None
@@ -156,7 +161,7 @@ def edit_of(given: Given) -> Edit:
     return _CHANGES[change](given)
 
 
-def _each(edit: Callable[[Roster, int, Given], Roster]) -> Callable[[Given], Edit]:
+def _each(edit: Callable[[Membership, int, Given], Membership]) -> Callable[[Given], Edit]:
     """The change is made for all nodes that are named, or for none."""
 
     def edit_of_all(given: Given) -> Edit:
@@ -164,10 +169,10 @@ def _each(edit: Callable[[Roster, int, Given], Roster]) -> Callable[[Given], Edi
         if not isinstance(nodes, list) or not 0 < len(nodes) <= NODES_MAX or not all(map(is_number, nodes)):
             raise ValueError('name the nodes: {"nodes": [4, 5]}')
 
-        def edit_all(roster: Roster) -> Roster:
+        def edit_all(membership: Membership) -> Membership:
             for node in nodes:
-                roster = edit(roster, node, given)
-            return roster
+                membership = edit(membership, node, given)
+            return membership
 
         return edit_all
 
@@ -178,7 +183,7 @@ def _lead(given: Given) -> Edit:
     shard, node = str(given.get("shard")), given.get("node")
     if not shard.isdecimal() or not (node is None or is_number(node)):
         raise ValueError('name the node that is to lead: {"node": 3}, or null for the one that is preferred')
-    return lambda roster: roster.pin(int(shard), node)
+    return lambda membership: membership.pin(int(shard), node)
 
 
 def is_number(value: object) -> bool:
@@ -186,11 +191,13 @@ def is_number(value: object) -> bool:
 
 
 _CHANGES: Mapping[str, Callable[[Given], Edit]] = {
-    "add": _each(lambda roster, node, given: roster.invite(node, "learner" if given.get("learner") else "voter")),
-    "remove": _each(lambda roster, node, _: roster.remove(node)),
-    "replace": _each(lambda roster, node, _: roster.replace(node)),
-    "promote": _each(lambda roster, node, _: roster.turn(node, "voter")),
-    "demote": _each(lambda roster, node, _: roster.turn(node, "learner")),
-    "drain": _each(lambda roster, node, given: roster.drain(node, is_drained=not given.get("end"))),
+    "add": _each(
+        lambda membership, node, given: membership.invite(node, "learner" if given.get("learner") else "voter")
+    ),
+    "remove": _each(lambda membership, node, _: membership.remove(node)),
+    "replace": _each(lambda membership, node, _: membership.replace(node)),
+    "promote": _each(lambda membership, node, _: membership.turn(node, "voter")),
+    "demote": _each(lambda membership, node, _: membership.turn(node, "learner")),
+    "drain": _each(lambda membership, node, given: membership.drain(node, is_drained=not given.get("end"))),
     "lead": _lead,
 }

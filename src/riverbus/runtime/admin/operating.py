@@ -22,13 +22,13 @@ from riverbus.core.delivery.reports import name_of_text
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.membership import Refusal as Refused
 from riverbus.core.observe.explain.following import Answers, counts_of
-from riverbus.core.observe.explain.timeline import life_of
+from riverbus.core.observe.explain.timeline import incarnation_of
 from riverbus.core.observe.health import alarming
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted, OutcomeUnknown
-from riverbus.runtime.admin.answers import Membership, Reload, Upgrade
+from riverbus.runtime.admin.answers import MembersAnswer, Reload, Upgrade
 from riverbus.runtime.admin.checkup import examined
-from riverbus.runtime.admin.guards import Door
+from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.reload import Reloaded
@@ -60,7 +60,7 @@ class Operated(Protocol):
 
     def warnings(self) -> dict[str, str]: ...
 
-    def members(self) -> Membership: ...
+    def members(self) -> MembersAnswer: ...
 
     async def change_members(self, edit: Edit) -> None:
         """Returns when it has happened. Raises core.roster.Refusal, BusError."""
@@ -72,7 +72,7 @@ class Operated(Protocol):
         """What the members in reach say about themselves, by peer."""
         ...
 
-    async def about(self, topic: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
+    async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
         """Asks all nodes about a topic, or only this one: see core/delivery/reports.py. Raises ValueError, BusError."""
         ...
 
@@ -154,7 +154,7 @@ async def _finalize(node: Operated, given: Given) -> object:
     without = given.get("without", [])
     if not isinstance(without, list) or not all(map(is_number, without)):
         raise Refusal('name the nodes that are down: {"without": [3]}', status=400)
-    await _change(node, lambda roster: roster.finalize(node.facts(), without))
+    await _change(node, lambda membership: membership.finalize(node.facts(), without))
     return node.upgrade()
 
 
@@ -169,7 +169,7 @@ async def _backup(node: Operated, given: Given) -> object:
 def told(
     method: str,
     path: str,
-    topic: str,
+    report_name: str,
     needs_operator: bool = True,
     join: Callable[[list[Any], Mapping[str, str]], object] | None = None,
     is_alone: bool = False,
@@ -185,7 +185,7 @@ def told(
     async def carry_out(node: Operated, given: Given) -> object:
         asked = {name: str(value) for name, value in given.items()}
         try:
-            found: Any = await node.about(topic, asked, is_alone)
+            found: Any = await node.about(report_name, asked, is_alone)
             if join is None:
                 return found
             return join([msgspec.json.decode(each) for each in found["nodes"].values()], asked)
@@ -238,7 +238,7 @@ async def _explain(node: Operated, given: Given) -> object:
     try:
         found = await node.about("explain", asked)
         if "id" in asked:
-            return life_of(asked["channel"], asked["id"], found)
+            return incarnation_of(asked["channel"], asked["id"], found)
         if "subscriber" not in asked:
             return found
         answers = Answers(found)
@@ -284,7 +284,7 @@ OPERATIONS = (
 )
 
 
-async def answer(operation: Operation, node: Operated, request: Request, door: Door) -> Response:
+async def answer(operation: Operation, node: Operated, request: Request, guard: Guard) -> Response:
     """Carry out an operation that this client may ask for."""
     given: Given = {}
     try:
@@ -297,9 +297,9 @@ async def answer(operation: Operation, node: Operated, request: Request, door: D
     except (Refusal, BusError) as error:
         refusal = error if isinstance(error, Refusal) else Refusal(str(error), status=503)
         _tell(operation, request, given, refused=str(refusal))
-        return _json(door.shown(request, {"reasons": refusal.reasons}), refusal.status)
+        return _json(guard.shown(request, {"reasons": refusal.reasons}), refusal.status)
     _tell(operation, request, given)
-    return result if isinstance(result, Response) else _json(door.shown(request, result))
+    return result if isinstance(result, Response) else _json(guard.shown(request, result))
 
 
 def _json(value: object, status: int = 200) -> Response:

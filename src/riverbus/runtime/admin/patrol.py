@@ -13,7 +13,7 @@ from functools import partial
 import msgspec
 
 from riverbus.console.signs import CHANGE, REPLICAS, UPGRADE
-from riverbus.core.delivery.reports import Told
+from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.engine import Engine
 from riverbus.core.model.membership import name_of, node_of
 
@@ -42,13 +42,13 @@ class Patrol:
         self._stage: object = None  # of a change of members
         self._best: dict[int, tuple[int, int]] = {}  # by peer: the bytes it has fetched, and its least lag since then
 
-    def look(self, engine: Engine) -> None:
+    def poll(self, engine: Engine) -> None:
         """Call it once a second, within a turn."""
         if self._time() - self._asked_at >= EVERY_S:
             self._asked_at = self._time()
             engine.registry.ask_all("replicas", {}, partial(self.judge, engine))
 
-    def judge(self, engine: Engine, told: Sequence[Told]) -> None:
+    def judge(self, engine: Engine, told: Sequence[NodeReport]) -> None:
         answers = {}
         for each in told:
             with suppress(msgspec.DecodeError):  # a node of another release
@@ -68,10 +68,14 @@ class Patrol:
         return self._best != before
 
     def _stalled(self, engine: Engine) -> dict[str, str]:
-        roster = engine.members.roster
-        invited = [str(node_of(row.peer)) for row in roster.rows if row.wish != "gone" and not row.incarnation]
+        membership = engine.members.membership
+        invited = [
+            str(node_of(member.peer))
+            for member in membership.listed
+            if member.role != "gone" and not member.incarnation
+        ]
         is_done = not invited and all(map(engine.regrouping.is_as_wanted, engine.shards))
-        stage = is_done, invited, roster.wishes, [shard.replica.electorate for shard in engine.shards]
+        stage = is_done, invited, membership.roles, [shard.replica.electorate for shard in engine.shards]
         if is_done or stage != self._stage:
             self._stage, self._moved_at = stage, self._time()
             self._best.clear()
@@ -85,8 +89,8 @@ class Patrol:
         return {CHANGE: f"a change of members has made no progress for 10 minutes: {cure}"}
 
     def _unfinished(self, engine: Engine) -> dict[str, str]:
-        roster, facts = engine.members.roster, engine.upkeep.agreement.facts
-        if any(facts.get(row.peer, row).levels.high <= roster.level for row in roster.members):
+        membership, facts = engine.members.membership, engine.maintenance.agreement.facts
+        if any(facts.get(member.peer, member).levels.high <= membership.level for member in membership.members):
             self._old_at = self._time()
         if self._time() - self._old_at < UNFINISHED_S:
             return {}

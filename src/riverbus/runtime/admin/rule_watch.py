@@ -15,10 +15,10 @@ class RuleWatch:
     def __init__(self) -> None:
         self._missed: dict[bytes, float] = {}  # the channel that is warned of, and when it last got a message
 
-    def look(self, engine: Engine, config: Config) -> None:
+    def poll(self, engine: Engine, config: Config) -> None:
         """Call it once a second. It stays with one channel for as long as it can, so that the log has it once."""
         now, warnings = engine.time(), engine.registry.front_warnings
-        apps = [app for app in engine.edge.apps.values() if app.prefix]
+        apps = [app for app in engine.pusher.apps.values() if app.prefix]
         warnings.pop(APP_RULE, None)
         if not apps or not (config.channel or engine.view.rules[0].commanded):
             return

@@ -30,7 +30,7 @@ from riverbus.console import pages
 from riverbus.core.model.status import BasicStatus, Status
 from riverbus.core.observe.health import alarming
 from riverbus.messages import BusError
-from riverbus.runtime.admin.guards import EVERYBODY_READS, Door
+from riverbus.runtime.admin.guards import EVERYBODY_READS, Guard
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, bind_in
 from riverbus.runtime.admin.operating import OPERATIONS, Operated, Operation, answer
 from riverbus.runtime.asgi import asgi_server, exempt_from_eviction
@@ -60,10 +60,10 @@ class StatusSource(Checked, Operated, Protocol):
     """The node, as the admin server sees it."""
 
 
-def _route(path: str, answer: Callable[[Request], Response], door: Door, prepare: Prepare | None = None) -> Route:
+def _route(path: str, answer: Callable[[Request], Response], guard: Guard, prepare: Prepare | None = None) -> Route:
     # It is async because starlette would run a plain function in another thread than the engine.
     async def endpoint(request: Request) -> Response:
-        if path not in FOR_ALL and (refusal := door.refusal(request, False)) is not None:
+        if path not in FOR_ALL and (refusal := guard.refusal(request, False)) is not None:
             return refusal
         if prepare is not None:
             await prepare()
@@ -73,48 +73,48 @@ def _route(path: str, answer: Callable[[Request], Response], door: Door, prepare
 
 
 def _monitoring(
-    source: Checked, render_metrics: Callable[[], bytes], door: Door, refresh: Prepare | None = None
+    source: Checked, render_metrics: Callable[[], bytes], guard: Guard, refresh: Prepare | None = None
 ) -> list[Route]:
     def livez(request: Request) -> Response:
         return JSONResponse({"live": True})
 
     def readyz(request: Request) -> Response:
-        reasons, may_read = source.unready(), door.may_read(request)
-        found = door.shown(request, {"reasons": reasons, "warnings": source.warnings() if may_read else {}})
+        reasons, may_read = source.unready(), guard.may_read(request)
+        found = guard.shown(request, {"reasons": reasons, "warnings": source.warnings() if may_read else {}})
         answer: dict[str, object] = {"ready": not reasons, "reasons": found["reasons"]}
         if may_read:
             answer["warnings"] = alarming(found["warnings"])
         return JSONResponse(answer, 503 if reasons else 200)
 
     def status(request: Request) -> Response:
-        return Response(msgspec.json.encode(door.shown(request, source.status())), media_type="application/json")
+        return Response(msgspec.json.encode(guard.shown(request, source.status())), media_type="application/json")
 
     def metrics(request: Request) -> Response:
         return Response(render_metrics(), media_type=CONTENT_TYPE_LATEST)
 
-    checks = [_route("/livez", livez, door), _route("/readyz", readyz, door)]
-    return [*checks, _route("/status", status, door, refresh), _route("/metrics", metrics, door, refresh)]
+    checks = [_route("/livez", livez, guard), _route("/readyz", readyz, guard)]
+    return [*checks, _route("/status", status, guard, refresh), _route("/metrics", metrics, guard, refresh)]
 
 
-def application(source: StatusSource, render_metrics: Callable[[], bytes], door: Door) -> Starlette:
+def application(source: StatusSource, render_metrics: Callable[[], bytes], guard: Guard) -> Starlette:
     async def refresh() -> None:
         if isinstance(status := source.status(), Status) and status.gateways.workers:
             with suppress(BusError):  # the node stops
                 await source.about("refresh", {}, is_alone=True)
 
     def rights(request: Request) -> Response:
-        return JSONResponse(door.rights(request), headers={"cache-control": "no-store"})
+        return JSONResponse(guard.rights(request), headers={"cache-control": "no-store"})
 
     def operation_route(operation: Operation) -> Route:
         async def endpoint(request: Request) -> Response:
-            if door.may_operate(request):
+            if guard.may_operate(request):
                 exempt_from_eviction(request.scope)  # a backup may take minutes
-            return door.refusal(request, operation.needs_operator) or await answer(operation, source, request, door)
+            return guard.refusal(request, operation.needs_operator) or await answer(operation, source, request, guard)
 
         return Route(operation.path, endpoint, methods=[operation.method])
 
-    routes = _monitoring(source, render_metrics, door, refresh)
-    routes += [*map(operation_route, OPERATIONS), _route("/api/rights", rights, door)]
+    routes = _monitoring(source, render_metrics, guard, refresh)
+    routes += [*map(operation_route, OPERATIONS), _route("/api/rights", rights, guard)]
     return _served(routes, pages.routes())
 
 
@@ -176,12 +176,14 @@ class _Server:
 class AdminServer(_Server):
     """Serves `application`. The node starts and closes it."""
 
-    def __init__(self, source: StatusSource, render_metrics: Callable[[], bytes], door: Door = EVERYBODY_READS) -> None:
-        super().__init__(application(source, render_metrics, door))
+    def __init__(
+        self, source: StatusSource, render_metrics: Callable[[], bytes], guard: Guard = EVERYBODY_READS
+    ) -> None:
+        super().__init__(application(source, render_metrics, guard))
 
 
 class EdgeAdminServer(_Server):
     """An edge has only health checks, /status and /metrics. All else about it is told by its home."""
 
-    def __init__(self, source: Checked, render_metrics: Callable[[], bytes], door: Door = EVERYBODY_READS) -> None:
-        super().__init__(_served(_monitoring(source, render_metrics, door)))
+    def __init__(self, source: Checked, render_metrics: Callable[[], bytes], guard: Guard = EVERYBODY_READS) -> None:
+        super().__init__(_served(_monitoring(source, render_metrics, guard)))

@@ -8,13 +8,13 @@ from riverbus.runtime.admin.answers import Upgrade
 
 
 def upgrade_of(engine: Engine) -> Upgrade:
-    roster, facts = engine.members.roster, engine.upkeep.agreement.facts
+    membership, facts = engine.members.membership, engine.maintenance.agreement.facts
     newest = max(each.levels.high for each in facts.values())
-    shards_done = sum(shard.replica.machine.level >= roster.level for shard in engine.shards)
-    obstacles = roster.obstacles(newest, facts) if newest > roster.level else []
+    shards_done = sum(shard.replica.machine.level >= membership.level for shard in engine.shards)
+    obstacles = membership.obstacles(newest, facts) if newest > membership.level else []
     if obstacles:
         todo = f"level {newest} has to wait: {'; '.join(obstacles)}"
-    elif newest > roster.level:
+    elif newest > membership.level:
         todo = (
             f"all nodes can work at level {newest}: `riverbus upgrade finalize` puts it in force. Until then each node "
             "can go back to the release before"
@@ -24,7 +24,7 @@ def upgrade_of(engine: Engine) -> Upgrade:
     else:
         todo = "nothing: no upgrade is under way"
     return {
-        "level": roster.level,
+        "level": membership.level,
         "newest": newest,
         "shards": len(engine.shards),
         "shards_done": shards_done,
@@ -32,11 +32,11 @@ def upgrade_of(engine: Engine) -> Upgrade:
         "next": todo,
         "members": [
             {
-                "name": name_of(row.peer),
-                "release": facts.get(row.peer, row).release,
-                "levels": facts.get(row.peer, row).levels,
-                "is_linked": row.peer in facts,
+                "name": name_of(member.peer),
+                "release": facts.get(member.peer, member).release,
+                "levels": facts.get(member.peer, member).levels,
+                "is_linked": member.peer in facts,
             }
-            for row in roster.members
+            for member in membership.members
         ],
     }

@@ -33,7 +33,7 @@ GIVEN_UP = {
     counters.MEMORY_UNCONFIRMED: "messages of durability memory were answered, and not seen on disk in time",
     counters.HOME_LOST: "clients were disconnected: they had a command or state at a home that was lost",
     counters.API_UNSIGNED: "a backend's request was refused: its signature is wrong, or too old",
-    counters.PAGES_FULL: "pages were sent away: their app, or this node, has as many as it may",
+    counters.WEB_FULL: "pages were sent away: their app, or this node, has as many as it may",
     counters.EVENTS_FAST: "a backend's events were refused: its app has published too many in a second",
     counters.HOOK_REFUSED: "webhooks were dropped: they were not taken in time, or too many waited",
     counters.API_CROWDED: "a backend's connection was closed to make room for others",
@@ -52,7 +52,7 @@ class Watch:
         self._refused_total = 0
         self._has_forgotten = False
 
-    def look(self, status: Status, now: float, denials: DenialLog, last_dropped: Mapping[str, str]) -> None:
+    def poll(self, status: Status, now: float, denials: DenialLog, last_dropped: Mapping[str, str]) -> None:
         """`denials` and `last_dropped` name clients, which the status does not."""
         before, self._before = self._before, status
         if status.disk_full and not before.disk_full:

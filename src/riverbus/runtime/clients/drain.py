@@ -17,7 +17,7 @@ from riverbus.runtime.clients.server import LAST_READ_S, ClientConnection, Clien
 from riverbus.runtime.config.units import Address
 
 NOTICE_S = 2.0  # for clients that change over by themselves, and for load balancers, which see that /readyz says so
-TELL_S = 0.5  # for clients that come meanwhile, perhaps again and again, as a load balancer sends them here
+REPEAT_S = 0.5  # for clients that come meanwhile, perhaps again and again, as a load balancer sends them here
 MOVED_S = 15  # for so long such a client prefers the other node's address
 SLICES = 10  # one each LAST_READ_S
 SLICE_MIN = 16
@@ -37,7 +37,7 @@ async def send_away(clients: ClientServer, others: Callable[[], Sequence[Address
         clients.turn.enter()
         for connection in clients.connections:
             _tell(connection, places)
-        if await clients.wait_empty(min(left_s, TELL_S)):
+        if await clients.wait_empty(min(left_s, REPEAT_S)):
             break
     clients.refuse_all()
     staying, leaving = list(clients.connections), list[ClientConnection]()

@@ -37,7 +37,7 @@ class SentinelPort:
         self.clients.flush()
 
     async def close(self) -> None:
-        self.registry.look()  # a quick drain ends before the next tick
+        self.registry.poll()  # a quick drain ends before the next tick
         await self.clients.close()
         self._accounts.close()
 

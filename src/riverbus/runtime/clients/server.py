@@ -119,9 +119,9 @@ class ClientConnection(ClientSocket):
         if self.is_ending and commands:
             session.let_go()
         self._fresh_bytes += size
-        if self._fresh_bytes >= limits.HOLDINGS_SMALL_BYTES:
+        if self._fresh_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
             self._fresh_bytes = 0
-            session.registry.holdings.weigh(session)
+            session.registry.client_memory.weigh(session)
         if protocol.has_more or not session.wants_read:
             self.transport.pause_reading()
             clients.on_read_paused(self)
@@ -246,11 +246,13 @@ class ClientConnection(ClientSocket):
     def on_unsent(self, size: int) -> None:
         """The client reads slowly. If memory is short, give it a smaller buffer, so that it uses its cursor earlier."""
         session = self.session
-        if session is None or size < limits.HOLDINGS_SMALL_BYTES:
+        if session is None or size < limits.CLIENT_MEMORY_SMALL_BYTES:
             return
-        session.registry.holdings.weigh(session)
+        session.registry.client_memory.weigh(session)
         if session.is_held_back:
-            self.transport.set_write_buffer_limits(4 * limits.HOLDINGS_SMALL_BYTES, limits.HOLDINGS_SMALL_BYTES)
+            self.transport.set_write_buffer_limits(
+                4 * limits.CLIENT_MEMORY_SMALL_BYTES, limits.CLIENT_MEMORY_SMALL_BYTES
+            )
 
     def maybe_let_go(self, idle_s: float) -> None:
         """Called again and again when the node stops: end the connection once nothing of its client can be on the way.

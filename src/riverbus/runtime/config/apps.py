@@ -13,10 +13,10 @@ from riverbus.core.pusher.wanted import EVENTS, is_event
 from riverbus.limits import (
     HOOK_BATCH_MAX,
     KIB,
-    PAGE_EVENT_BYTES_MAX,
-    PAGE_EVENTS_PER_SECOND,
-    PAGE_GRACE_S,
-    PAGE_MEMBERS_MAX,
+    WEB_EVENT_BYTES_MAX,
+    WEB_EVENTS_PER_SECOND,
+    WEB_GRACE_S,
+    WEB_MEMBERS_MAX,
 )
 from riverbus.messages.pusher import App, Webhook
 from riverbus.runtime.config.units import Address, parse_bytes, parse_duration
@@ -114,14 +114,14 @@ class AppSection(Section):
     native_clients: bool = Field(default=False, description="with origins, also admit clients that are not browsers")
     client_events: bool = Field(default=True, description="may clients send events to each other?")
     subscription_count: bool = Field(default=False, description="tell clients how many subscribers a channel has")
-    members: int = Field(default=PAGE_MEMBERS_MAX, ge=1, le=10_000, description="users in a presence channel")
-    data: Data = Field(default=PAGE_EVENT_BYTES_MAX, description="of an event")
-    client_events_per_second: int = Field(default=PAGE_EVENTS_PER_SECOND, ge=1, description="of each client")
+    members: int = Field(default=WEB_MEMBERS_MAX, ge=1, le=10_000, description="users in a presence channel")
+    data: Data = Field(default=WEB_EVENT_BYTES_MAX, description="of an event")
+    client_events_per_second: int = Field(default=WEB_EVENTS_PER_SECOND, ge=1, description="of each client")
     connections: int = Field(default=0, ge=0, description="at each node; 0: no limit")
     connections_per_second: int = Field(default=0, ge=0, description="new ones from one address, at each node")
     events_per_second: int = Field(default=0, ge=0, description="that backends may publish, at each node")
     grace: Grace = Field(
-        default=int(PAGE_GRACE_S * 1000),
+        default=int(WEB_GRACE_S * 1000),
         description="a user whose last connection is gone stays so long: it may reload",
     )
     webhooks: Annotated[tuple[WebhookSection, ...], BeforeValidator(_webhooks)] = Field(default=(), max_length=16)
@@ -142,8 +142,8 @@ class AppSection(Section):
             members_max=self.members,
             data_max=self.data,
             client_events_per_second=self.client_events_per_second,
-            pages_max=self.connections,
-            pages_per_second=self.connections_per_second,
+            web_clients_max=self.connections,
+            web_clients_per_second=self.connections_per_second,
             events_per_second=self.events_per_second,
             grace_s=self.grace / 1000,
             webhooks=tuple([section.webhook() for section in self.webhooks]),

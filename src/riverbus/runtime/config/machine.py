@@ -42,10 +42,10 @@ def _processes_bytes(config: Config) -> int:
 
 
 def client_memory_of(config: Config) -> int:
-    """limits.client_memory. If that is 0, a quarter of the memory, but at most HOLDINGS_BYTES_DEFAULT."""
+    """limits.client_memory. If that is 0, a quarter of the memory, but at most CLIENT_MEMORY_BYTES_DEFAULT."""
     if config.limits.client_memory:
         return config.limits.client_memory
-    return max(limits.HOLDINGS_BYTES_MIN, min(limits.HOLDINGS_BYTES_DEFAULT, memory_bytes() // 4))
+    return max(limits.CLIENT_MEMORY_BYTES_MIN, min(limits.CLIENT_MEMORY_BYTES_DEFAULT, memory_bytes() // 4))
 
 
 def cache_of(config: Config) -> int:
@@ -101,7 +101,7 @@ class Sleep:
     def __init__(self) -> None:
         self._seen_s = suspended_s()
 
-    def look(self) -> float:
+    def poll(self) -> float:
         """For how many seconds the machine was suspended since the last call."""
         slept_s = suspended_s() - self._seen_s
         if slept_s <= _SUSPENDED_S_MIN:

@@ -5,9 +5,9 @@ all others and no member knows a cluster. It writes down the incarnations of all
 is a hash of them. The others copy its record if their own incarnation is in it. So there can't be two records, even
 after a crash. Raft runs only after that, and the record is durable before any other node learns it.
 
-A node may also join later (`join`). What a node knows of the members (core/model/membership.py) is written down, too. While
-there is no roster, the file is of the first format, so that an older release can start again. Only one process at a
-time can use a directory (flock).
+A node may also join later (`join`). What a node knows of the members (core/model/membership.py) is written down, too.
+While there is no roster, the file is of the first format, so that an older release can start again. Only one process at
+a time can use a directory (flock).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from riverbus.core.model.membership import Roster, fault_of, founded, from_bytes, life_of, peer_of, to_bytes
+from riverbus.core.model.membership import Membership, fault_of, founded, from_bytes, incarnation_of, peer_of, to_bytes
 from riverbus.limits import NODES_MAX, SHARDS_DEFAULT, SHARDS_MAX
 from riverbus.runtime.disk.file_thread import FileThread
 from riverbus.runtime.disk.files import FULL, make_directory, naming, write_durably
@@ -64,7 +64,7 @@ class _FirstFile(msgspec.Struct, forbid_unknown_fields=True):
     check: str
 
 
-class _File(msgspec.Struct, forbid_unknown_fields=True):
+class _File(msgspec.Struct, forbid_unknown_fields=True, rename={"membership": "roster", "is_caught_up": "is_seated"}):
     """`founders` is empty until the node knows its cluster."""
 
     format: int
@@ -74,8 +74,8 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
     incarnation: str
     shards: int
     founders: dict[int, str]
-    roster: bytes
-    is_seated: bool
+    membership: bytes
+    is_caught_up: bool
     check: str
 
 
@@ -88,8 +88,8 @@ def cluster_id_of(incarnations: Mapping[int, str]) -> str:
 class Identity:
     """An open data directory. `incarnations` has all founders, and is empty until the cluster is founded.
 
-    `members` are the configured nodes: they found the cluster. `roster` has its members from then on.
-    `is_seated`: the log and the snapshots have all shards. If one is missing later, it was lost.
+    `members` are the configured nodes: they found the cluster. `membership` has its members from then on.
+    `is_caught_up`: the log and the snapshots have all shards. If one is missing later, it was lost.
 
     Until the node serves, it waits for the file. What changes later is written by a thread, one write after the other:
     a disk may hang, and the event loop must go on.
@@ -104,8 +104,8 @@ class Identity:
         self.cluster_id = ""
         self.incarnations: dict[int, str] = {}
         self.life = 0
-        self.roster: Roster | None = None
-        self.is_seated = True
+        self.membership: Membership | None = None
+        self.is_caught_up = True
         self.is_behind = False  # see `adopt`
         self._has_all_shards = False  # see `seat`
         self.failure: str | None = None  # why the thread's last write failed
@@ -128,7 +128,7 @@ class Identity:
     @property
     def others(self) -> tuple[int, ...]:
         """All peers of this node."""
-        peers = self.members if self.roster is None else tuple(row.peer for row in self.roster.members)
+        peers = self.members if self.membership is None else tuple(member.peer for member in self.membership.members)
         return tuple(peer for peer in peers if peer != self.peer)
 
     def bootstrap(self, incarnations: Mapping[int, str], level: int = 1) -> None:
@@ -143,27 +143,29 @@ class Identity:
             raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
         self._change(self._record(incarnations, founded(incarnations, {}, level)))
 
-    def join(self, roster: Roster, shards: int) -> None:
+    def join(self, membership: Membership, shards: int) -> None:
         """A member has let this node in: write that down. The log must be empty. Raises OSError, IdentityError."""
         assert not self.is_bootstrapped, "a directory belongs to one cluster"
-        row = roster.row_of(self.node_id)
-        if row is None or row.incarnation != self.incarnation:
+        member = membership.member_of(self.node_id)
+        if member is None or member.incarnation != self.incarnation:
             raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
         self.shards = shards
-        self._change(replace(self._record(roster.founders, roster), life=life_of(row.peer), is_seated=False))
+        self._change(
+            replace(self._record(membership.founders, membership), life=incarnation_of(member.peer), is_caught_up=False)
+        )
 
-    def adopt(self, roster: Roster) -> None:
+    def adopt(self, membership: Membership) -> None:
         """The members are these from now on; the file follows. After a crash, the log of shard 0 knows what it lacks.
 
         The list of nodes that are away changes with each restart, and is not written down. If the disk refuses the
         file, `is_behind` says so until this is called again.
         """
-        known, self.roster = self.roster, roster
-        if self.is_behind or known is None or _lasting(known) != _lasting(roster):
+        known, self.membership = self.membership, membership
+        if self.is_behind or known is None or _lasting(known) != _lasting(membership):
             self._write_later()
 
     def seat(self) -> None:
-        """The disk has all shards now. `is_seated` is True once the file says so. `adopt` tries it again, too."""
+        """The disk has all shards now. `is_caught_up` is True once the file says so. `adopt` tries it again, too."""
         if not self._has_all_shards:
             self._has_all_shards = True
             self._write_later()
@@ -182,8 +184,8 @@ class Identity:
         assert bool(self.incarnations) == self.is_bootstrapped
         if self.is_bootstrapped:
             assert self.cluster_id == cluster_id_of(self.incarnations)
-            assert self.roster is not None
-            assert self.roster[self.peer].incarnation == self.incarnation
+            assert self.membership is not None
+            assert self.membership[self.peer].incarnation == self.incarnation
 
     def _change(self, record: _File) -> None:
         """Write the file. The record holds once it is durable."""
@@ -194,7 +196,7 @@ class Identity:
         self.is_behind = False
         if self._thread is None:
             self._thread = FileThread(asyncio.get_running_loop(), "identity writer")
-        record = self._record(self.incarnations, self.roster)
+        record = self._record(self.incarnations, self.membership)
 
         def write() -> str | None:
             try:
@@ -203,14 +205,14 @@ class Identity:
                 return error.strerror or str(error)
             return None
 
-        self._thread.submit_then(write, partial(self._on_written, record.is_seated))
+        self._thread.submit_then(write, partial(self._on_written, record.is_caught_up))
 
-    def _on_written(self, is_seated: bool, failure: str | None) -> None:
+    def _on_written(self, is_caught_up: bool, failure: str | None) -> None:
         self.failure = failure
         self.is_behind = bool(failure)
-        self.is_seated = self.is_seated or (is_seated and not failure)
+        self.is_caught_up = self.is_caught_up or (is_caught_up and not failure)
 
-    def _record(self, founders: Mapping[int, str], roster: Roster | None) -> _File:
+    def _record(self, founders: Mapping[int, str], membership: Membership | None) -> _File:
         return _File(
             format=_FORMAT,
             cluster_id=cluster_id_of(founders) if founders else "",
@@ -219,21 +221,21 @@ class Identity:
             incarnation=self.incarnation,
             shards=self.shards,
             founders=dict(sorted(founders.items())),
-            roster=b"" if roster is None or not roster.version else to_bytes(roster),
-            is_seated=self.is_seated or self._has_all_shards,
+            membership=b"" if membership is None or not membership.version else to_bytes(membership),
+            is_caught_up=self.is_caught_up or self._has_all_shards,
             check="",
         )
 
     def _write(self, record: _File) -> None:
-        written = record if record.roster else _of_first_format(record)
+        written = record if record.membership else _of_first_format(record)
         written.check = _check_of(written)
         write_durably(self.path / FILE_NAME, json.dumps(msgspec.to_builtins(written), indent=2).encode() + b"\n")
 
     def _take(self, record: _File) -> None:
         self.cluster_id, self.incarnations = record.cluster_id, record.founders
-        self.life, self.is_seated = record.life, record.is_seated
+        self.life, self.is_caught_up = record.life, record.is_caught_up
         if record.founders:
-            self.roster = _roster_of(record)
+            self.membership = _membership_of(record)
 
     def _adopt_file(self, record: _File, shards: int | None) -> None:
         if record.node_id != self.node_id:
@@ -247,9 +249,9 @@ class Identity:
             )
         self.incarnation, self.shards = record.incarnation, record.shards
         self._take(record)
-        if self.roster is not None and (fault := fault_of(self.roster)) is not None:
+        if self.membership is not None and (fault := fault_of(self.membership)) is not None:
             raise IdentityError(f"data directory {self.path} can't be used: {fault}")
-        if self.is_bootstrapped and not record.roster and tuple(self.incarnations) != self.members:
+        if self.is_bootstrapped and not record.membership and tuple(self.incarnations) != self.members:
             raise IdentityError(
                 f"data directory {self.path} belongs to a cluster of nodes {_ids(self.incarnations)}, "
                 f"the configuration names {_ids(self.members)}"
@@ -297,7 +299,7 @@ class Known(NamedTuple):
     cluster_id: str
     peer: int
     shards: int
-    roster: Roster
+    membership: Membership
 
 
 def read_identity(path: Path) -> Known:
@@ -307,7 +309,7 @@ def read_identity(path: Path) -> Known:
         raise DamagedIdentity(f"{FILE_NAME} is missing")
     if record is None or not record.founders:
         raise IdentityError(f"{path} is no data directory of a node that belongs to a cluster")
-    return Known(record.cluster_id, peer_of(record.node_id, record.life), record.shards, _roster_of(record))
+    return Known(record.cluster_id, peer_of(record.node_id, record.life), record.shards, _membership_of(record))
 
 
 def _lock(path: Path) -> int:
@@ -347,8 +349,8 @@ def _read(path: Path) -> _File | None:
         kind: type[_FirstFile | _File] = _FirstFile if known.format == 1 else _File
         written = msgspec.json.decode(data, type=kind, strict=False)
         record = _of_today(written) if isinstance(written, _FirstFile) else written
-        if record.roster:
-            from_bytes(record.roster)
+        if record.membership:
+            from_bytes(record.membership)
     except ValueError as error:
         raise DamagedIdentity(f"{file} is damaged: {error}") from None
     if written.check != _check_of(written) or record.cluster_id != (
@@ -358,13 +360,13 @@ def _read(path: Path) -> _File | None:
     return record
 
 
-def _roster_of(record: _File) -> Roster:
-    return from_bytes(record.roster) if record.roster else founded(record.founders, {})
+def _membership_of(record: _File) -> Membership:
+    return from_bytes(record.membership) if record.membership else founded(record.founders, {})
 
 
-def _lasting(roster: Roster) -> tuple[object, ...]:
+def _lasting(membership: Membership) -> tuple[object, ...]:
     """The parts of a roster that a stopped node has to know."""
-    return roster.rows, roster.founders, roster.level
+    return membership.listed, membership.founders, membership.level
 
 
 def _of_today(first: _FirstFile) -> _File:
@@ -377,8 +379,8 @@ def _of_today(first: _FirstFile) -> _File:
         incarnation=first.incarnation,
         shards=first.shards,
         founders=dict(sorted(founders.items())),
-        roster=b"",
-        is_seated=True,
+        membership=b"",
+        is_caught_up=True,
         check="",
     )
 

@@ -38,7 +38,7 @@ def open_log(data: Path, identity: Identity, shards: int) -> Log:
         log.sync()
         return log
     lost = [shard for shard in range(shards) if not Raft.is_bootstrapped(log, shard)]
-    if lost and identity.is_seated:
+    if lost and identity.is_caught_up:
         log.close()
         raise IdentityError(
             f"{path} holds nothing of shards {lost}, though this node has taken part in its cluster: its log is lost. "

@@ -33,7 +33,7 @@ from riverbus.runtime.disk.storage import FOLDER, open_volume
 _WORK_NAME = "restoring"
 
 
-class Row(NamedTuple):
+class Member(NamedTuple):
     """The contents of one shard in a backup."""
 
     shard: int
@@ -44,25 +44,25 @@ class Row(NamedTuple):
     newest: str  # the highest id of a message
 
 
-def row_of(section: Section, machine: StateMachine, newest_on_disk: MessageId = ID_MIN) -> Row:
+def member_of(section: Section, machine: StateMachine, newest_on_disk: MessageId = ID_MIN) -> Member:
     in_memory = (name for partition in machine.keyspace.store.partitions for name in partition)
     newest = max(newest_on_disk, max(map(machine.last_id, in_memory), default=ID_MIN))
     counts = machine.channel_count, machine.retained_messages, machine.key_count
-    return Row(section.shard, section.index, *counts, str(newest))
+    return Member(section.shard, section.index, *counts, str(newest))
 
 
-def verify(reader: BackupReader) -> list[Row]:
+def verify(reader: BackupReader) -> list[Member]:
     """Needs no disk, and no memory for history on disk. Raises BadBackup, OSError."""
-    rows = []
+    listed = []
     for section, slices in reader.sections():
         machine, newest = read_shard(section, slices, reader.trees())
-        rows.append(row_of(section, machine, newest))
+        listed.append(member_of(section, machine, newest))
         while machine.release_some():
             pass
-    return rows
+    return listed
 
 
-def restore(file: Readable, data: Path, node: int) -> tuple[Header, list[Row]]:
+def restore(file: Readable, data: Path, node: int) -> tuple[Header, list[Member]]:
     """`data` must be empty, or not exist. Raises BadBackup, OSError, IdentityError, LogError."""
     reader = BackupReader(file)
     is_new = not data.exists()
@@ -75,14 +75,14 @@ def restore(file: Readable, data: Path, node: int) -> tuple[Header, list[Row]]:
         with naming_full_disk(data):
             _check_room(data, reader.header.disk_bytes or 0)
             (work / "log").mkdir(DIRECTORY_MODE)
-            rows = asyncio.run(_fill(reader, work, node))
+            listed = asyncio.run(_fill(reader, work, node))
             _move(work, data)
     except BaseException:
         shutil.rmtree(work, ignore_errors=True)
         if is_new and not any(data.iterdir()):
             data.rmdir()
         raise
-    return reader.header, rows
+    return reader.header, listed
 
 
 def _check_room(data: Path, needed: int) -> None:
@@ -90,9 +90,9 @@ def _check_room(data: Path, needed: int) -> None:
         raise OSError(f"the disk of {data} is too small: {free // MIB} MiB are free, and history needs {needed // MIB}")
 
 
-async def _fill(reader: BackupReader, work: Path, node: int) -> list[Row]:
+async def _fill(reader: BackupReader, work: Path, node: int) -> list[Member]:
     """Make a whole data directory."""
-    rows, rules = [], Rules()
+    listed, rules = [], Rules()
     with (
         closing(open_identity(work, node, reader.header.shards, (node,))) as identity,
         closing(Log.open(str(work / "log"))) as log,
@@ -103,7 +103,7 @@ async def _fill(reader: BackupReader, work: Path, node: int) -> list[Row]:
         for section, slices in reader.sections():
             _check_room(work.parent, section.disk_bytes or 0)
             machine, newest = read_shard(section, slices, reader.trees(), volume)
-            rows.append(row_of(section, machine, newest))
+            listed.append(member_of(section, machine, newest))
             if (rules.default, rules.channels) == (Rules().default, ()):  # a shard that a salvage lost has no rules
                 rules = machine.rules
             machine.leave_cluster()
@@ -115,7 +115,7 @@ async def _fill(reader: BackupReader, work: Path, node: int) -> list[Row]:
         log.sync()
         write_legacy(work, Legacy(reader.header.known_guards, rules.default, rules.channels))
         identity.bootstrap({node: identity.incarnation}, LEVEL)
-    return rows
+    return listed
 
 
 async def _write(snapshots: SnapshotStore, section: Section, machine: StateMachine) -> None:

@@ -5,8 +5,8 @@ of the last entries were committed. The newest snapshot that can be read begins 
 whichever source has the entries. Trees are copied to a temporary folder, one shard at a time.
 
 An entry that none can read is left out, and what follows is taken. A reader is told of the gap, as it is where a backup
-was restored (core/state/channels/restore_gaps.py). Ids stay what they were: a message gets the time of its entry. Only what
-came within a millisecond after the lost part could be numbered otherwise, and is left out, too.
+was restored (core/state/channels/restore_gaps.py). Ids stay what they were: a message gets the time of its entry. Only
+what came within a millisecond after the lost part could be numbered otherwise, and is left out, too.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from riverbus.core.state.entries import DamagedEntry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.mending import run_now
 from riverbus.core.state.snapshot.trees import live_rows
-from riverbus.limits import SALVAGE_RESIDENT_BYTES, TEARS_MAX
+from riverbus.limits import RESTORE_GAPS_MAX, SALVAGE_RESIDENT_BYTES
 from riverbus.runtime.disk.sources import BackupSource, DirectorySource, Last, SalvageError, Scratch, Source
 from riverbus.runtime.disk.storage import FOLDER, open_volume
 
@@ -145,7 +145,7 @@ def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch) -> Ite
                 sure_ms = max(time_ms, machine.time_ms) + 2 if data and sure_ms is None else sure_ms
                 if sure_ms is None or time_ms < sure_ms:
                     continue
-                if machine.tear_count >= TEARS_MAX - 1:
+                if machine.restore_gap_count >= RESTORE_GAPS_MAX - 1:
                     break
                 yield index - first_lost, _gap(first_lost, index - 1, machine.time_ms, time_ms - 1)
                 machine.skip(time_ms - 1)
@@ -210,10 +210,10 @@ class Salvage:
                 raise SalvageError(f"{source.path} is of another cluster than {first.path}")
         self.shards = len(first.lasts)
         self._lost: list[str] = []
-        newest = max(sources, key=lambda source: (source.roster_version, source.voters))
+        newest = max(sources, key=lambda source: (source.membership_version, source.voters))
         if not newest.voters and not self.faults:
             raise SalvageError("no directory of a node is among these: restore the newest of the backups instead")
-        self.roster_version, self.voters = newest.roster_version, newest.voters
+        self.membership_version, self.voters = newest.membership_version, newest.voters
         self.salvaged = tuple(sorted({peer for source in sources for peer in source.salvaged}))
         self.missing = tuple(peer for peer in self.voters if peer not in self.salvaged)
         self.found: list[Found] = []  # by shard
@@ -231,7 +231,9 @@ class Salvage:
         cluster = first.cluster or _UNKNOWN_CLUSTER, riverbus.__version__, self.shards, now_ms
         known = [source.guards for source in self._sources if source.guards is not None]
         guards = tuple(sorted({name for names in known for name in names})) if known else None
-        file.write(writer.begin(Header(*cluster, self.roster_version, self.voters, self.salvaged).with_guards(guards)))
+        file.write(
+            writer.begin(Header(*cluster, self.membership_version, self.voters, self.salvaged).with_guards(guards))
+        )
         for shard in range(self.shards):
             with _scratch(self._room, on_bytes) as scratch:
                 file.writelines(scratch.watched(self._shard(shard, writer, scratch)))
@@ -262,7 +264,9 @@ def opened(paths: Sequence[Path], room: Path) -> Iterator[Salvage]:
                 sources.append(directory := DirectorySource(path, room, stack))
                 if not directory.cluster:
                     with _scratch(room) as scratch:
-                        directory.identify(rebuild(0, [directory], scratch).machine.roster if directory.lasts else None)
+                        directory.identify(
+                            rebuild(0, [directory], scratch).machine.membership if directory.lasts else None
+                        )
             else:
                 sources.append(BackupSource(path))
         for source in sources:  # without its identity, a directory has only the shards that are found in it

@@ -46,7 +46,10 @@ FETCHED = re.compile(r"shard-(\d+)-(\d+)\.[0-9a-f]{32}\.part")
 
 
 class SnapshotFile:
-    """Implements `SnapshotFile` of core/ports/interfaces.py. The loop calls the methods before `_open`, the thread the rest."""
+    """Implements `SnapshotFile` of core/ports/interfaces.py.
+
+    The loop calls the methods before `_open`, the thread the rest.
+    """
 
     def __init__(self, store: SnapshotStore, shard: int, index: int, part: Path, descriptor: int = -1) -> None:
         self.shard = shard

@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol
 
 from riverbus._native import ENTRY_CONF_CHANGE, Archive, HistoryDamaged, Log, LogDamaged, Raft, Volume
 from riverbus.core.model.levels import LEVEL_MIN
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.membership import Membership
 from riverbus.core.state.backup import BackupReader, BadBackup, read_shard
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.mending import mended
@@ -67,7 +67,7 @@ class Scratch(NamedTuple):
 class Source(Protocol):
     path: Path
     cluster: str  # empty if it can't be told any more
-    roster_version: int
+    membership_version: int
     voters: tuple[int, ...]  # the peers that vote, by this version of the roster
     salvaged: tuple[int, ...]  # the peers whose directories have gone into it
     guards: tuple[str, ...] | None  # see legacy.py
@@ -97,7 +97,7 @@ class DirectorySource:
         self.path = path
         self.faults: list[str] = []
         _lock(path, opened)
-        self.cluster, self.roster_version = "", 0
+        self.cluster, self.membership_version = "", 0
         self.voters: tuple[int, ...] = ()
         self.salvaged: tuple[int, ...] = ()
         self._known_parts: dict[int, list[tuple[Log, range]]] = {}  # by shard
@@ -110,17 +110,19 @@ class DirectorySource:
             shards = 1 + max((*self._indexes(), *(group for log in self._logs for group in log.groups())), default=-1)
         else:
             self.cluster, self.salvaged, shards = known.cluster_id, (known.peer,), known.shards
-            self.roster_version, self.voters = known.roster.version, known.roster.voters
-            self.guards = read_guards(path, known.roster.level)
+            self.membership_version, self.voters = known.membership.version, known.membership.voters
+            self.guards = read_guards(path, known.membership.level)
         self.lasts = [self._last(shard) for shard in range(shards)]
 
-    def identify(self, roster: Roster | None) -> None:
+    def identify(self, membership: Membership | None) -> None:
         """The state of shard 0 has these members. A node's incarnation says which of them it is."""
-        if roster is not None:
-            self.cluster, self.roster_version = cluster_id_of(roster.founders), roster.version
-            self.voters = roster.voters
+        if membership is not None:
+            self.cluster, self.membership_version = cluster_id_of(membership.founders), membership.version
+            self.voters = membership.voters
             mine = _incarnation_in(self.path / FILE_NAME)
-            self.salvaged = tuple(row.peer for row in roster.rows if row.incarnation and row.incarnation == mine)
+            self.salvaged = tuple(
+                member.peer for member in membership.listed if member.incarnation and member.incarnation == mine
+            )
         if not self.salvaged:
             self.faults.append("nothing says any more which node this was: it counts as missing")
 
@@ -249,7 +251,7 @@ class BackupSource:
             except BadBackup as error:
                 raise SalvageError(f"{path}: {error}") from error
             self.cluster = reader.header.cluster
-            self.roster_version, self.voters = reader.header.roster_version, reader.header.voters
+            self.membership_version, self.voters = reader.header.membership_version, reader.header.voters
             self.salvaged, self.guards = reader.header.salvaged, reader.header.known_guards
             self.lasts = [Last()] * reader.header.shards
             self._missing = [0] * reader.header.shards

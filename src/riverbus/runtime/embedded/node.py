@@ -124,7 +124,7 @@ class EmbeddedNode(Driver):
     def _end_turn(self) -> None:
         super()._end_turn()
         if self._starting is not None and self.engine is not None:
-            shards, rules = self.engine.shards, self.engine.upkeep.agreement.own_rules
+            shards, rules = self.engine.shards, self.engine.maintenance.agreement.own_rules
             if all(s.replica.has_committed_in_term and s.replica.machine.rules.is_configured_as(rules) for s in shards):
                 self._starting.set_result(None)
                 self._starting = None

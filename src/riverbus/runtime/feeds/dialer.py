@@ -21,7 +21,7 @@ from riverbus import limits
 from riverbus.messages.feed import VERSION
 from riverbus.runtime.config.units import Address, words_of
 from riverbus.runtime.feeds.greeting import Greeting, Unfinished
-from riverbus.runtime.feeds.login import NONCE_BYTES, Doors, EdgeLogin, Hello, LoginError
+from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, EdgeLogin, Hello, LoginError
 from riverbus.runtime.security.tls import reason_of
 
 log = structlog.get_logger("riverbus.edge")
@@ -45,11 +45,11 @@ class Dialer:
     """`await find()`, `on_lost` when that link has ended, and again. `tls` has a home's context, or None."""
 
     def __init__(
-        self, name: str, doors: Doors, tls: Callable[[Address], ssl.SSLContext | None], random: Random
+        self, name: str, client_ports: ClientPorts, tls: Callable[[Address], ssl.SSLContext | None], random: Random
     ) -> None:
         self.cluster_id = ""  # that of the first home. Positions in the log mean nothing in another cluster
         self._name = name
-        self._doors = doors
+        self._client_ports = client_ports
         self._tls = tls
         self._random = random
         self._loop = asyncio.get_running_loop()
@@ -128,7 +128,7 @@ class Dialer:
             head_start.cancel()
 
     async def _log_in(self, address: Address) -> Greeting:
-        hello = Hello(VERSION, secrets.token_bytes(NONCE_BYTES), self._name, self.cluster_id, self._doors)
+        hello = Hello(VERSION, secrets.token_bytes(NONCE_BYTES), self._name, self.cluster_id, self._client_ports)
         ended: asyncio.Future[LoginError | None] = self._loop.create_future()
 
         def on_end(_: Greeting, error: LoginError | None) -> None:

@@ -21,7 +21,7 @@ import riverbus
 from riverbus.core.model.status import Status
 from riverbus.messages.pusher import App
 from riverbus.runtime.admin import logs
-from riverbus.runtime.admin.guards import Door
+from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import EdgeAdminServer
 from riverbus.runtime.admin.watch import Watch
@@ -31,7 +31,7 @@ from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import shortage
 from riverbus.runtime.feeds.dialer import Dialer
 from riverbus.runtime.feeds.link import Link
-from riverbus.runtime.feeds.login import NAME_LENGTH_MAX, Doors
+from riverbus.runtime.feeds.login import NAME_LENGTH_MAX, ClientPorts
 from riverbus.runtime.gateway import GatewayDriver
 from riverbus.runtime.notify import ServiceManager
 from riverbus.runtime.peers.connection import report_failure
@@ -42,7 +42,7 @@ from riverbus.runtime.stalls import StallWatch
 
 log = structlog.get_logger("riverbus.edge")
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 
 
 def name_of(config: Config) -> str:
@@ -58,8 +58,8 @@ class EdgeProcess(GatewayDriver):
         super().__init__(config)
         self._reread = reread
         self._dialing = DialingCertificates("gateway.tls", config.gateway.tls)
-        doors = Doors(config.resp.listen, config.tls.asks_for_certificates, config.http.listen)
-        self._dialer = Dialer(name_of(config), doors, self._tls_for, Random())
+        client_ports = ClientPorts(config.resp.listen, config.tls.asks_for_certificates, config.http.listen)
+        self._dialer = Dialer(name_of(config), client_ports, self._tls_for, Random())
         self._finding: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[None] | None = None
         self._takes_clients = False
@@ -71,7 +71,7 @@ class EdgeProcess(GatewayDriver):
         histograms = {"turns": self.turn.durations, "lag": self._stalls.lags}
         metrics = Metrics(self.status, histograms, lambda: self.gateway.registry.counters)
         token = config.admin.token
-        self._admin = EdgeAdminServer(self, metrics.render, Door(None if token is None else token.get_secret_value()))
+        self._admin = EdgeAdminServer(self, metrics.render, Guard(None if token is None else token.get_secret_value()))
         self.gateway.on_apps = self._on_apps
 
     # --- start and end ------------------------------------------------------------------------------------------------
@@ -125,7 +125,7 @@ class EdgeProcess(GatewayDriver):
 
     def reload(self) -> None:
         """Read certificates, secret and configuration again. If they have an error, the old settings go on."""
-        self.certificates.look(True)
+        self.certificates.poll(True)
         try:
             new = self._reread()
             config = merged_at_edge(self.config, new)
@@ -172,7 +172,7 @@ class EdgeProcess(GatewayDriver):
 
     def _on_apps(self, apps: Sequence[App]) -> None:
         """The built-in app's secret is public, so a port that a network can reach never has it."""
-        self.edge.configure([app for app in apps if app != BUILT_IN or self.config.http.listen.is_loopback])
+        self.pusher.configure([app for app in apps if app != BUILT_IN or self.config.http.listen.is_loopback])
 
     def _on_tick(self) -> None:
         super()._on_tick()
@@ -182,8 +182,8 @@ class EdgeProcess(GatewayDriver):
             self._said_home = self._dialer.home
             log.info("this edge has a home", home=str(self._said_home))
         if self._takes_clients and (now := self.loop.time()) >= self._look_at:
-            self._look_at, registry = now + _LOOK_S, self.gateway.registry
-            self._watch.look(self.status(), now, registry.users.log, registry.counters.last_dropped)
+            self._look_at, registry = now + _POLL_S, self.gateway.registry
+            self._watch.poll(self.status(), now, registry.users.log, registry.counters.last_dropped)
 
     # --- the admin endpoints ask --------------------------------------------------------------------------------------
 

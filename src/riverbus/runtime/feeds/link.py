@@ -1,7 +1,7 @@
 """The connection between a gateway and its home, at either end, over a Unix socket, TCP or TLS.
 
-It implements `FeedLink` of core/ports/interfaces.py. Each frame follows its length, in four bytes with the highest first. The
-other end is trusted by now: whoever needs a handshake does it first, and then calls `take_over`.
+It implements `FeedLink` of core/ports/interfaces.py. Each frame follows its length, in four bytes with the highest
+first. The other end is trusted by now: whoever needs a handshake does it first, and then calls `take_over`.
 
 The owner is told of the end exactly once, never from within its own call of `send` or `close`, and of no frame after
 `close`. A large frame may take seconds on a slow link. Meanwhile the owner gets empty frames, as signs of life.

@@ -33,7 +33,7 @@ _REASON_LENGTH_MAX = 600  # it fits into a line, whatever JSON has to escape
 _EDGE, _HOME = b"riverbus feed: edge\n", b"riverbus feed: home\n"
 
 
-class Doors(msgspec.Struct, frozen=True):
+class ClientPorts(msgspec.Struct, frozen=True):
     """An edge's ports for clients. The home's users and apps must be safe to serve there."""
 
     resp: Address
@@ -41,14 +41,14 @@ class Doors(msgspec.Struct, frozen=True):
     http: Address
 
 
-class Hello(msgspec.Struct, tag=True):
+class Hello(msgspec.Struct, tag=True, rename={"client_ports": "doors"}):
     """A home tells a stranger only its version."""
 
     version: int
     nonce: bytes
     name: Annotated[str, msgspec.Meta(max_length=NAME_LENGTH_MAX, pattern=r"\A[!-~]*\Z")] = ""
     cluster_id: str = ""  # that of the edge's former homes
-    doors: Doors | None = None
+    client_ports: ClientPorts | None = None
 
 
 class Proof(msgspec.Struct, tag=True):
@@ -199,7 +199,7 @@ class HomeLogin(Login):
         nonce: bytes,
         secrets: Sequence[bytes],
         cluster_id: str,
-        judge: Callable[[Doors], str],
+        judge: Callable[[ClientPorts], str],
         send: Callable[[bytes], None],
     ) -> None:
         super().__init__(Hello(VERSION, nonce), send)
@@ -227,8 +227,8 @@ class HomeLogin(Login):
                 f"the edge serves another cluster, {theirs.cluster_id}, and the home belongs to {self._cluster_id}: "
                 "correct gateway.homes, or restart the edge"
             )
-        if theirs.doors is None or not theirs.name:
+        if theirs.client_ports is None or not theirs.name:
             raise LoginError("the edge sent a bad frame: its HELLO lacks its name or its ports")
-        if reason := self._judge(theirs.doors):
+        if reason := self._judge(theirs.client_ports):
             raise LoginError(reason)
         self._send(encode(Proof(self._digest(self.secret, _HOME))) + encode(Welcome(self._cluster_id)))

@@ -24,7 +24,7 @@ from riverbus.runtime.descriptors import newcomers_max
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.feeds.greeting import Greeting, Unfinished
 from riverbus.runtime.feeds.link import Link
-from riverbus.runtime.feeds.login import NONCE_BYTES, Doors, HomeLogin, LoginError
+from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, HomeLogin, LoginError
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.accounts import read_edge_secrets
 from riverbus.runtime.security.tls import WENT_AWAY, Certificates, Gate
@@ -41,7 +41,7 @@ class _Linked(NamedTuple):
     name: str
     address: str
     secret: bytes
-    doors: Doors
+    client_ports: ClientPorts
 
 
 class FeedPort:
@@ -71,7 +71,7 @@ class FeedPort:
                 greeting.drop("the home's secrets have changed during the login")
         self._secrets = edge_secrets
         for link, edge in self._linked.items():
-            if reason := self._danger(edge.doors) if edge.secret in edge_secrets else "its secret is revoked":
+            if reason := self._danger(edge.client_ports) if edge.secret in edge_secrets else "its secret is revoked":
                 link.close(reason)
 
     async def start(self, cluster_id: str, certificates: Certificates | None) -> None:
@@ -124,8 +124,10 @@ class FeedPort:
             self._newcomers.give_up().drop("too many connections have not logged in")
         self._newcomers.enter(greeting, host_of(greeting.address))
 
-    def _danger(self, doors: Doors) -> str:
-        problems = client_exposures(self._node.config, doors.resp, doors.asks_for_certificates, doors.http)
+    def _danger(self, client_ports: ClientPorts) -> str:
+        problems = client_exposures(
+            self._node.config, client_ports.resp, client_ports.asks_for_certificates, client_ports.http
+        )
         return f"the home's users or apps would let strangers in at the edge: {problems[0]}" if problems else ""
 
     def _on_login(self, greeting: Greeting, error: LoginError | None) -> None:
@@ -136,11 +138,13 @@ class FeedPort:
             if not isinstance(error, Unfinished):
                 self._say_refused(greeting.address, login.theirs.name, str(error))
             return
-        assert login.theirs.doors is not None
-        if self._node.engine is None or self._danger(login.theirs.doors):  # things may have changed since the proof
+        assert login.theirs.client_ports is not None
+        if self._node.engine is None or self._danger(
+            login.theirs.client_ports
+        ):  # things may have changed since the proof
             greeting.transport.abort()
             return
-        edge = _Linked(login.theirs.name, greeting.address, login.secret, login.theirs.doors)
+        edge = _Linked(login.theirs.name, greeting.address, login.secret, login.theirs.client_ports)
         self._node.take(self._open_feed, edge, greeting.transport, login.rest)
 
     def _on_tls_failure(self, address: str, reason: str) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from riverbus.core.model.membership import Row, node_of
+from riverbus.core.model.membership import Member, node_of
 from riverbus.runtime.config.units import Address, parse_address
 from riverbus.runtime.disk.identity import Identity
 
@@ -19,20 +19,20 @@ class AddressBook:
         self.configured = dict(configured)
         self._identity = identity
         self._present = dict(configured)  # by peer
-        self.follow_roster()
+        self.follow_membership()
 
     def get(self, peer: int) -> Address | None:
         return self._present.get(peer)
 
-    def follow_roster(self) -> None:
+    def follow_membership(self) -> None:
         """The configuration may know an address better: it is this machine's own view.
 
         Where a member was found counts for more, as long as the configuration or the roster names that address.
         """
-        for row in self._members:
-            known = [each for each in (self.configured.get(node_of(row.peer)), _told(row)) if each is not None]
-            if known and self._present.get(row.peer) not in known:
-                self._present[row.peer] = known[0]
+        for member in self._members:
+            known = [each for each in (self.configured.get(node_of(member.peer)), _told(member)) if each is not None]
+            if known and self._present.get(member.peer) not in known:
+                self._present[member.peer] = known[0]
 
     def found_at(self, peer: int, address: Address) -> None:
         """This member is there, as a knock has shown. The roster learns it later: that needs a leader."""
@@ -43,15 +43,15 @@ class AddressBook:
         """Nobody, or another node, was at the address that was tried."""
         if self._present.get(peer) != tried:  # it was found elsewhere meanwhile
             return
-        told = next((_told(row) for row in self._members if row.peer == peer), None)
+        told = next((_told(member) for member in self._members if member.peer == peer), None)
         configured = self.configured.get(node_of(peer))
         if (other := (told if tried == configured else configured) or told) is not None:
             self._present[peer] = other
 
     @property
-    def _members(self) -> tuple[Row, ...]:
-        return () if self._identity.roster is None else self._identity.roster.members
+    def _members(self) -> tuple[Member, ...]:
+        return () if self._identity.membership is None else self._identity.membership.members
 
 
-def _told(row: Row) -> Address | None:
-    return parse_address(row.address) if row.address else None
+def _told(member: Member) -> Address | None:
+    return parse_address(member.address) if member.address else None

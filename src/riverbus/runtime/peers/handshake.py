@@ -20,8 +20,8 @@ from collections.abc import Callable, Collection
 from enum import Enum, auto
 from typing import NamedTuple
 
-from riverbus.core.model.levels import OURS, RELEASES, ROSTER, Levels
-from riverbus.core.model.membership import Roster, Row, name_of, uninvited
+from riverbus.core.model.levels import MEMBERSHIP, OURS, RELEASES, Levels
+from riverbus.core.model.membership import Member, Membership, name_of, uninvited
 from riverbus.runtime.config.secret_forms import forms_of
 from riverbus.runtime.disk.identity import Identity
 from riverbus.wire.peers.frame_types import Accepted, Frame, Hello, OtherVersion, Proof, Refusal, Refused, Role
@@ -93,14 +93,16 @@ class Handshake:
         if frame.newest < OURS.low or frame.oldest > OURS.high:
             able = f"{frame.oldest} to {frame.newest}, this node at {OURS.low} to {OURS.high}"
             return self._refuse(Refused(Refusal.VERSION, f"its release can work at levels {able}"))
-        if frame.newest < ROSTER <= self.mine.newest and self.mine.roster:
-            reason = f"this cluster needs Riverbus {RELEASES[ROSTER]} or newer: install that on node {frame.node_id}"
+        if frame.newest < MEMBERSHIP <= self.mine.newest and self.mine.membership:
+            reason = (
+                f"this cluster needs Riverbus {RELEASES[MEMBERSHIP]} or newer: install that on node {frame.node_id}"
+            )
             return self._refuse(Refused(Refusal.VERSION, reason))
         if self.dials:
             self.state = State.PROOF
             return [self._proof(by_dialer=True)]
         self.mine = self.mine._replace(role=frame.role, to=frame.node_id)
-        if frame.newest < ROSTER:
+        if frame.newest < MEMBERSHIP:
             self.mine = self.mine._replace(oldest=_FIRST.low, newest=_FIRST.high)
         self.state = State.PROOF
         return [self.mine]
@@ -183,7 +185,7 @@ def hello_of(identity: Identity, role: Role, to: int, process: str, nonce: bytes
 
     While the first level is in force, members that talk to each other hide what they can do beyond it.
     """
-    is_first = identity.roster is not None and identity.roster.level < ROSTER and role != Role.KNOCK
+    is_first = identity.membership is not None and identity.membership.level < MEMBERSHIP and role != Role.JOINER
     levels = _FIRST if is_first else OURS
     return Hello(
         role=role,
@@ -199,7 +201,7 @@ def hello_of(identity: Identity, role: Role, to: int, process: str, nonce: bytes
         oldest=levels.low,
         newest=levels.high,
         life=identity.life,
-        roster=0 if identity.roster is None else identity.roster.version,
+        membership=0 if identity.membership is None else identity.membership.version,
     )
 
 
@@ -211,18 +213,18 @@ def judge(
     `departing` are peers that were removed, and have to stay until all shards can do without them. None: not known yet.
     """
     node, here = theirs.node_id, identity.node_id
-    if identity.roster is not None and (fault := _level_fault(identity.roster.level, theirs)) is not None:
+    if identity.membership is not None and (fault := _level_fault(identity.membership.level, theirs)) is not None:
         return Refused(Refusal.VERSION, fault)
     if _was_removed(identity, theirs):
         if departing is None:
             return Refused(Refusal.NOT_READY, f"node {here} is starting")
         if theirs.peer not in departing:
             return _removed(identity, theirs)
-    if theirs.role == Role.KNOCK:
-        return _judge_knocking(identity, theirs)
+    if theirs.role == Role.JOINER:
+        return _judge_joiner(identity, theirs)
     if theirs.peer == identity.peer:
         return Refused(Refusal.DUPLICATE, f"node id {here} is used twice, or a node's address leads back to itself")
-    if identity.roster is None and node not in identity.members:
+    if identity.membership is None and node not in identity.members:
         return Refused(Refusal.UNKNOWN_NODE, f"node {node} is not one of this cluster's ({_ids(identity.members)})")
     if theirs.to != here or (expected is not None and theirs.peer != expected):
         called, answered = (theirs.to, here) if expected is None else (name_of(expected), name_of(theirs.peer))
@@ -235,9 +237,9 @@ def judge(
         return Refused(code, f"node {node} has {theirs.shards} shards, node {here} has {identity.shards}")
     if theirs.role == Role.BULK and not (identity.is_bootstrapped and theirs.is_bootstrapped):
         return Refused(Refusal.NOT_READY, "there are no snapshots before the cluster is founded")
-    if identity.roster is None:
+    if identity.membership is None:
         return _judge_fresh(identity, theirs)
-    return _judge_member(identity, identity.roster, theirs)
+    return _judge_member(identity, identity.membership, theirs)
 
 
 def _level_fault(level: int, theirs: Hello) -> str | None:
@@ -249,7 +251,7 @@ def _level_fault(level: int, theirs: Hello) -> str | None:
     return f"{able}: install an older release on it, and finish that upgrade first"
 
 
-def _judge_knocking(identity: Identity, theirs: Hello) -> Refused | None:
+def _judge_joiner(identity: Identity, theirs: Hello) -> Refused | None:
     """The other node has proved that it knows the secret. The roster says whether it is invited."""
     if not identity.is_bootstrapped:
         return Refused(Refusal.NOT_READY, f"node {identity.node_id} does not belong to a cluster yet")
@@ -259,37 +261,37 @@ def _judge_knocking(identity: Identity, theirs: Hello) -> Refused | None:
     return _of_another_cluster(theirs) if theirs.cluster_id not in ("", identity.cluster_id) else None
 
 
-def _judge_member(identity: Identity, roster: Roster, theirs: Hello) -> Refused | None:
+def _judge_member(identity: Identity, membership: Membership, theirs: Hello) -> Refused | None:
     """This node knows the members, and the other one must be among them with the same directory."""
     if not theirs.is_bootstrapped:
-        return _judge_new(identity, roster, theirs)
+        return _judge_new(identity, membership, theirs)
     name = name_of(theirs.peer)
-    row = next((row for row in roster.rows if row.peer == theirs.peer), None)
-    if row is None or not row.incarnation:
+    member = next((member for member in membership.listed if member.peer == theirs.peer), None)
+    if member is None or not member.incarnation:
         # It may know of changes that have not come here: then it will tell them.
-        if theirs.cluster_id == identity.cluster_id and theirs.roster > roster.version:
+        if theirs.cluster_id == identity.cluster_id and theirs.membership > membership.version:
             return None
-        nodes = ", ".join(name_of(each.peer) for each in roster.members)
+        nodes = ", ".join(name_of(each.peer) for each in membership.members)
         reason = f"node {name} is not one of this cluster's ({nodes}): a new node starts with --join"
         return Refused(Refusal.UNKNOWN_NODE, reason)
     if theirs.cluster_id != identity.cluster_id:
         return _of_another_cluster(theirs)
-    return None if theirs.incarnation == row.incarnation else _wiped(row, theirs)
+    return None if theirs.incarnation == member.incarnation else _wiped(member, theirs)
 
 
-def _judge_new(identity: Identity, roster: Roster, theirs: Hello) -> Refused | None:
+def _judge_new(identity: Identity, membership: Membership, theirs: Hello) -> Refused | None:
     """The other node's directory knows no cluster.
 
     A founder may have missed the founding; anybody else has to knock.
     """
     node = theirs.node_id
-    row = roster.row_of(node)
-    if row is None:
+    member = membership.member_of(node)
+    if member is None:
         return Refused(Refusal.UNKNOWN_NODE, uninvited(node))
-    if row.incarnation not in ("", theirs.incarnation):
-        return _wiped(row, theirs)
-    if not row.incarnation or row.peer != theirs.peer:
-        return Refused(Refusal.NOT_READY, f"node {name_of(row.peer)} has not knocked yet")
+    if member.incarnation not in ("", theirs.incarnation):
+        return _wiped(member, theirs)
+    if not member.incarnation or member.peer != theirs.peer:
+        return Refused(Refusal.NOT_READY, f"node {name_of(member.peer)} has not knocked yet")
     if node == min(identity.incarnations):
         # The founder writes its directory's record first. If it has none, somebody restored an old copy.
         reason = f"node {node} founded this cluster and does not know it: its data directory is an old copy"
@@ -297,22 +299,24 @@ def _judge_new(identity: Identity, roster: Roster, theirs: Hello) -> Refused | N
     return None
 
 
-def _wiped(row: Row, theirs: Hello) -> Refused:
+def _wiped(member: Member, theirs: Hello) -> Refused:
     reason = (
-        f"node {name_of(row.peer)} had another data directory: if the old one is lost, run `riverbus member replace "
+        f"node {name_of(member.peer)} had another data directory: if the old one is lost, run `riverbus member replace "
     )
     return Refused(Refusal.WIPED, f"{reason}{theirs.node_id}`")
 
 
 def _was_removed(identity: Identity, theirs: Hello) -> bool:
-    rows = () if identity.roster is None or theirs.cluster_id != identity.cluster_id else identity.roster.rows
-    return any(row.peer == theirs.peer and row.wish == "gone" for row in rows)
+    listed = (
+        () if identity.membership is None or theirs.cluster_id != identity.cluster_id else identity.membership.listed
+    )
+    return any(member.peer == theirs.peer and member.role == "gone" for member in listed)
 
 
 def _removed(identity: Identity, theirs: Hello) -> Refused:
     """The refusal of a removed node. Perhaps another disk has taken its place."""
     node, name = theirs.node_id, name_of(theirs.peer)
-    successor = None if identity.roster is None else identity.roster.row_of(node)
+    successor = None if identity.membership is None else identity.membership.member_of(node)
     if successor is None:
         reason = "was removed from this cluster; to have it again, give it an empty directory and "
         reason += f"run `riverbus member add {node}`"

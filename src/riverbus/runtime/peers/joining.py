@@ -1,11 +1,11 @@
 """How a node gets into a running cluster, and how one that has moved is found again: it knocks at the members it knows.
 
     the node                     a member
-    HELLO of role KNOCK, PROOF   the secret proves that it belongs to these people
-    KNOCK addresses  --------->  enters them into the roster, if the node is invited
+    HELLO of role JOINER, PROOF   the secret proves that it belongs to these people
+    JOINER addresses  --------->  enters them into the roster, if the node is invited
                      <---------  KNOWN roster, or WAITS reason: then it tries again, and the next member
 
-The member's part is `Door`. What it enters, core/cluster/changes.py carries out.
+The member's part is `JoinReceiver`. What it enters, core/cluster/changes.py carries out.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, NamedTuple
 import structlog
 
 from riverbus import limits
-from riverbus.core.model.membership import Roster, from_bytes
+from riverbus.core.model.membership import Membership, from_bytes
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.peers.handshake import FATAL
-from riverbus.wire.peers.frame_types import Frame, Hello, Knock, Known, Refusal, Waits
+from riverbus.wire.peers.frame_types import Frame, Hello, JoinRequest, Known, Refusal, Waits
 
 if TYPE_CHECKING:
     from riverbus.runtime.peers.connection import PeerConnection
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger("riverbus.members")
 
 
-class Door:
+class JoinReceiver:
     """A member's end of a connection that knocks (`Owner`)."""
 
     def __init__(self, handler: PeerHandler, theirs: Hello) -> None:
@@ -41,7 +41,7 @@ class Door:
         raise AssertionError("the handshake is over")
 
     def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
-        if len(frames) != 1 or not isinstance(frames[0], Knock):
+        if len(frames) != 1 or not isinstance(frames[0], JoinRequest):
             connection.drop("it knocked, and said something else")
             return
 
@@ -49,7 +49,7 @@ class Door:
             connection.send(frame)
             connection.close("its knocking was answered")
 
-        self._handler.on_knock(self._theirs, frames[0], answer)
+        self._handler.on_join_request(self._theirs, frames[0], answer)
 
     def on_lost(self, connection: PeerConnection) -> None: ...
 
@@ -57,16 +57,16 @@ class Door:
 class _Visit:
     """The node's end (`Owner`)."""
 
-    def __init__(self, links: PeerLinks, address: Address, knock: Knock) -> None:
+    def __init__(self, links: PeerLinks, address: Address, request_to_join: JoinRequest) -> None:
         self._links = links
         self._address = address
-        self._knock = knock
+        self._request_to_join = request_to_join
         self.answer: Known | Waits | None = None
 
     def on_handshake(self, connection: PeerConnection) -> None:
         if (theirs := connection.handshake.theirs) is not None:
             self._links.addresses.found_at(theirs.peer, self._address)
-        connection.send(self._knock)
+        connection.send(self._request_to_join)
 
     def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
         if isinstance(frames[0], Known | Waits):
@@ -90,7 +90,7 @@ class _Trouble(NamedTuple):
 _NOBODY, _NO_MEMBER, _REFUSAL, _ANSWER = range(4)  # the ranks: whom the node has met, or what a member has said
 
 
-class Knocking:
+class Joiner:
     """`trouble` says why nobody has let the node in yet, for /readyz.
 
     A node that `founds` the cluster unless there is one has no trouble while it meets no member.
@@ -100,14 +100,14 @@ class Knocking:
     def __init__(
         self,
         links: PeerLinks,
-        knock: Knock,
+        request_to_join: JoinRequest,
         members: Callable[[], Sequence[Address]],
         founds: bool = False,
         learns_shards: bool = False,
     ) -> None:
         self._is_member = links.identity.is_bootstrapped
         self._links = links
-        self._knock = knock
+        self._request_to_join = request_to_join
         self._members = members
         self._said: set[str] = set()
         self._founds = founds
@@ -115,18 +115,18 @@ class Knocking:
         self.shards = links.identity.shards
         self.trouble: str | None = None if founds else "no member has answered yet"
 
-    async def run(self) -> Roster:
+    async def run(self) -> Membership:
         """Returns the roster that has this node, with these addresses. Raises Removed."""
         while True:
             troubles = []
             for address in self._members():
                 outcome = await self._visit(address, self._learns_shards)
-                if isinstance(outcome, Roster):
+                if isinstance(outcome, Membership):
                     return outcome
                 troubles.append(outcome)
             if troubles:
                 self._tell(max(troubles))
-            await asyncio.sleep(limits.KNOCK_S)
+            await asyncio.sleep(limits.JOIN_RETRY_S)
 
     def _tell(self, worst: _Trouble) -> None:
         if self._founds and worst.rank < _REFUSAL:
@@ -137,10 +137,10 @@ class Knocking:
             self._said.add(worst.text)
             log.warning("this node is not let into the cluster", reason=worst.text)
 
-    async def _visit(self, address: Address, may_learn: bool) -> Roster | _Trouble:
-        visit = _Visit(self._links, address, self._knock)
+    async def _visit(self, address: Address, may_learn: bool) -> Membership | _Trouble:
+        visit = _Visit(self._links, address, self._request_to_join)
         try:
-            connection = await self._links.knock(address, visit, self._founds, self.shards)
+            connection = await self._links.request_to_join(address, visit, self._founds, self.shards)
         except OSError as error:
             return _Trouble(_NOBODY, f"cannot reach {address}: {self._links.reason_of(error)}")
         try:

@@ -10,11 +10,11 @@ from typing import Protocol
 
 import structlog
 
-from riverbus.core.model.levels import ROSTER
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.levels import MEMBERSHIP
+from riverbus.core.model.membership import Membership
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.peers.connection import PeerConnection
-from riverbus.wire.peers.frame_types import Hello, Knock, Known, Refusal, Waits
+from riverbus.wire.peers.frame_types import Hello, JoinRequest, Known, Refusal, Waits
 
 log = structlog.get_logger("riverbus.peers")
 
@@ -39,11 +39,13 @@ class PeerHandler(Protocol):
         """Another node refuses this one. If `fatal`, it always will, so the process has to stop."""
         ...
 
-    def on_roster(self, roster: Roster) -> None:
+    def on_membership(self, membership: Membership) -> None:
         """A peer knows of changes of the members."""
         ...
 
-    def on_knock(self, theirs: Hello, knock: Knock, answer: Callable[[Known | Waits], None]) -> None:
+    def on_join_request(
+        self, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
+    ) -> None:
         """A node wants to be let in, or has another address. Call `answer` once."""
         ...
 
@@ -57,7 +59,7 @@ class Link:
         self.process = theirs.process
         self.incarnation = theirs.incarnation
         self.newest_level = theirs.newest
-        self.level = ROSTER if theirs.roster > 0 else 1  # the level of its cluster, until it tells more
+        self.level = MEMBERSHIP if theirs.membership > 0 else 1  # the level of its cluster, until it tells more
         self.has_record = theirs.is_bootstrapped
         self.is_up = False  # the handler was told `on_up`
         self.takes_messages = False  # it is up, and will not be dropped

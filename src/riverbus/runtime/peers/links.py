@@ -23,8 +23,8 @@ import structlog
 
 from riverbus import limits
 from riverbus.core.access.logins import host_of
-from riverbus.core.model.levels import LEVEL, ROSTER
-from riverbus.core.model.membership import Roster, fault_of, from_bytes, name_of, node_of, to_bytes
+from riverbus.core.model.levels import LEVEL, MEMBERSHIP
+from riverbus.core.model.membership import Membership, fault_of, from_bytes, name_of, node_of, to_bytes
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.units import Address, cannot_listen, words_of
 from riverbus.runtime.disk.identity import Identity, IdentityError, cluster_id_of
@@ -32,7 +32,7 @@ from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.peers.addresses import AddressBook
 from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure
 from riverbus.runtime.peers.handshake import FATAL, Handshake, Judge, hello_of, judge
-from riverbus.runtime.peers.joining import Door
+from riverbus.runtime.peers.joining import JoinReceiver
 from riverbus.runtime.peers.link import STRANGER, Link, PeerHandler, Troubles
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.peers.snapshot_transfer import Bulk
@@ -157,14 +157,14 @@ class PeerLinks:
                 task.add_done_callback(partial(report_failure, self._loop))
                 self._dialing[peer] = task
 
-    def follow(self, roster: Roster, departing: Collection[int] | None = None) -> None:
+    def follow(self, membership: Membership, departing: Collection[int] | None = None) -> None:
         """Follows a roster: writes it down, links up with new members, and leaves those that are gone.
 
         Those that are `departing` belong to a shard's group still, and keep their links. None: this is not known yet.
         """
-        self.identity.adopt(roster)
+        self.identity.adopt(membership)
         self._departing = departing
-        self.addresses.follow_roster()
+        self.addresses.follow_membership()
         if departing is not None:
             others = {*self.identity.others, *departing}
             for peer in [peer for peer in self._dialing if peer not in others]:
@@ -173,10 +173,10 @@ class PeerLinks:
                 link.connection.close("it belongs to the cluster no more")
         self._dial_all()
 
-    def join(self, roster: Roster, shards: int) -> None:
+    def join(self, membership: Membership, shards: int) -> None:
         """A member has let this node in. Raises OSError, IdentityError."""
-        self.identity.join(roster, shards)
-        self.addresses.follow_roster()
+        self.identity.join(membership, shards)
+        self.addresses.follow_membership()
         log.info("joined the cluster", cluster=self.identity.cluster_id, node=name_of(self.identity.peer))
         self._announce()
         self._dial_all()
@@ -295,9 +295,9 @@ class PeerLinks:
             self.addresses.turn(peer, address)
             raise
 
-    async def knock(self, address: Address, owner: Owner, founds: bool, shards: int) -> PeerConnection:
+    async def request_to_join(self, address: Address, owner: Owner, founds: bool, shards: int) -> PeerConnection:
         """Dial whoever is there, to be let in. Raises OSError."""
-        handshake = self._handshake(Role.KNOCK, 0, True, lambda _: None)
+        handshake = self._handshake(Role.JOINER, 0, True, lambda _: None)
         members = self.identity.members if founds else (self.identity.node_id,)
         handshake.mine = handshake.mine._replace(members=members, shards=shards)
         return await self._dial(address, PeerConnection(self._loop, handshake, owner, self._connections))
@@ -330,7 +330,7 @@ class PeerLinks:
 
     def _judge(self, expected: int | None, theirs: Hello) -> Refused | None:
         refused = judge(self.identity, theirs, expected, self._departing)
-        if refused is not None or theirs.role == Role.KNOCK:
+        if refused is not None or theirs.role == Role.JOINER:
             return refused
         if theirs.role == Role.BULK:
             has_room = expected is not None or (self.bulk is not None and self.bulk.has_room)
@@ -368,8 +368,8 @@ class PeerLinks:
             assert self.bulk is not None
             self.bulk.serve(connection)
             return
-        if theirs.role == Role.KNOCK:
-            connection.owner = Door(self._handler, theirs)
+        if theirs.role == Role.JOINER:
+            connection.owner = JoinReceiver(self._handler, theirs)
             return
         old = self._links.get(theirs.peer)
         if old is not None:
@@ -378,8 +378,8 @@ class PeerLinks:
         self._troubles.forget(link.peer)
         self.visitors.let_in(node_of(link.peer))
         log.info("linked to node", peer=link.peer, address=connection.address)
-        if self.identity.roster is not None and theirs.roster < self.identity.roster.version:
-            connection.send(Known(to_bytes(self.identity.roster)))
+        if self.identity.membership is not None and theirs.membership < self.identity.membership.version:
+            connection.send(Known(to_bytes(self.identity.membership)))
         if self.identity.is_bootstrapped and not connection.handshake.mine.is_bootstrapped:
             connection.send(self._founded())
         if self.identity.is_bootstrapped:
@@ -442,16 +442,16 @@ class PeerLinks:
             link.connection.send(Pong(frame.time_us))
         elif isinstance(frame, Known):
             try:
-                roster = from_bytes(frame.table)
+                membership = from_bytes(frame.table)
             except ValueError as error:
                 link.connection.drop(f"it sent a roster that is none: {error}")
                 return
-            if (fault := fault_of(roster)) is not None:
+            if (fault := fault_of(membership)) is not None:
                 link.connection.drop(fault)
                 return
-            link.level = roster.level  # known before `Founded` comes
+            link.level = membership.level  # known before `Founded` comes
             if self.identity.is_bootstrapped:
-                self._handler.on_roster(roster)
+                self._handler.on_membership(membership)
         elif isinstance(frame, Founded):
             link.has_record = True
             if not self.identity.is_bootstrapped:
@@ -504,8 +504,8 @@ class PeerLinks:
             if cluster_id_of(known) != founded.cluster_id:
                 raise IdentityError("the cluster's id is not its members'")
             # A founder that knows rosters has links only to nodes that do. What else is in the roster follows.
-            is_founder = link.peer == self.identity.founder and link.newest_level >= ROSTER
-            self.identity.bootstrap(known, max(link.level, ROSTER if is_founder else 1))
+            is_founder = link.peer == self.identity.founder and link.newest_level >= MEMBERSHIP
+            self.identity.bootstrap(known, max(link.level, MEMBERSHIP if is_founder else 1))
         except IdentityError as error:
             self._leave(link, f"the cluster of node {link.peer} is not this node's: {error}")
             return
@@ -518,8 +518,8 @@ class PeerLinks:
         self._bootstrapped.set()
         for link in list(self._links.values()):
             if not link.connection.handshake.mine.is_bootstrapped:
-                if self.identity.roster is not None and self.identity.roster.version:
-                    link.connection.send(Known(to_bytes(self.identity.roster)))
+                if self.identity.membership is not None and self.identity.membership.version:
+                    link.connection.send(Known(to_bytes(self.identity.membership)))
                 link.connection.send(self._founded())
             self._maybe_up(link)
 

@@ -27,7 +27,7 @@ class TreeIntake:
     async def lacking(self, offered: Sequence[BulkTree]) -> list[BulkTree]:
         """Holds the offered trees that this node has, and no others. Returns the rest. Raises OSError."""
 
-        def look() -> None:
+        def poll() -> None:
             assert self._volume is not None, "a node with peers has a disk"
             for unwanted in self._held.keys() - {each.id for each in offered}:
                 del self._held[unwanted]
@@ -36,7 +36,7 @@ class TreeIntake:
                 with suppress(HistoryDamaged):
                     self._held[each.id] = self._volume.open_tree(each.id, each.flushes)
 
-        await asyncio.to_thread(look)
+        await asyncio.to_thread(poll)
         return [each for each in offered if each.id not in self._held]
 
     @contextmanager

@@ -58,7 +58,7 @@ class Api:
         self._core = core
         self._turn = turn
         self._info = ChannelInfo(core, turn)
-        self._rates = Rates(core.edge.tally, EVENTS)  # the rates of messages, by the app's id
+        self._rates = Rates(core.pusher.tally, EVENTS)  # the rates of messages, by the app's id
         rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
             (POST, "/apps/{app}/events", self._event),
             (POST, "/apps/{app}/batch_events", self._batch),
@@ -71,7 +71,7 @@ class Api:
             (POST, "/users/{user:path}/terminate_connections", self._terminate),  # as Python's library has it
         )
         self.routes = [
-            Route(path, methods, partial(_verified, handle), limits.EDGE_BODY_BYTES_MAX, self._authorize, self._count)
+            Route(path, methods, partial(_verified, handle), limits.API_BODY_BYTES_MAX, self._authorize, self._count)
             for methods, path, handle in rows
         ]
 
@@ -92,12 +92,12 @@ class Api:
         now_s = self._core.wall_ms() / 1000
         if refusal := request_refusal(app, request.method, _spellings(exchange), query, now_s):
             raise BadRequest(401, refusal)
-        self._core.edge.traffic[app.id].api_requests += 1
+        self._core.pusher.traffic[app.id].api_requests += 1
         exchange.app, exchange.query = app, query
 
     def _app(self, id_: str | None, key: str | None) -> App:
         """By its id, or by its key if the path has no id. The built-in app takes any id. Raises BadRequest."""
-        for app in self._core.edge.apps.values():
+        for app in self._core.pusher.apps.values():
             if (app.key == key) if id_ is None else (app.is_local or app.id == id_):
                 return app
         raise BadRequest(404, "there is no such app")
@@ -154,7 +154,7 @@ class Api:
     async def _publish_with_info(self, app: App, events: Sequence[NewEvent], is_batch: bool) -> Response:
         """Asks the nodes for the attributes of each event's channels meanwhile. If that fails, the events stand."""
         wanted = [(event.targets(), _attributes(event.info or "")) for event in events]
-        queries = asyncio.gather(*[self._info.look_at(app, *each) for each in wanted], return_exceptions=True)
+        queries = asyncio.gather(*[self._info.check(app, *each) for each in wanted], return_exceptions=True)
         ids = await self._turn.told(publishing.publish, self._core.registry, app, events)
         found = [{} if isinstance(each, BaseException) else each for each in await queries]
         if is_batch:
@@ -162,7 +162,7 @@ class Api:
         return self._receipt(app, ids, {"channels": found[0]})
 
     def _receipt(self, app: App, ids: Sequence[MessageId], info: Attributes) -> Response:
-        if (traffic := self._core.edge.traffic.get(app.id)) is not None:  # a reload may have removed the app
+        if (traffic := self._core.pusher.traffic.get(app.id)) is not None:  # a reload may have removed the app
             traffic.published_events += len(ids)
         return json(info, f"riverbus-ids: {', '.join(map(str, ids))}")
 
@@ -191,7 +191,7 @@ class Api:
         name, attributes = _channel_of(exchange), _attributes(exchange.query.get("info", ""))
         if "user_count" in attributes and not name.startswith(PRESENCE):
             raise BadRequest(400, f"{name} is no presence channel: it has no user_count")
-        found = (await self._info.look_at(exchange.app, [name], {*attributes, "subscription_count"}))[name]
+        found = (await self._info.check(exchange.app, [name], {*attributes, "subscription_count"}))[name]
         occupied = {"occupied": bool(found["subscription_count"])}
         return json(occupied | {attribute: found[attribute] for attribute in attributes})
 

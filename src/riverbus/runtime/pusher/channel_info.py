@@ -15,11 +15,11 @@ from typing import TypeVar
 import msgspec
 
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.reports import Told
+from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.glob import literal
 from riverbus.core.model.membership import name_of
-from riverbus.core.observe.health import tell_apps
+from riverbus.core.observe.health import report_apps
 from riverbus.core.pusher.members import members_of
 from riverbus.core.pusher.traffic import AppTraffic
 from riverbus.messages import Kind, Unavailable
@@ -32,7 +32,7 @@ PRESENCE = "presence-"
 TTL_S_MAX = 2**31 - 1  # the TTL of an event that is kept for ever
 Attributes = dict[str, object]
 Made = TypeVar("Made")
-_TOPIC = "apps"
+_REPORT = "apps"
 _traffic = msgspec.json.Decoder(dict[str, AppTraffic])
 
 
@@ -40,12 +40,12 @@ class ChannelInfo:
     def __init__(self, core: Core, turn: Turn) -> None:
         self._core = core
         self._turn = turn
-        core.registry.topics.add(_TOPIC, partial(tell_apps, core.edge))
+        core.registry.reports.add(_REPORT, partial(report_apps, core.pusher))
 
     async def connections(self, app: App) -> Attributes:
         """The app's connections in the cluster. `uncounted_nodes` names nodes and gateways that gave no count."""
         core = self._core
-        told: list[Told] = await self._turn.told(core.registry.ask_all, _TOPIC, {})
+        told: list[NodeReport] = await self._turn.told(core.registry.ask_all, _REPORT, {})
         counts = {}
         for each in told:
             with suppress(msgspec.DecodeError):  # a refusal has no JSON
@@ -68,11 +68,11 @@ class ChannelInfo:
         found: dict[str, Attributes] = {}
         for part in slices(names):
             some = [name[len(app.prefix) :].decode(errors="replace") for name in part]
-            found |= await self.look_at(app, list(filter(CHANNEL_NAME.fullmatch, some)), attributes)
+            found |= await self.check(app, list(filter(CHANNEL_NAME.fullmatch, some)), attributes)
             await asyncio.sleep(0)
         return found
 
-    async def look_at(self, app: App, names: Sequence[str], attributes: Collection[str]) -> dict[str, Attributes]:
+    async def check(self, app: App, names: Sequence[str], attributes: Collection[str]) -> dict[str, Attributes]:
         """These attributes of each channel. Only presence channels have a `user_count`."""
         core = self._core
         found: dict[str, Attributes] = {name: {} for name in names}

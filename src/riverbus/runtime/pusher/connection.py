@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.pusher import subscribing
-from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.clients.output import ClientSocket
 from riverbus.wire.event_stream import EventStreamEncoder
@@ -21,42 +21,42 @@ from riverbus.wire.pusher.reading import read
 from riverbus.wire.pusher.websocket import WebSocket
 
 if TYPE_CHECKING:
-    from riverbus.runtime.pusher.server import EdgeServer
+    from riverbus.runtime.pusher.server import PusherServer
 
 _RESUME_NAME = re.compile(r"[A-Za-z0-9_\-]{1,64}")
 _NO_RESUME = Failure(4302, "this client won't resume: the name after /page/ has up to 64 letters, digits, - and _")
 
 
-class PageConnection(ClientSocket):
+class WebConnection(ClientSocket):
     """Its session's `Output`. `open` it, let it `listen`, or `refuse` it."""
 
     __slots__ = ("_server", "_websocket", "session")
 
-    def __init__(self, server: EdgeServer, transport: asyncio.Transport) -> None:
+    def __init__(self, server: PusherServer, transport: asyncio.Transport) -> None:
         super().__init__()
         self._server = server
         self._websocket: WebSocket | None = None
-        self.session: EdgeSession | None = None
+        self.session: WebSession | None = None
         transport.set_protocol(self)
         self.take_socket(transport)
         # A page that reads slowly holds ids, and few bytes: there may be many of them.
-        transport.set_write_buffer_limits(limits.PAGE_HIGH_BYTES, limits.PAGE_LOW_BYTES)
+        transport.set_write_buffer_limits(limits.WEB_HIGH_BYTES, limits.WEB_LOW_BYTES)
         if (page_socket := transport.get_extra_info("socket")) is not None:
-            page_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.PAGE_HIGH_BYTES)
+            page_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.WEB_HIGH_BYTES)
 
-    def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, page: str) -> None:
-        """`page` is the name by which the client wants to resume, or empty."""
+    def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, web_client: str) -> None:
+        """`web_client` is the name by which the client wants to resume, or empty."""
         self._websocket = WebSocket()
         self._server.turn.enter()
-        name = page if _RESUME_NAME.fullmatch(page) else ""
-        self.session = self._server.edge.open(self, encoders, app, address, page=name)
+        name = web_client if _RESUME_NAME.fullmatch(web_client) else ""
+        self.session = self._server.pusher.open(self, encoders, app, address, web_client=name)
         self.session.greet(self._server.about if app.is_local else {})
-        if name != page:
+        if name != web_client:
             self.session.fail(_NO_RESUME)
 
     def listen(self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join) -> None:
         self._server.turn.enter()
-        self.session = self._server.edge.open(self, (encoder, encoder), app, address, is_mute=True)
+        self.session = self._server.pusher.open(self, (encoder, encoder), app, address, is_mute=True)
         subscribing.begin(self.session, wanted, app.prefix + wanted.channel.encode())
 
     def refuse(self, failure: Failure) -> None:
@@ -67,7 +67,7 @@ class PageConnection(ClientSocket):
     # --- the transport's side -----------------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        hear, size = self._server.pace.hear, limits.PAGE_PIECE_BYTES
+        hear, size = self._server.pace.hear, limits.WEB_PIECE_BYTES
         for at in range(0, len(data), size):
             hear(self.transport, self._receive, data[at : at + size])
 
@@ -76,11 +76,11 @@ class PageConnection(ClientSocket):
         if session is None or websocket is None or websocket.is_over:
             return
         self._server.turn.enter()
-        self._server.edge.registry.counters.bytes_read += len(data)
+        self._server.pusher.registry.counters.bytes_read += len(data)
         session.traffic.received_bytes += len(data)
         messages = websocket.receive(data, session.message_bytes_max)
-        if websocket.held_bytes >= limits.HOLDINGS_SMALL_BYTES:
-            self._server.edge.registry.holdings.weigh(session)
+        if websocket.held_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
+            self._server.pusher.registry.client_memory.weigh(session)
         self.write(websocket.take_answer())
         session.handle(list(map(read, messages)))
         if websocket.is_over:
@@ -111,8 +111,8 @@ class PageConnection(ClientSocket):
     # --- the session's side (Output) ----------------------------------------------------------------------------------
 
     def on_unsent(self, size: int) -> None:
-        if self.session is not None and size >= limits.HOLDINGS_SMALL_BYTES:
-            self._server.edge.registry.holdings.weigh(self.session)
+        if self.session is not None and size >= limits.CLIENT_MEMORY_SMALL_BYTES:
+            self._server.pusher.registry.client_memory.weigh(self.session)
 
     def close(self) -> None:
         if self.transport.get_write_buffer_size():  # the page may never read this

@@ -42,7 +42,7 @@ class _Line(msgspec.Struct):
 def routes(core: Core, turn: Turn) -> list[Route]:
     def built_in(exchange: Exchange) -> App | None:
         """The built-in app, if there is one and this request may use it."""
-        app = next((app for app in core.edge.apps.values() if app.is_local), None)
+        app = next((app for app in core.pusher.apps.values() if app.is_local), None)
         return None if app is None or origins.is_foreign(app, exchange.request.headers) else app
 
     def home(exchange: Exchange) -> Response:
@@ -56,7 +56,7 @@ def routes(core: Core, turn: Turn) -> list[Route]:
         exchange.app = app
 
     def local(path: str, handle: Handler) -> Route:
-        return Route(path, ("POST", "OPTIONS"), handle, limits.PAGE_EVENT_BYTES_MAX, authorize)
+        return Route(path, ("POST", "OPTIONS"), handle, limits.WEB_EVENT_BYTES_MAX, authorize)
 
     return [
         Route("/", health.METHODS, home),

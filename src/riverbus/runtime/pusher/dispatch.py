@@ -18,7 +18,7 @@ import structlog
 from riverbus import limits
 from riverbus.core.model.counters import API_CROWDED
 from riverbus.core.pusher.publishing import BadRequest
-from riverbus.core.pusher.service import Edge
+from riverbus.core.pusher.service import PusherService
 from riverbus.messages import BusError
 from riverbus.messages.pusher import App
 from riverbus.runtime.config.units import Address
@@ -37,7 +37,7 @@ log = structlog.get_logger()
 class Port(Protocol):
     """What the connections of the edge port share (server.py)."""
 
-    edge: Edge
+    pusher: PusherService
     pace: Pace
     body_bytes: int
 
@@ -53,7 +53,7 @@ class Exchange:
     app: App  # the route's `authorize` sets these two
     query: dict[str, str]
 
-    def __init__(self, connection: EdgeConnection, request: Request) -> None:
+    def __init__(self, connection: PusherConnection, request: Request) -> None:
         self.connection = connection
         self.request = request
         url = request.url if request.url.startswith("/") else _SCHEME_AND_HOST.sub("", request.url)
@@ -87,7 +87,7 @@ class Exchange:
             self.respond(responses.text(500, "Internal Server Error"))
 
 
-class EdgeConnection(HttpConnection):
+class PusherConnection(HttpConnection):
     """A connection to the edge port, until it becomes a WebSocket or an event stream."""
 
     def __init__(self, port: Port, server: HttpServer) -> None:
@@ -119,7 +119,7 @@ class EdgeConnection(HttpConnection):
             route.authorize(exchange)
         if route.body_max and not exchange.request.is_complete:
             _check_size(int(exchange.request.headers.get(b"content-length", 0)), route)
-            self.set_timeout(limits.EDGE_BODY_S)
+            self.set_timeout(limits.API_BODY_S)
             if exchange.request.header(b"expect").lower() == "100-continue":
                 self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
@@ -131,7 +131,7 @@ class EdgeConnection(HttpConnection):
         self.port.body_bytes += size - exchange.body_bytes
         exchange.body_bytes = size
         _check_size(size, exchange.route)
-        if self.port.body_bytes > limits.EDGE_BODIES_BYTES_MAX:
+        if self.port.body_bytes > limits.API_BODIES_BYTES_MAX:
             raise BadRequest(503, "this node has too many requests under way")
         return exchange.request.is_complete
 
@@ -144,7 +144,7 @@ class EdgeConnection(HttpConnection):
         except Exception as error:  # noqa: BLE001
             exchange.fail(error)
             return
-        timeout_s = self.port.edge.registry.backend.wait_s + ANSWER_S
+        timeout_s = self.port.pusher.registry.backend.wait_s + ANSWER_S
         if isinstance(response, Response):
             exchange.respond(response)
         elif response is not None:
@@ -161,7 +161,7 @@ class EdgeConnection(HttpConnection):
         elif self.exchange.is_dispatched:
             self.exchange.fail(TimeoutError())
         else:
-            self.refuse(HttpRefusal(408, f"the request's body has not arrived within {limits.EDGE_BODY_S:g} s"))
+            self.refuse(HttpRefusal(408, f"the request's body has not arrived within {limits.API_BODY_S:g} s"))
 
     def refuse(self, refusal: HttpRefusal) -> None:
         if self.exchange is None:
@@ -171,7 +171,7 @@ class EdgeConnection(HttpConnection):
             self.exchange.fail(BadRequest(refusal.status, str(refusal)))
 
     def on_evicted(self) -> None:
-        self.port.edge.registry.counters.drop(API_CROWDED, self.peer.host)
+        self.port.pusher.registry.counters.drop(API_CROWDED, self.peer.host)
         super().on_evicted()
 
     def detach(self) -> None:

@@ -1,6 +1,6 @@
 """Hears pages at a pace that leaves the event loop free for Redis clients and other nodes.
 
-When a node dies, its thousands of pages come to the others at once. Each turn has EDGE_TURN_S for what pages say, in
+When a node dies, its thousands of pages come to the others at once. Each turn has WEB_TURN_S for what pages say, in
 the order in which it arrived. What comes later waits, and nothing more is read from its connection meanwhile. A page
 that says much at once takes turns with the others, piece by piece.
 """
@@ -20,7 +20,7 @@ class Pace:
         self._loop = loop
         # What each connection has said. A plain dict would be slow: to find its first item it passes all deleted ones.
         self._line: OrderedDict[asyncio.Transport, list[tuple[Callable[[bytes], None], bytes]]] = OrderedDict()
-        self._left_s = limits.EDGE_TURN_S
+        self._left_s = limits.WEB_TURN_S
         self._is_scheduled = False
 
     def hear(self, transport: asyncio.Transport, act: Callable[[bytes], None], data: bytes) -> None:
@@ -40,8 +40,8 @@ class Pace:
     def _go_on(self) -> None:
         """Serves the connections that wait. It runs after the loop has read all that it could."""
         self._is_scheduled = False
-        self._left_s = limits.EDGE_TURN_S
-        line, until = self._line, perf_counter() + limits.EDGE_TURN_S
+        self._left_s = limits.WEB_TURN_S
+        line, until = self._line, perf_counter() + limits.WEB_TURN_S
         try:
             while line:
                 transport, said = line.popitem(last=False)

@@ -18,18 +18,18 @@ from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, unquote
 
 from riverbus import limits
-from riverbus.core.model.counters import PAGE_REFUSED, PAGES_FULL
+from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED
 from riverbus.core.model.membership import name_of
 from riverbus.core.pusher import subscribing
-from riverbus.core.pusher.session import EdgeSession
+from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import HttpServer, Request
 from riverbus.runtime.pusher import demo, handshake, health, origins
 from riverbus.runtime.pusher.api import Api
-from riverbus.runtime.pusher.connection import PageConnection
-from riverbus.runtime.pusher.dispatch import EdgeConnection, Exchange
+from riverbus.runtime.pusher.connection import WebConnection
+from riverbus.runtime.pusher.dispatch import Exchange, PusherConnection
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, Response, preflight, text
 from riverbus.runtime.pusher.routing import GET, Route, Router
@@ -57,21 +57,21 @@ _SLICE_S = 0.1  # pages leave a node that stops in slices
 _IDLE_S = 1.0  # then a kept connection ends; before that, behind an answer, when no request is on its way
 
 
-class EdgeServer:
+class PusherServer:
     def __init__(
-        self, core: Core, turn: Turn, pages_max: int, proxies: Sequence[Network] = (), *, posts_hooks: bool = True
+        self, core: Core, turn: Turn, web_clients_max: int, proxies: Sequence[Network] = (), *, posts_hooks: bool = True
     ) -> None:
         """`proxies` say from where their clients come, and are believed. Only nodes post webhooks."""
         self._core = core
         self._posts_hooks = posts_hooks
         self.turn = turn
-        self.edge = core.edge
+        self.pusher = core.pusher
         self.loop = asyncio.get_running_loop()
         self.pace = Pace(self.loop)
-        self.pages_max = pages_max
+        self.web_clients_max = web_clients_max
         self.proxies = proxies
         self.body_bytes = 0  # of all requests in flight
-        self.http = HttpServer(partial(EdgeConnection, self), limits.EDGE_REQUESTS_MAX, _KEEP_ALIVE_S)
+        self.http = HttpServer(partial(PusherConnection, self), limits.API_REQUESTS_MAX, _KEEP_ALIVE_S)
         self._about: dict[str, object] = {}
         self._about_until = -inf
         self._poster: HttpPoster | None = None
@@ -99,14 +99,14 @@ class EdgeServer:
         if self._posts_hooks and self._poster is None and any(app.webhooks for app in apps):
             from riverbus.runtime.pusher.webhooks import HttpPoster  # the import takes a tenth of a second, and 5 MiB
 
-            self._poster = self.edge.hooks.poster = HttpPoster(self.turn)
-        self.edge.configure(apps)
+            self._poster = self.pusher.hooks.poster = HttpPoster(self.turn)
+        self.pusher.configure(apps)
 
     async def start(self, address: Address, certificates: Certificates | None, is_shared: bool) -> Address:
         """Raises OSError."""
         if certificates is None:
-            return await self.http.start(address, None, is_shared, limits.EDGE_ACCEPTS)
-        return await self.http.start(address, Gate(certificates), is_shared, limits.EDGE_ACCEPTS_SEALED)
+            return await self.http.start(address, None, is_shared, limits.HTTP_ACCEPTS)
+        return await self.http.start(address, Gate(certificates), is_shared, limits.HTTP_ACCEPTS_SEALED)
 
     def arrival(self, certificates: Certificates | None) -> Callable[[], asyncio.Protocol]:
         """Makes the protocols for sockets that another process has accepted."""
@@ -116,7 +116,7 @@ class EdgeServer:
         """Let nobody in any more, and send the pages to other nodes, over so long a time. They come back at once."""
         self.http.drain()
         self.loop.call_later(_IDLE_S, self.http.close_idle)
-        leaving = list(self.edge.sessions.values())
+        leaving = list(self.pusher.sessions.values())
         slices = max(1, int(drain_s / _SLICE_S))
         size = -(-len(leaving) // slices)
         while leaving:
@@ -124,13 +124,13 @@ class EdgeServer:
             del leaving[:size]
             await asyncio.sleep(_SLICE_S if leaving else 0)
 
-    def _end(self, sessions: Sequence[EdgeSession]) -> None:
+    def _end(self, sessions: Sequence[WebSession]) -> None:
         self.turn.enter()
         for session in sessions:
             session.fail(_STOPS)
 
     async def close(self) -> None:
-        self._end(list(self.edge.sessions.values()))
+        self._end(list(self.pusher.sessions.values()))
         await self.http.close()
         if self._poster is not None:
             await self._poster.close()
@@ -165,7 +165,7 @@ class EdgeServer:
         """`open_` takes the connection over, or returns its last response. Until that is read, it can be evicted."""
         exchange.request.keep_alive = False
         if are_short():  # no answer: over TLS, that would keep it open
-            self.edge.registry.counters.drop(PAGES_FULL, exchange.request.peer.host)
+            self.pusher.registry.counters.drop(WEB_FULL, exchange.request.peer.host)
             exchange.connection.transport.abort()
             return None
         response = open_(exchange, str(self.address_of(exchange.request)))
@@ -179,7 +179,7 @@ class EdgeServer:
         if refusal := handshake.refusal(request):
             return refusal
         transport.write(handshake.acceptance(request))
-        connection = PageConnection(self, transport)
+        connection = WebConnection(self, transport)
         *path, folder, app_key = ["", "", *map(unquote, exchange.raw_path.rstrip("/").split("/"))]
         app = self._admit(app_key if folder == "app" else "", request, address)
         if isinstance(app, Failure):
@@ -207,19 +207,19 @@ class EdgeServer:
         if request.method == "HEAD":
             return head
         transport.write(head.encode(request))
-        PageConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, Join(channel, since=start))
+        WebConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, Join(channel, since=start))
         return None
 
     def _admit(self, app_key: str, request: Request, address: str) -> App | Failure:
         self.turn.enter()
-        refusal = self.edge.refusal(app_key) or origins.refusal(self.edge.apps[app_key], request.headers)
+        refusal = self.pusher.refusal(app_key) or origins.refusal(self.pusher.apps[app_key], request.headers)
         if refusal is not None:
-            self.edge.registry.counters.drop(PAGE_REFUSED, address)
+            self.pusher.registry.counters.drop(WEB_REFUSED, address)
             return refusal
         if self.http.is_draining:
             return _STOPS
-        app = self.edge.apps[app_key]
-        return self.edge.crowd(app, address, self.pages_max) or app
+        app = self.pusher.apps[app_key]
+        return self.pusher.crowd(app, address, self.web_clients_max) or app
 
 
 def _wrong_method(route: Route) -> Response:

@@ -41,7 +41,7 @@ _CONNECT = {
 
 
 class Certificates:
-    """The contexts for new connections. `look` reads the files again if one of them has changed."""
+    """The contexts for new connections. `poll` reads the files again if one of them has changed."""
 
     def __init__(self, name: str, tls: Tls) -> None:
         """TLS must be on. `name` is that of the configuration's section. Raises ConfigError."""
@@ -53,7 +53,7 @@ class Certificates:
     def _read(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         return server_context(self.name, self._tls), client_context(self.name, self._tls)
 
-    def look(self, is_forced: bool = False) -> bool:
+    def poll(self, is_forced: bool = False) -> bool:
         """True if there are new contexts."""
         seen = self._look_at_files()
         if seen == self._seen and not is_forced:
@@ -101,7 +101,7 @@ class NodeCertificates:
         """Raises ConfigError."""
         sections = self._config.tls_sections
         self._opened = {name: Certificates(name, tls) for name, tls in sections.items() if tls.is_on}
-        self._timer = self._loop.call_later(limits.CERTIFICATES_LOOK_S, self._on_timer)
+        self._timer = self._loop.call_later(limits.CERTIFICATES_POLL_S, self._on_timer)
 
     def add(self, certificates: Certificates) -> None:
         """Look after these, too. Call it after `open`."""
@@ -112,13 +112,13 @@ class NodeCertificates:
         return self._opened.get(name)
 
     def _on_timer(self) -> None:
-        self.look()
-        self._timer = self._loop.call_later(limits.CERTIFICATES_LOOK_S, self._on_timer)
+        self.poll()
+        self._timer = self._loop.call_later(limits.CERTIFICATES_POLL_S, self._on_timer)
 
-    def look(self, is_forced: bool = False) -> None:
+    def poll(self, is_forced: bool = False) -> None:
         """Use changed files for new connections."""
         for certificates in self._opened.values():
-            certificates.look(is_forced)
+            certificates.poll(is_forced)
 
     def close(self) -> None:
         if self._timer is not None:

@@ -41,7 +41,7 @@ class Tracing:
         self._asked_at = self._loop.time()
         self._timers = [
             self._loop.call_later(seconds, self._recorder.stop),
-            self._loop.call_later(limits.TRACE_SILENCE_S, self._look),
+            self._loop.call_later(limits.TRACE_SILENCE_S, self._poll),
         ]
         return {}
 
@@ -77,13 +77,13 @@ class Tracing:
             raise ValueError("there is no such trace at this node: it was ended, or the node has started anew")
         return self._recorder
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Is anybody still there?"""
         silent_s = self._loop.time() - self._asked_at
         if silent_s >= limits.TRACE_SILENCE_S:
             self.close()
         else:
-            self._timers[1] = self._loop.call_later(limits.TRACE_SILENCE_S - silent_s, self._look)
+            self._timers[1] = self._loop.call_later(limits.TRACE_SILENCE_S - silent_s, self._poll)
 
 
 def _seconds(text: str) -> float:

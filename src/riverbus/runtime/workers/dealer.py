@@ -45,7 +45,7 @@ class Dealer:
             return
         accepted, is_short = self._accepted, False
         try:
-            while len(accepted) < limits.EDGE_ACCEPTS:
+            while len(accepted) < limits.HTTP_ACCEPTS:
                 accepted.append(self._listening.accept()[0])
         except (BlockingIOError, ConnectionAbortedError):
             pass

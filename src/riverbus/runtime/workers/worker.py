@@ -47,7 +47,7 @@ class Worker(GatewayDriver):
         super().__init__(_config_of(first), first.workers)
         self._number = number
         self._control = control
-        self._tally = self.gateway.edge.tally
+        self._tally = self.gateway.pusher.tally
         self._tally.is_shared = self.gateway.is_worker = True
         self._tasks: set[asyncio.Task[None]] = set()
         self._arrivals: dict[bool, Callable[[], asyncio.Protocol]] = {}  # by `Deal.is_http`, once it is ready
@@ -81,9 +81,9 @@ class Worker(GatewayDriver):
         self.attach(Link(), transport)
         await self.started
         sealed, http_sealed = self.certificates.get("tls"), self.certificates.get("http.tls")
-        self._control.reads_max = limits.EDGE_ACCEPTS_SEALED if sealed or http_sealed else limits.EDGE_ACCEPTS
+        self._control.reads_max = limits.HTTP_ACCEPTS_SEALED if sealed or http_sealed else limits.HTTP_ACCEPTS
         collector.settle()
-        self._arrivals = {False: self.clients.arrival(sealed), True: self.edge.arrival(http_sealed)}
+        self._arrivals = {False: self.clients.arrival(sealed), True: self.pusher.arrival(http_sealed)}
         log.info("a worker is ready")
         self.turn.enter()
 
@@ -109,7 +109,7 @@ class Worker(GatewayDriver):
             case News(rows):
                 self._tally.learn(rows, self.loop.time())
             case Configure():
-                self.certificates.look(True)
+                self.certificates.poll(True)
                 self.configure(_config_of(message))
                 _configure_log(self._number, self.config)
             case Drain(places):
@@ -137,8 +137,10 @@ class Worker(GatewayDriver):
     # --- the node is told ---------------------------------------------------------------------------------------------
 
     def _on_tick(self) -> None:
-        holdings = self.gateway.registry.holdings
-        holdings.budget_bytes = self._tally.share_memory(holdings.bytes, self._memory_bytes, self.processes + 1)
+        client_memory = self.gateway.registry.client_memory
+        client_memory.budget_bytes = self._tally.share_memory(
+            client_memory.bytes, self._memory_bytes, self.processes + 1
+        )
         self._quiet_ticks += 1
         super()._on_tick()
 
@@ -149,7 +151,9 @@ class Worker(GatewayDriver):
     def _before_writing(self) -> None:
         """A client that is answered may connect again at once, to another worker, which must know of it by then."""
         last, is_ready = self._reported, bool(self._arrivals)
-        connections = len(self.clients.connections) + len(self.gateway.edge.sessions) + len(self.edge.http.connections)
+        connections = (
+            len(self.clients.connections) + len(self.gateway.pusher.sessions) + len(self.pusher.http.connections)
+        )
         is_due = (
             self._tally.news
             or self._taken != last.taken
@@ -159,7 +163,7 @@ class Worker(GatewayDriver):
             or self._is_drained != last.is_drained
         )
         if is_due and not self._control.has_backlog:
-            rows, shortage = self._tally.news.take(), self.gateway.registry.holdings.shortage(self.gateway.time())
+            rows, shortage = self._tally.news.take(), self.gateway.registry.client_memory.shortage(self.gateway.time())
             self._reported = Report(is_ready, self._is_drained, self._taken, connections, rows, shortage or "")
             self._quiet_ticks = 0
             self._control.send(self._reported)

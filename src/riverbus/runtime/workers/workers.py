@@ -75,7 +75,7 @@ class Workers:
         self.read_certificates()
 
     def read_certificates(self) -> None:
-        """Without this, each worker notices new files within CERTIFICATES_LOOK_S."""
+        """Without this, each worker notices new files within CERTIFICATES_POLL_S."""
         for child in self._children.values():
             child.control.send(self._configure)
 
@@ -171,9 +171,9 @@ class Workers:
             child.relay()
 
     def on_tick(self) -> None:
-        holdings, tally = self._engine.registry.holdings, self._tally
+        client_memory, tally = self._engine.registry.client_memory, self._tally
         tally.learn(self._account.news.take(), self._node.loop.time())
-        holdings.budget_bytes = tally.share_memory(holdings.bytes, self.memory_bytes, self.count + 1)
+        client_memory.budget_bytes = tally.share_memory(client_memory.bytes, self.memory_bytes, self.count + 1)
         self._pool.tell(self._account, tally.news.take())
         warnings = self._engine.registry.front_warnings
         warnings.pop(_MEMORY, None)

@@ -17,7 +17,7 @@ class Role(IntEnum):
 
     LINK = 1
     BULK = 2
-    KNOCK = 3  # a node that wants to belong to the cluster, or has another address than the others know
+    JOINER = 3  # a node that wants to belong to the cluster, or has another address than the others know
 
 
 class Refusal(IntEnum):
@@ -56,7 +56,7 @@ class Hello(NamedTuple):
     oldest: int = 1  # the lowest level that the node can work at (core/model/levels.py)
     newest: int = 1  # the highest level that it can work at
     life: int = 0  # of the node id: see core/model/membership.py
-    roster: int = 0  # the version of the roster that the node knows
+    membership: int = 0  # the version of the roster that the node knows
     rest: bytes = b""  # the fields that a later version adds
 
     @property
@@ -105,7 +105,7 @@ class Founded(NamedTuple):
     known: tuple[tuple[int, str], ...]
 
 
-class Knock(NamedTuple):
+class JoinRequest(NamedTuple):
     """Where a node that knocks can be reached, by other nodes and by clients. HOST:PORT, or empty."""
 
     address: str
@@ -166,7 +166,7 @@ class BulkChunk(NamedTuple):
 
 
 HandshakeFrame: TypeAlias = Hello | OtherVersion | Proof | Accepted | Refused
-Control: TypeAlias = Ping | Pong | Founded | Knock | Known | Waits
+Control: TypeAlias = Ping | Pong | Founded | JoinRequest | Known | Waits
 BulkFrame: TypeAlias = BulkRequest | BulkOffer | BulkMissing | BulkStart | BulkChunk | BulkTree
 Frame: TypeAlias = PeerMessage | Control | HandshakeFrame | BulkFrame
-CONTROL: Final = frozenset((Ping, Pong, Founded, Knock, Known, Waits))
+CONTROL: Final = frozenset((Ping, Pong, Founded, JoinRequest, Known, Waits))

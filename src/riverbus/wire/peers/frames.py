@@ -21,7 +21,7 @@ from riverbus.limits import HANDSHAKE_FRAME_BYTES_MAX, NODES_MAX, PEER_FRAME_BYT
 from riverbus.messages import peer as messages
 from riverbus.messages.peer import Health, Piece, Rejected, SnapshotStatus, Stage
 from riverbus.wire.peers import frame_types as control
-from riverbus.wire.peers.frame_types import Founded, Frame, Hello, Knock, OtherVersion, Refusal, Refused, Role
+from riverbus.wire.peers.frame_types import Founded, Frame, Hello, JoinRequest, OtherVersion, Refusal, Refused, Role
 
 PROTOCOL_VERSION: Final = 1  # the version of HELLO itself: later versions only add to its end
 MAGIC: Final = b"RBUS"
@@ -46,7 +46,7 @@ BULK: Final = Phase(range(64, 80), PEER_FRAME_BYTES_MAX)
 _HEAD = Struct("<IB")
 _HEAD_BYTES = _HEAD.size
 _HELLO = Struct("<BIIH16s8s32s16s")  # the fields from `role` to `cluster_id`
-_HELLO_END = Struct("<BBIQ")  # from `oldest` to `roster`; left out if they are _HELLO_DEFAULTS, as at level 1
+_HELLO_END = Struct("<BBIQ")  # from `oldest` to `membership`; left out if they are _HELLO_DEFAULTS, as at level 1
 _HELLO_DEFAULTS = (1, 1, 0, 0)
 _NO_CLUSTER = bytes(16)
 _NODE = Struct("<I")
@@ -108,7 +108,7 @@ def _pack_hello(hello: Hello) -> tuple[bytes, bytes]:
     incarnation, process, cluster_id = map(bytes.fromhex, (hello.incarnation, hello.process, hello.cluster_id))
     tail = _HELLO.pack(hello.role, hello.node_id, hello.to, hello.shards, incarnation, process, hello.nonce, cluster_id)
     tail += bytes([len(hello.members)]) + b"".join(map(_NODE.pack, hello.members)) + _pack_known(hello.known)
-    end = (hello.oldest, hello.newest, hello.life, hello.roster)
+    end = (hello.oldest, hello.newest, hello.life, hello.membership)
     if end != _HELLO_DEFAULTS or hello.rest:
         tail += _HELLO_END.pack(*end) + hello.rest
     return MAGIC, bytes([PROTOCOL_VERSION]) + tail
@@ -176,10 +176,10 @@ def _founded(cluster_id: bytes, tail: bytes) -> Founded:
     return Founded(cluster_id.hex(), known)
 
 
-def _knock(tail: bytes) -> Knock:
+def _request_to_join(tail: bytes) -> JoinRequest:
     lines = _text(tail).split("\n")
-    _require(len(lines) == len(Knock._fields), "a KNOCK has three lines")
-    return Knock(*lines)
+    _require(len(lines) == len(JoinRequest._fields), "a JOINER has three lines")
+    return JoinRequest(*lines)
 
 
 # --- the table --------------------------------------------------------------------------------------------------------
@@ -233,7 +233,7 @@ _LAYOUTS = (
     _Layout(32, control.Ping, "Q"),
     _Layout(33, control.Pong, "Q"),
     _Layout(34, Founded, "16s*", _founded, lambda it: (bytes.fromhex(it.cluster_id), _pack_known(it.known))),
-    _Layout(35, Knock, "*", _knock, lambda it: ["\n".join(it).encode()]),
+    _Layout(35, JoinRequest, "*", _request_to_join, lambda it: ["\n".join(it).encode()]),
     _Layout(36, control.Known, "*"),
     _Layout(37, control.Waits, "*", lambda tail: control.Waits(_text(tail)), _pack_reason),
     _Layout(44, messages.StateCopy, "HQ"),

@@ -1,4 +1,4 @@
-"""What pages get, as WebSocket frames (`EdgeEncoder` in core/pusher/ports.py). An app has an encoder of its own.
+"""What pages get, as WebSocket frames (`WebEncoder` in core/pusher/ports.py). An app has an encoder of its own.
 
 Pages get an event's data as text. Data that is no text on the bus is written as JSON text. Whatever is published and is
 no event arrives as the event `message` with the payload as data, or as `binary` with base64 of it.
@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import msgspec
 
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
-from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, SparingFrames, Told, decode_json
+from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, Notice, SparingFrames, decode_json
 from riverbus.wire.pusher.websocket import PING_FRAME, close_frame, text_frame
 
 OVER_CAPACITY = 4100
@@ -33,7 +33,7 @@ class PusherEncoder:
 
     # --- to one page --------------------------------------------------------------------------------------------------
 
-    def tell(self, told: Told) -> bytes:
+    def tell(self, told: Notice) -> bytes:
         message: dict[str, object] = {"event": told.event, "data": _encode(told.data).decode()}
         if told.channel is not None:
             message["channel"] = told.channel
@@ -88,7 +88,7 @@ class PusherEncoder:
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
         name = channel[self._prefix_size :].decode(errors="replace")
-        return self.tell(Told(GAP, {"after": str(after), "until": str(until)}, name, until))
+        return self.tell(Notice(GAP, {"after": str(after), "until": str(until)}, name, until))
 
 
 def read_event(payload: bytes) -> Event:

@@ -13,7 +13,7 @@ from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.server import ServerProtocol
 
-from riverbus.limits import PAGE_MESSAGE_BYTES_MAX
+from riverbus.limits import WEB_MESSAGE_BYTES_MAX
 
 _LOGGER = logging.getLogger("websockets.server")
 _TEXT_FRAME = 0x81  # the whole message
@@ -29,7 +29,7 @@ class WebSocket:
         self._protocol = ServerProtocol(state=State.OPEN, logger=_LOGGER)
         self._begun = bytearray()  # a message that comes in fragments, which may be many and empty
 
-    def receive(self, data: bytes, bytes_max: int = PAGE_MESSAGE_BYTES_MAX) -> list[bytes]:
+    def receive(self, data: bytes, bytes_max: int = WEB_MESSAGE_BYTES_MAX) -> list[bytes]:
         """The messages that are complete now. A binary one is a message, too. One that is too long ends the connection.
 
         `bytes_max` holds for messages that begin in `data`.

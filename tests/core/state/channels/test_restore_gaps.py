@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.commands import DurableOpen, DurableTarget, Tear
+from riverbus.commands import DurableOpen, DurableTarget, MarkRestore
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.ports.history import ReadResult
-from riverbus.core.state.channels.restore_gaps import Tears, Torn
+from riverbus.core.state.channels.restore_gaps import RestoreGap, RestoreGaps
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
-from riverbus.limits import TEARS_MAX
+from riverbus.limits import RESTORE_GAPS_MAX
 from riverbus.messages import ID_MIN, MessageId
 from tests.core.state.shard import START_MS, Shard
 
@@ -25,8 +25,8 @@ def torn(after_ms: int = DAY_MS, rules: Rules | None = None) -> Shard:
     shard.publish(b"old", b"kept")
     shard.machine.leave_cluster()
     shard.at_ms += after_ms
-    assert shard.do(Tear()) == 1
-    assert shard.do(Tear()) == 0, "a second leader proposed it again"
+    assert shard.do(MarkRestore()) == 1
+    assert shard.do(MarkRestore()) == 0, "a second leader proposed it again"
     shard.publish(b"a", b"new")
     return shard
 
@@ -74,7 +74,7 @@ def test_a_durable_subscriber_that_was_there_before_the_backup_is_known_after_it
     shard.publish(b"a", b"missed")
     shard.machine.leave_cluster()
     shard.at_ms += DAY_MS
-    shard.do(Tear())
+    shard.do(MarkRestore())
     shard.tick(HOUR_MS - 10)
     opened = shard.do(noun)
     assert isinstance(opened, list)
@@ -99,7 +99,7 @@ def test_a_second_backup_and_restore_adds_a_second_tear() -> None:
     shard = torn()
     shard.machine.leave_cluster()
     shard.at_ms += DAY_MS
-    assert shard.do(Tear()) == 1
+    assert shard.do(MarkRestore()) == 1
     first, second = (MessageId(START_MS + days * DAY_MS - 1, 0) for days in (1, 2))
     assert read_all(shard.machine, b"a", ID_MIN) == [b"kept", first, b"new", second]
     assert read_all(shard.machine, b"a", ID_MIN, kinds=0) == [first, second]
@@ -118,23 +118,27 @@ def test_a_snapshot_keeps_tears(is_due: bool) -> None:
         restore.feed(framed)
     restored = restore.finish()
     restored.invariants()
-    assert restored.awaits_tear == is_due
+    assert restored.awaits_restore_gap == is_due
     assert read_all(restored, b"a", ID_MIN) == read_all(machine, b"a", ID_MIN)
-    assert restored._store.tears.places == machine._store.tears.places
+    assert restored._store.restore_gaps.places == machine._store.restore_gaps.places
 
 
 def test_tears_are_bounded_and_in_order() -> None:
-    tears = Tears()
-    for day in range(1, TEARS_MAX + 10):
-        tears = Tears(tears.places, (day - 1) * DAY_MS).with_next(day * DAY_MS)
-    assert len(tears.places) == TEARS_MAX
-    assert tears.last == MessageId((TEARS_MAX + 9) * DAY_MS, 0)
-    for wrong in ([Torn(2, 0), Torn(1, 0)], [Torn(1, 0), Torn(1, 0)], [Torn(ms, 0) for ms in range(TEARS_MAX + 1)]):
+    restore_gaps = RestoreGaps()
+    for day in range(1, RESTORE_GAPS_MAX + 10):
+        restore_gaps = RestoreGaps(restore_gaps.places, (day - 1) * DAY_MS).with_next(day * DAY_MS)
+    assert len(restore_gaps.places) == RESTORE_GAPS_MAX
+    assert restore_gaps.last == MessageId((RESTORE_GAPS_MAX + 9) * DAY_MS, 0)
+    for wrong in (
+        [RestoreGap(2, 0), RestoreGap(1, 0)],
+        [RestoreGap(1, 0), RestoreGap(1, 0)],
+        [RestoreGap(ms, 0) for ms in range(RESTORE_GAPS_MAX + 1)],
+    ):
         with pytest.raises(ValueError, match="not in order"):
-            Tears(wrong)
+            RestoreGaps(wrong)
 
 
 def test_a_gap_that_is_larger_than_the_tear_covers_it() -> None:
-    tears = Tears([Torn(50, 0)])
+    restore_gaps = RestoreGaps([RestoreGap(50, 0)])
     dropped = ReadResult(MessageId(60, 0), [(0, MessageId(70, 0), [b"x"])], MessageId(70, 0), False)
-    assert tears.split(dropped, MessageId(10, 0)) == ReadResult(MessageId(60, 0), [], MessageId(60, 0), True)
+    assert restore_gaps.split(dropped, MessageId(10, 0)) == ReadResult(MessageId(60, 0), [], MessageId(60, 0), True)

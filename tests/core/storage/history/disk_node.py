@@ -77,7 +77,7 @@ class DiskNode(LoneNode):
 
     @property
     def status(self):
-        return self.engine.upkeep.history.status()
+        return self.engine.maintenance.history.status()
 
     @property
     def archive(self):

@@ -25,7 +25,7 @@ def test_an_idle_node_gives_space_back(command, restarts):
         node.restart()
     node.until(lambda: len(node.trees.contents()) < before / 8)
     node.rest(30)
-    assert node.engine.upkeep.history.is_settled
+    assert node.engine.maintenance.history.is_settled
     begun = node.storage.begun.copy()
     node.rest(30)
     assert node.storage.begun == begun

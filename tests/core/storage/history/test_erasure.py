@@ -76,6 +76,6 @@ def test_trees_from_a_peer_that_had_not_cleaned_them_are_cleaned_again():
         if id_ not in node.trees.ids():
             Import(node.storage.volume).tree(kind, flushes, iter(blocks), id_)
     node.archive.open(manifest)
-    node.engine.upkeep.history.on_replaced(0, node.engine.machines[0])
+    node.engine.maintenance.history.on_replaced(0, node.engine.machines[0])
     assert b"secret" in node.trees.contents()
     until_erased(node)

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from zlib import crc32
 
-from riverbus.commands import DurablePlace
+from riverbus.commands import DurableOffset
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.journal.notes import Key
 from riverbus.core.loop.cold_reads import fetching
@@ -36,7 +36,7 @@ class PatternScan:
 
     __slots__ = ("exact", "glob", "pattern", "position", "shard", "whole")
 
-    def __init__(self, pattern: bytes, shard: int, place: DurablePlace) -> None:
+    def __init__(self, pattern: bytes, shard: int, place: DurableOffset) -> None:
         self.pattern = pattern
         self.shard = shard
         self.glob = Glob(pattern)
@@ -79,11 +79,11 @@ class DurableCatchUp(CatchUp):
             self._durable.on_delivered(key, first, last)
         return is_delivered
 
-    def place_in(self, key: Key) -> MessageId | None:
+    def offset_in(self, key: Key) -> MessageId | None:
         if self._scans and self._is_left_to_scan(key):
             assert key[2] is not None
             return self._scans[key[2], self._session.backend.shard_of(key[1])].after(key[1])
-        return super().place_in(key)
+        return super().offset_in(key)
 
     def fall_behind(self, key: Key, after: MessageId) -> None:
         if not (self._scans and self._is_left_to_scan(key)):
@@ -129,7 +129,7 @@ class DurableCatchUp(CatchUp):
 
     # --- patterns that come back --------------------------------------------------------------------------------------
 
-    def scan(self, pattern: bytes, shard: int, place: DurablePlace) -> None:
+    def scan(self, pattern: bytes, shard: int, place: DurableOffset) -> None:
         """Read on from this place in all channels of the shard that match."""
         self._scans[pattern, shard] = PatternScan(pattern, shard, place)
 
@@ -159,9 +159,9 @@ class DurableCatchUp(CatchUp):
     def _end_scan(self, scan: PatternScan, forgotten_until: MessageId) -> None:
         del self._scans[scan.pattern, scan.shard]
         if forgotten_until > scan.whole:
-            self.tell_of_forgotten(scan.pattern, scan.shard, scan.whole, forgotten_until)
+            self.report_forgotten(scan.pattern, scan.shard, scan.whole, forgotten_until)
 
-    def tell_of_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
+    def report_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
         if not self.is_scanning(pattern, shard):  # else it is told at the end of the scan
-            super().tell_of_forgotten(pattern, shard, after, until)
+            super().report_forgotten(pattern, shard, after, until)
             self._durable.on_delivered(("pattern", pattern, pattern), after, after, shard)

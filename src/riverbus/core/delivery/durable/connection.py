@@ -20,7 +20,7 @@ from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING
 
-from riverbus.commands import DurableCursor, DurablePlace, DurableTarget, whole_ms
+from riverbus.commands import DurableCursor, DurableOffset, DurableTarget, whole_ms
 from riverbus.core.delivery.durable.catch_up import DurableCatchUp
 from riverbus.core.journal.notes import Key
 from riverbus.core.model.long_names import weight_of
@@ -45,12 +45,12 @@ class Flight:
 
 
 class DurableProgress:
-    """How far the client has come with one target in one shard. See DurablePlace for `whole` and `exact`."""
+    """How far the client has come with one target in one shard. See DurableOffset for `whole` and `exact`."""
 
     __slots__ = ("exact", "is_given_up", "is_set_back", "owner", "shard", "target", "token", "whole")
 
     def __init__(
-        self, owner: tuple[bytes, bytes], token: int, target: DurableTarget, shard: int, place: DurablePlace
+        self, owner: tuple[bytes, bytes], token: int, target: DurableTarget, shard: int, place: DurableOffset
     ) -> None:
         self.owner = owner
         self.token = token
@@ -77,7 +77,7 @@ class DurableProgress:
 
     def cursors(self, keep_ms: int) -> list[DurableCursor]:
         """The cursors to save. The log moves no cursor back, so a cursor that must go back is given up first."""
-        here = DurablePlace(self.whole, tuple(list(self.exact.items())[-DURABLE_EXACT_MAX:]))
+        here = DurableOffset(self.whole, tuple(list(self.exact.items())[-DURABLE_EXACT_MAX:]))
         places = [None] if self.is_given_up else [None, here] if self.is_set_back else [here]
         return [DurableCursor(*self.owner, self.token, keep_ms, self.target, place) for place in places]
 
@@ -112,7 +112,7 @@ class DurableConnection:
         flights = self._flights
         if not flights or (flights[-1].until < inf and len(flights) < DURABLE_FLIGHTS_MAX):
             flights.append(Flight())
-            self.names.look_later()
+            self.names.poll_later()
         flight = flights[-1]
         flight.until = inf
         where = (self.session.backend.shard_of(key[1]) if shard is None else shard, key)
@@ -124,7 +124,7 @@ class DurableConnection:
         if self._flights and self._flights[-1].until == inf and not self.session.outbox.is_holding:
             self._flights[-1].until = self.session.taken_bytes
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Ask the socket which bytes have arrived. Progress that has moved is marked for saving."""
         if not self._flights:
             return
@@ -136,7 +136,7 @@ class DurableConnection:
                     progress.advance(channel, last)
                     self.names.want_saved(progress)
         if self._flights:
-            self.names.look_later()
+            self.names.poll_later()
         self._settle_patterns()
 
     def _settle_patterns(self) -> None:
@@ -176,7 +176,7 @@ class DurableConnection:
         shards = self._progress[target] = {}
         for shard, (place, is_known) in begins.items():
             if is_set_back := bool(known) and not is_known:
-                place = DurablePlace(min(known))
+                place = DurableOffset(min(known))
             progress = shards[shard] = DurableProgress(self.owner, self.token, target, shard, place)
             if is_set_back:
                 progress.is_set_back = True
@@ -200,7 +200,7 @@ class DurableConnection:
             return
         self.is_ended = True
         self.session.registry.fanout.spill()
-        self.look()
+        self.poll()
         self.save_again()
         self.names.leave(self)
 

@@ -1,6 +1,6 @@
 """Keeps a node's connections with a durable name, and saves their progress in the log.
 
-While something is on its way to a client, `look` asks every `save_ms` what has arrived. What has moved is saved by one
+While something is on its way to a client, `poll` asks every `save_ms` what has arrived. What has moved is saved by one
 DurableSave a shard, for all names together. When a connection ends, all of its progress is saved at once. A cursor that
 does not move is saved again in time before it would expire. UNSUBSCRIBE gives one up, but only some seconds later.
 
@@ -15,7 +15,7 @@ from itertools import islice, product
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.commands import Command, DurableCursor, DurablePlace, DurableSave, DurableTarget
+from riverbus.commands import Command, DurableCursor, DurableOffset, DurableSave, DurableTarget
 from riverbus.core.delivery.checkpoints import SPACING_S, Checkpoints
 from riverbus.core.delivery.durable.connection import DurableConnection, DurableProgress
 from riverbus.core.delivery.durable.opening import Opened, Opening
@@ -91,7 +91,7 @@ class DurableNames(Checkpoints[DurableProgress]):
         self._registry.fanout.spill()
         for other in self._connections:  # one may be the client's old connection, whose end is not known yet
             if other.name == connection.name:
-                other.look()
+                other.poll()
         if self._left:  # this connection may have left the target: then it goes on where it was
             shards = self._backend.view.shards
             for left in product([connection.owner], [connection.token], targets, shards):
@@ -125,7 +125,7 @@ class DurableNames(Checkpoints[DurableProgress]):
             if due > now:
                 break
             del self._left[left]
-            progress = DurableProgress(*left, DurablePlace(ID_MIN))
+            progress = DurableProgress(*left, DurableOffset(ID_MIN))
             progress.is_given_up = True
             self.want_saved(progress)
             self.save_soon()
@@ -134,15 +134,15 @@ class DurableNames(Checkpoints[DurableProgress]):
 
     # --- saving -------------------------------------------------------------------------------------------------------
 
-    def look_later(self) -> None:
+    def poll_later(self) -> None:
         """Something is on its way to a client."""
-        self._plan(self.look, self.save_ms / 1000)
+        self._plan(self.poll, self.save_ms / 1000)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Save what has arrived at the clients since."""
         self._registry.fanout.spill()
         for connection in self._connections:
-            connection.look()
+            connection.poll()
         self._flush()
 
     @property

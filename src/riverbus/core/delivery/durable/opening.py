@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from riverbus.commands import DurableOpen, DurablePlace, DurableTarget
+from riverbus.commands import DurableOffset, DurableOpen, DurableTarget
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.model.counters import DURABLE_UNAVAILABLE
 from riverbus.core.ports.writes import Result, submit_one
@@ -20,7 +20,9 @@ from riverbus.messages import BusError, ErrorReply, NotAccepted, OutcomeUnknown,
 if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
 
-Begin = tuple[DurablePlace, bool]  # where a target's subscriber goes on in a shard, and whether the shard knew the name
+Begin = tuple[
+    DurableOffset, bool
+]  # where a target's subscriber goes on in a shard, and whether the shard knew the name
 Opened = Callable[[dict[DurableTarget, dict[int, Begin]]], Reply]  # by shard
 
 

@@ -32,14 +32,14 @@ AWAY = (NOT_YET, GONE)
 _NOBODY = "the node itself, or a request over HTTP,"
 
 
-class Who(msgspec.Struct, frozen=True, omit_defaults=True):
+class Who(msgspec.Struct, frozen=True, omit_defaults=True, rename={"is_web_client": "is_page"}):
     """A client. `id` is that of CLIENT LIST at its node, 0 if a node or an HTTP request published by itself."""
 
     id: int = 0
     name: str = ""
     user: str = ""
     address: str = ""
-    is_page: bool = False
+    is_web_client: bool = False
     gateway: str = ""  # the worker or edge that it is connected to
 
 
@@ -47,7 +47,7 @@ def described(who: Who) -> str:
     """Describes a client for people."""
     if not who.id:
         return f"a request over HTTP, or a browser, at {who.gateway}" if who.gateway else _NOBODY
-    kind = "browser" if who.is_page else "client"
+    kind = "browser" if who.is_web_client else "client"
     name = f"{kind} {who.name}" if who.name else f"{kind} {who.id}"
     about = ", ".join(
         part for part in (who.address, who.user and f"user {who.user}", who.gateway and f"at {who.gateway}") if part
@@ -193,7 +193,7 @@ class Absent(msgspec.Struct, omit_defaults=True):
     has_elsewhere: bool = False  # another connection of this name has the message
 
 
-class Life(msgspec.Struct):
+class Timeline(msgspec.Struct):
     channel: str
     id: str
     is_known: bool  # some node knows its entry in the log

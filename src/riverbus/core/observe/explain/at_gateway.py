@@ -27,7 +27,7 @@ from riverbus.messages import ID_MAX, ID_MIN, MessageId
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
 
-TOPIC = "explain gateway"
+REPORT = "explain gateway"
 
 
 class Asked(msgspec.Struct, omit_defaults=True):
@@ -64,7 +64,7 @@ def add_explain(registry: Registry, position: Callable[[int], int]) -> None:
         asked = from_given(given, Asked)
         return _AtGateway(registry, asked, position(registry.backend.shard_of(asked.channel))).share()
 
-    registry.topics.add(TOPIC, tell)
+    registry.reports.add(REPORT, tell)
 
 
 class _AtGateway(Witness):

@@ -1,7 +1,8 @@
-"""Answers questions about past messages: the topic `explain` (core/delivery/reports.py). `riverbus explain` asks for it.
+"""Answers questions about past messages: the topic `explain` (core/delivery/reports.py).
 
-A `channel` alone is answered by `Newest`, an `id` by `Trip`, and a `subscriber` by `Followed`: see answers.py. timeline.py
-and following.py join the answers of all nodes. A node's answer includes those of its gateways (shares.py).
+`riverbus explain` asks for it. A `channel` alone is answered by `Newest`, an `id` by `Trip`, and a `subscriber` by
+`Followed`: see answers.py. timeline.py and following.py join the answers of all nodes. A node's answer includes those
+of its gateways (shares.py).
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.membership import name_of
 from riverbus.core.observe.explain import answers
 from riverbus.core.observe.explain.answers import Brief, Followed, Newest, Portion, SeenEntry, Trip
-from riverbus.core.observe.explain.at_gateway import TOPIC, Asked, GatewayShare
+from riverbus.core.observe.explain.at_gateway import REPORT, Asked, GatewayShare
 from riverbus.core.observe.explain.old_entries import in_log
 from riverbus.core.observe.explain.outcomes import Standing, Subscriptions
 from riverbus.core.observe.explain.shares import Elsewhere, Shares, add_to_followed, add_to_newest, add_to_trip
@@ -169,7 +170,7 @@ class Explain(Witness):
 
     def _ask(self, asked: Asked) -> Task[Shares]:
         asked.now_ms = self._wall_ms(self._journal.moment)
-        return (yield from ask_gateways(TOPIC, as_given(asked), GatewayShare))
+        return (yield from ask_gateways(REPORT, as_given(asked), GatewayShare))
 
     def _ended_since(self, moment: int) -> dict[int, str]:
         """The names of the gateways, by origin, that were linked at that moment and are not now."""

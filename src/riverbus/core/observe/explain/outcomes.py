@@ -108,7 +108,7 @@ class Subscriptions:
                     patterns[pattern] = Glob(pattern).matches(self._channel)
                 if patterns[pattern] if pattern is not None else note.name == self._channel:
                     key = (note.space, self._channel, pattern)
-                    living = None if note.party.is_page else self._registry.by_id.get(note.party.id)
+                    living = None if note.party.is_web_client else self._registry.by_id.get(note.party.id)
                     self.all.append(Subscription(note.party, key, note.since, note.until, living))
 
     def keep(self, is_wanted: Callable[[Party], bool]) -> None:
@@ -130,7 +130,7 @@ class Subscriptions:
                 if kept < read.until:
                     yield OutcomeRange(kept.next(), read.until.next(), answers.LATER)
             catch_up = session.catch_up if until is None and session is not None else None
-            if catch_up is not None and (behind := catch_up.place_in(key)) is not None:
+            if catch_up is not None and (behind := catch_up.offset_in(key)) is not None:
                 yield OutcomeRange(behind.next(), ID_MAX, answers.WAITING)
 
     def runs(self) -> Task[list[tuple[RunOf, EntryOf]]]:
@@ -192,7 +192,7 @@ class Subscriptions:
             if after < id_ and moment <= ended:
                 return answers.LEFT_BEHIND, ended
         if until is None and session is not None and session.catch_up is not None:
-            behind = session.catch_up.place_in(key)
+            behind = session.catch_up.offset_in(key)
             if behind is not None and behind < id_:
                 return answers.WAITING, since
         if moment <= since:
@@ -228,7 +228,7 @@ class Subscriptions:
         """
         party, own, since, _, session = subscription
         encoder = party.encoder if session is None else session.outbox.encoder
-        if encoder is None or party.is_page:
+        if encoder is None or party.is_web_client:
             return
         yield _size(encoder, own, place.run, place.run.last.seq - place.id.seq)
         living = [] if session is None else _subscribed(session)
@@ -259,7 +259,7 @@ class Subscriptions:
                 return after
         if name.until < _NEVER or session is None or session.catch_up is None:
             return None
-        return session.catch_up.place_in(key)
+        return session.catch_up.offset_in(key)
 
 
 def _was_there(subscription: Subscription, moment: int) -> bool:

@@ -11,13 +11,13 @@ from typing import Any
 import msgspec
 
 from riverbus.core.observe.explain import answers
-from riverbus.core.observe.explain.answers import Absent, Life, Missed, SeenEntry, Step, Trip, described, digest_of
+from riverbus.core.observe.explain.answers import Absent, Missed, SeenEntry, Step, Timeline, Trip, described, digest_of
 from riverbus.core.observe.explain.witness import id_of
 
 _decode = msgspec.json.Decoder(Trip).decode
 
 
-def life_of(channel: str, id_: str, told: Mapping[str, Any]) -> Life:
+def incarnation_of(channel: str, id_: str, told: Mapping[str, Any]) -> Timeline:
     """`told` is what `joined` in core/delivery/reports.py made of the nodes' answers."""
     trips = {node: _decode(raw) for node, raw in told["nodes"].items()}
     entries = {node: trip.entry for node, trip in trips.items() if trip.entry is not None}
@@ -35,7 +35,7 @@ def life_of(channel: str, id_: str, told: Mapping[str, Any]) -> Life:
     behind += [f"{node}/{name}" for node, trip in trips.items() for name in trip.lagging]
     is_under_way = any(what in trip.delivered for trip in trips.values() for what in answers.PENDING)
     missed = [] if entry is None else list(_absent(trips, first_ms, unsure))
-    return Life(
+    return Timeline(
         channel,
         id_,
         bool(entries),

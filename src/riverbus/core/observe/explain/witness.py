@@ -84,7 +84,7 @@ class Witness(ABC):
                 continue
             outcome, moment = judge(subscriptions, subscription, standing)
             who, is_away = who_of(subscription.party), outcome in answers.AWAY
-            if outcome != answers.NOT_YET and not who.is_page:
+            if outcome != answers.NOT_YET and not who.is_web_client:
                 allowed[who.id] = max(allowed.get(who.id, 0), moment if is_away else inf)
             if is_away and moment == subscription.party.handed_over:
                 continue  # the other of the two processes knows
@@ -157,4 +157,4 @@ def _is_about(refusal: WasRefused, channel: bytes) -> bool:
 
 
 def who_of(party: Party) -> Who:
-    return Who(party.id, party.name, shown(party.user), party.address, party.is_page)
+    return Who(party.id, party.name, shown(party.user), party.address, party.is_web_client)

@@ -147,12 +147,12 @@ class Catalog:
         self._held, self._may_evict = names, True
         self.archive.enlarge_cache(page_bytes)
 
-    def guess(self, look: Callable[[Any], object], argument: Any) -> bool:
-        """Calls `look` as if only resident channels existed. False if it has ended at messages that are not cached."""
+    def guess(self, poll: Callable[[Any], object], argument: Any) -> bool:
+        """Calls `poll` as if only resident channels existed. False if it has ended at messages that are not cached."""
         self.is_guessing = True
         self.archive.begin_probe()
         try:
-            look(argument)
+            poll(argument)
         except NotYet:
             return False
         finally:

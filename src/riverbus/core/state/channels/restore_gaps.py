@@ -1,8 +1,8 @@
 """A tear is a place in a shard's history where a backup was restored, and what came after the backup is lost.
 
 Clients may know ids of lost messages, and a subscriber may come back with one. So the first entry of a restored shard
-has a time that is ahead of all clocks, and a `Tear`: each later id is higher than any that was ever given. A reader
-gets the messages before the tear, then a gap up to the tear, then the messages after it.
+has a time that is ahead of all clocks, and a `MarkRestore`: each later id is higher than any that was ever given. A
+reader gets the messages before the tear, then a gap up to the tear, then the messages after it.
 
 A log of which a part can't be read any more has such a place, too, where that part was.
 
@@ -17,18 +17,18 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from riverbus.core.ports.history import ReadResult
-from riverbus.limits import TEARS_MAX
+from riverbus.limits import RESTORE_GAPS_MAX
 from riverbus.messages import ID_MIN, MessageId
 
 
-class Torn(NamedTuple):
+class RestoreGap(NamedTuple):
     """Lost ids are below `ms`-0, and later ids are above. `pause_ms` is the time from the backup to the tear."""
 
     ms: int
     pause_ms: int
 
 
-class Tears:
+class RestoreGaps:
     """The tears of one shard, in order.
 
     If `due_since` is set, the state is a backup of that time, and the next leader proposes a tear.
@@ -36,22 +36,22 @@ class Tears:
 
     __slots__ = ("due_since", "last", "places")
 
-    def __init__(self, places: Sequence[Torn] = (), due_since: int | None = None) -> None:
+    def __init__(self, places: Sequence[RestoreGap] = (), due_since: int | None = None) -> None:
         """Raises ValueError."""
-        if len(places) > TEARS_MAX or any(b.ms <= a.ms for a, b in pairwise(places)):
+        if len(places) > RESTORE_GAPS_MAX or any(b.ms <= a.ms for a, b in pairwise(places)):
             raise ValueError("tears are not in order")
         self.places = tuple(places)
         self.last = MessageId(places[-1].ms, 0) if places else ID_MIN
         self.due_since = due_since
 
-    def with_next(self, ms: int) -> Tears:
+    def with_next(self, ms: int) -> RestoreGaps:
         """Returns these tears and the one that was due."""
         assert self.due_since is not None
-        return Tears((*self.places, Torn(ms, max(0, ms - self.due_since)))[-TEARS_MAX:])
+        return RestoreGaps((*self.places, RestoreGap(ms, max(0, ms - self.due_since)))[-RESTORE_GAPS_MAX:])
 
-    def with_hole(self, ms: int) -> Tears:
+    def with_hole(self, ms: int) -> RestoreGaps:
         """Some entries before this time could not be read."""
-        return Tears((*self.places, Torn(ms, 0)), self.due_since)
+        return RestoreGaps((*self.places, RestoreGap(ms, 0)), self.due_since)
 
     def cut_ms(self, time_ms: int, age_ms: int) -> int:
         """Messages of this millisecond and before are too old."""
@@ -70,12 +70,12 @@ class Tears:
         """The first part of a read, up to the first tear above `after`; or the gap at that tear, if nothing is left."""
         if after >= self.last:
             return read
-        tear = next(id_ for place in self.places if (id_ := MessageId(place.ms, 0)) > after)
-        runs = [run for run in read.runs if run[1] < tear]
+        mark_restore = next(id_ for place in self.places if (id_ := MessageId(place.ms, 0)) > after)
+        runs = [run for run in read.runs if run[1] < mark_restore]
         if runs:
             _, first, payloads = runs[-1]
             return ReadResult(read.gap_until, runs, first.plus(len(payloads) - 1), True)
-        if read.more and not read.runs and read.cursor < tear:
+        if read.more and not read.runs and read.cursor < mark_restore:
             return read  # many messages of other kinds were skipped: there may be some before the tear
-        gap_until = tear if read.gap_until is None else max(read.gap_until, tear)
+        gap_until = mark_restore if read.gap_until is None else max(read.gap_until, mark_restore)
         return ReadResult(gap_until, [], gap_until, True)

@@ -29,7 +29,7 @@ from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_in
 from riverbus.core.state.channels.database_flush import DatabaseFlush
 from riverbus.core.state.channels.past_cuts import PastCut, PastCuts
 from riverbus.core.state.channels.ranking import Ranking, rank_of
-from riverbus.core.state.channels.restore_gaps import Tears
+from riverbus.core.state.channels.restore_gaps import RestoreGaps
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import Window
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
@@ -77,7 +77,7 @@ class Store(ChannelStore):
         self.memory_max = 0
         self.tombstones = Tombstones(PARTITIONS)
         self.floor = ID_MIN
-        self.tears = Tears()
+        self.restore_gaps = RestoreGaps()
         self.due_ms = UNLIMITED  # before this time nothing is too old
         self.snapshot: Snapshot | None = None
         self.aborted: list[Snapshot] = []
@@ -115,7 +115,7 @@ class Store(ChannelStore):
         elif rules != self.rules:
             for window in self.windows:
                 window.is_retired = True
-                window.cut_ms = self.tears.cut_ms(time_ms, window.age_ms)
+                window.cut_ms = self.restore_gaps.cut_ms(time_ms, window.age_ms)
             if self.catalog.channels:
                 patterns, cuts = zip(*[(window.rule.match, window.cut_ms) for window in self.windows], strict=True)
                 self.past_cuts = self.past_cuts.with_change(PastCut(time_ms, patterns[:-1], cuts))
@@ -178,11 +178,11 @@ class Store(ChannelStore):
         window = channel.rule
         if window.is_retired:
             age_ms = self.window_for(channel.name).age_ms
-            return max(-1, self.tears.cut_ms(time_ms, age_ms), window.cut_ms)
-        return max(-1, self.tears.cut_ms(time_ms, window.age_ms))
+            return max(-1, self.restore_gaps.cut_ms(time_ms, age_ms), window.cut_ms)
+        return max(-1, self.restore_gaps.cut_ms(time_ms, window.age_ms))
 
     def disk_cut_ms(self, name: bytes, time_ms: int) -> int:
-        return max(self.past_cuts.cut_ms(name), self.tears.cut_ms(time_ms, self.window_for(name).age_ms))
+        return max(self.past_cuts.cut_ms(name), self.restore_gaps.cut_ms(time_ms, self.window_for(name).age_ms))
 
     def is_hidden(self, channel: Channel) -> bool:
         """Is it a stream that FLUSHALL deleted, whose messages are not freed yet?"""
@@ -276,7 +276,7 @@ class Store(ChannelStore):
 
     def enqueue(self, channel: Channel, window: Window) -> None:
         heappush(window.heap, channel)
-        self.due_ms = min(self.due_ms, self.tears.due_ms(channel.queued, window.age_ms))
+        self.due_ms = min(self.due_ms, self.restore_gaps.due_ms(channel.queued, window.age_ms))
 
     def forget(self, channel: Channel) -> None:
         """Drops an idle channel with all that it holds. A tombstone keeps its last id for a while."""
@@ -403,7 +403,7 @@ class Store(ChannelStore):
             heap[at] = heap[above]
             at = above
         heap[at] = channel
-        self.due_ms = min(self.due_ms, self.tears.due_ms(channel.queued, window.age_ms))
+        self.due_ms = min(self.due_ms, self.restore_gaps.due_ms(channel.queued, window.age_ms))
 
     def _migrate(self) -> None:
         enough = len(self.garbage) + CHUNKS_PER_ENTRY
@@ -430,13 +430,13 @@ class Store(ChannelStore):
         enough = len(self.garbage) + CHUNKS_PER_ENTRY
         for window in self.windows:
             heap = window.heap
-            cut_ms = self.tears.cut_ms(time_ms, window.age_ms)
+            cut_ms = self.restore_gaps.cut_ms(time_ms, window.age_ms)
             while steps and heap and heap[0].queued <= cut_ms and len(self.garbage) < enough:
                 steps -= 1
                 channel = self._pop(window)
                 if channel is not None:
                     self._sweep_channel(channel, window, cut_ms)
-        heads = (self.tears.due_ms(each.heap[0].queued, each.age_ms) for each in self.windows if each.heap)
+        heads = (self.restore_gaps.due_ms(each.heap[0].queued, each.age_ms) for each in self.windows if each.heap)
         self.due_ms = min(heads, default=UNLIMITED)
 
     def _sweep_channel(self, channel: Channel, window: Window, cut_ms: int) -> None:
@@ -505,7 +505,7 @@ class Store(ChannelStore):
     def invariants(self, keyspace_memory: int) -> None:
         channels = list(self)
         for channel in channels:
-            check_invariants(channel, bool(self.tears.places) or self.tears.due_since is not None)
+            check_invariants(channel, bool(self.restore_gaps.places) or self.restore_gaps.due_since is not None)
         self.catalog.invariants([channel for channel in channels if channel.is_on_disk])
         homes = {id(channel): channel.home for channel in channels}
         windows = (*self.retired, *self.windows)
@@ -514,7 +514,7 @@ class Store(ChannelStore):
         assert len(queued) == sum(home is not None for home in homes.values())
         for window, channel in queued:
             assert homes[id(channel)] is window
-            assert self.tears.due_ms(channel.queued, window.age_ms) >= self.due_ms or window.is_retired
+            assert self.restore_gaps.due_ms(channel.queued, window.age_ms) >= self.due_ms or window.is_retired
         assert len(channels) == self.channels
         assert sum(channel.length for channel in channels) == self.messages
         assert sum(channel.retained_bytes for channel in channels) == self.bytes

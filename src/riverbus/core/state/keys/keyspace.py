@@ -23,32 +23,32 @@ from riverbus.commands import (
     OTHERS,
     AclDelUser,
     AclSetUser,
-    Attend,
     CountSubscribers,
     Dismiss,
+    DurableOffset,
     DurableOpen,
-    DurablePlace,
     DurableSave,
     DurableTarget,
     Hook,
     HooksSeen,
     HooksSent,
-    PageLeft,
-    PageOpen,
-    PagesAt,
-    PagesLost,
+    PresenceUpdate,
     QueueHooks,
     SettingsChange,
+    WebClientLeft,
+    WebClientOpen,
+    WebClientsAt,
+    WebClientsLost,
     split_name,
 )
 from riverbus.core.access.replicated import AclState
 from riverbus.core.model.levels import ALL_OR_NOTHING, AT_HOME, DISTINCT_SOCKETS, STAMPS, USER_VERSIONS
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import Event
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
-from riverbus.core.state.cursors import Cursors, place_now
+from riverbus.core.state.cursors import Cursors, offset_now
 from riverbus.core.state.hook_queue import HookQueue, count_of, member_hooks
 from riverbus.core.state.idempotency.producers import Producers
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
@@ -58,8 +58,8 @@ from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
-from riverbus.core.state.presence import Attendance
-from riverbus.core.state.web_offsets import PagePlaces
+from riverbus.core.state.presence import PresenceState
+from riverbus.core.state.web_offsets import WebOffsets
 from riverbus.limits import DATABASES
 from riverbus.messages import OK, MessageId, Reply
 
@@ -82,12 +82,12 @@ class Keyspace:
         self.publish_keys = PublishKeys()
         self.sequences = Sequences()
         self.cursors = Cursors()  # the places of subscribers with a durable name
-        self.attendance = Attendance()  # the members that pages make present
+        self.presence = PresenceState()  # the members that pages make present
         self.hooks = HookQueue()  # the hooks that wait for the webhooks of the pages' apps
-        self.pages = PagePlaces()
+        self.web_clients = WebOffsets()
         self.users = AclState()  # only in shard 0
         self.settings: dict[bytes, bytes] = {}  # only in shard 0: the settings of CONFIG SET
-        self.roster: Roster | None = None  # only in shard 0, once somebody has changed the members
+        self.membership: Membership | None = None  # only in shard 0, once somebody has changed the members
         self.erased = 0  # the index of the last BUS.ERASE
         self.flush_index = 0  # of the last entry that deleted keys without naming them in `changes`; not replicated
         self.count = 0  # like `others`, it includes the keys that FLUSHDB has deleted and that are not freed yet
@@ -452,8 +452,8 @@ class Keyspace:
 
     def recount(self) -> None:
         """Charges the store for the parts that are not keys. It must be called after one of them has changed."""
-        held = self.publish_keys.memory + self.sequences.memory + self.cursors.memory + self.attendance.memory
-        held += self.hooks.memory + self.pages.memory
+        held = self.publish_keys.memory + self.sequences.memory + self.cursors.memory + self.presence.memory
+        held += self.hooks.memory + self.web_clients.memory
         self._charge_other(held + self.users.size_bytes - self._other_bytes)
 
     def _charge_other(self, memory: int) -> None:
@@ -480,8 +480,8 @@ class Keyspace:
         self.recount()
         return reply
 
-    def attend(self, command: Attend) -> Reply:
-        changes = self.attendance.change(command, self.store.epoch)
+    def update_presence(self, command: PresenceUpdate) -> Reply:
+        changes = self.presence.change(command, self.store.epoch)
         self.hooks.add(hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member))
         self.recount()
         return changes
@@ -497,7 +497,7 @@ class Keyspace:
         return queued
 
     def count_subscribers(self, command: CountSubscribers) -> Reply:
-        new = self.attendance.recount(command)
+        new = self.presence.recount(command)
         self.hooks.add(Hook("subscription_count", channel, count_of(count)) for channel, count in new)
         self.recount()
         return len(new)
@@ -511,23 +511,27 @@ class Keyspace:
         """Changes nothing, as the state has no pages. Each node that applies this looks at its own pages."""
         return 1
 
-    def open_page(self, command: PageOpen) -> Reply:
-        place = self.pages.open(command, self.time_ms, self.level >= DISTINCT_SOCKETS)
+    def open_web_client(self, command: WebClientOpen) -> Reply:
+        place = self.web_clients.open(command, self.time_ms, self.level >= DISTINCT_SOCKETS)
         self.recount()
         return place
 
-    def change_pages(self, command: PageLeft | PagesLost) -> Reply:
-        pages, time_ms = self.pages, self.time_ms
-        changed = pages.leave(command, time_ms) if isinstance(command, PageLeft) else pages.lose(command, time_ms)
+    def change_web_offsets(self, command: WebClientLeft | WebClientsLost) -> Reply:
+        web_clients, time_ms = self.web_clients, self.time_ms
+        changed = (
+            web_clients.leave(command, time_ms)
+            if isinstance(command, WebClientLeft)
+            else web_clients.lose(command, time_ms)
+        )
         self.recount()
         return changed
 
-    def advance_pages(self, command: PagesAt) -> Reply:
-        return self.pages.advance(command)
+    def advance_web_offsets(self, command: WebClientsAt) -> Reply:
+        return self.web_clients.advance(command)
 
-    def _place_now(self, target: DurableTarget) -> DurablePlace:
-        last_id = max(self.store.last_id(target.name, self.time_ms), self.store.tears.last)
-        return place_now(target.space, last_id, self.time_ms)
+    def _place_now(self, target: DurableTarget) -> DurableOffset:
+        last_id = max(self.store.last_id(target.name, self.time_ms), self.store.restore_gaps.last)
+        return offset_now(target.space, last_id, self.time_ms)
 
     def remember_publish(self, digest: bytes, id_: MessageId) -> None:
         store, before = self.store, self.publish_keys.memory
@@ -564,6 +568,6 @@ class Keyspace:
         self.sequences.invariants()
         self.users.invariants()
         self.cursors.invariants()
-        self.attendance.invariants()
+        self.presence.invariants()
         self.hooks.invariants()
-        self.pages.invariants()
+        self.web_clients.invariants()

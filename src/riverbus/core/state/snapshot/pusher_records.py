@@ -14,9 +14,9 @@ from riverbus.commands import Hook
 from riverbus.core.model.presence import Mark, Present
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.presence import FrozenRoom, frozen_rooms
-from riverbus.core.state.web_offsets import FrozenPage
+from riverbus.core.state.web_offsets import FrozenOffset
 
-ATTENDANCE, HOOKS = range(28, 30)
+PRESENCE, HOOKS = range(28, 30)
 COUNTED, SEEN, PLACES = range(40, 43)
 ITEMS_PER_RECORD = 512
 
@@ -31,7 +31,7 @@ class _Hooks(NamedTuple):
 class _Places(NamedTuple):
     opened: int
     floors: tuple[tuple[int, int, Mark], ...]
-    pages: tuple[FrozenPage, ...]
+    web_clients: tuple[FrozenOffset, ...]
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -42,7 +42,7 @@ _decode_seen = msgspec.msgpack.Decoder(tuple[tuple[int, int], ...]).decode
 _decode_places = msgspec.msgpack.Decoder(_Places).decode
 
 
-class FrozenPages(NamedTuple):
+class FrozenPusher(NamedTuple):
     """The replicated state of pages, as it was when the snapshot began."""
 
     rooms: list[tuple[bytes, dict[bytes, Present], int]]
@@ -53,21 +53,21 @@ class FrozenPages(NamedTuple):
     places: _Places
 
     @classmethod
-    def of(cls, space: Keyspace) -> FrozenPages:
-        hooks, pages = space.hooks, space.pages
+    def of(cls, space: Keyspace) -> FrozenPusher:
+        hooks, web_clients = space.hooks, space.web_clients
         return cls(
-            space.attendance.frozen(),
+            space.presence.frozen(),
             hooks.next_number,
             tuple(hooks.waiting.items()),
-            tuple(space.attendance.counted.items()),
+            tuple(space.presence.counted.items()),
             tuple(hooks.sequences.items()),
-            _Places(pages.opened, pages.frozen_floors(), tuple(pages.places.items())),
+            _Places(web_clients.opened, web_clients.frozen_floors(), tuple(web_clients.places.items())),
         )
 
     def records(self) -> Iterator[Record]:
         """Older releases know only the first two kinds, and the others need a level that these don't know."""
         for rooms in frozen_rooms(self.rooms, ITEMS_PER_RECORD):
-            yield ATTENDANCE, _encode(rooms)
+            yield PRESENCE, _encode(rooms)
         if self.next_hook > 1:
             for at in range(0, len(self.hooks) or 1, ITEMS_PER_RECORD):
                 yield HOOKS, _encode(_Hooks(self.next_hook, self.hooks[at : at + ITEMS_PER_RECORD]))
@@ -75,21 +75,21 @@ class FrozenPages(NamedTuple):
             yield COUNTED, _encode(self.counted[at : at + ITEMS_PER_RECORD])
         if self.seen:
             yield SEEN, _encode(self.seen)
-        if (pages := self.places.pages) or self.places.opened:
-            for at in range(0, len(pages) or 1, ITEMS_PER_RECORD):
-                yield PLACES, _encode(self.places._replace(pages=pages[at : at + ITEMS_PER_RECORD]))
+        if (web_clients := self.places.web_clients) or self.places.opened:
+            for at in range(0, len(web_clients) or 1, ITEMS_PER_RECORD):
+                yield PLACES, _encode(self.places._replace(web_clients=web_clients[at : at + ITEMS_PER_RECORD]))
 
 
 def restore(space: Keyspace, kind: int, payload: bytes) -> None:
     """Takes a record of one of these kinds. Raises ValueError."""
-    if kind == ATTENDANCE:
-        space.attendance.restore(_decode_rooms(payload))
+    if kind == PRESENCE:
+        space.presence.restore(_decode_rooms(payload))
     elif kind == HOOKS:
         next_number, hooks = _decode_hooks(payload)
         space.hooks.restore(hooks, next_number)
     elif kind == COUNTED:
-        space.attendance.restore_counted(_decode_counted(payload))
+        space.presence.restore_counted(_decode_counted(payload))
     elif kind == SEEN:
         space.hooks.sequences.update(_decode_seen(payload))
     else:
-        space.pages.restore(*_decode_places(payload))
+        space.web_clients.restore(*_decode_places(payload))

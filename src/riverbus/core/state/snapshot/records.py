@@ -20,7 +20,7 @@ from riverbus.commands import DurableTarget
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.access.rules import User
 from riverbus.core.model.levels import LEVEL, fault_of
-from riverbus.core.model.membership import Roster
+from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.database_flush import DatabaseFlush
 from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner, frozen_cursors
@@ -37,20 +37,20 @@ from riverbus.core.state.snapshot.collection_records import (
     records_of_collection,
 )
 from riverbus.core.state.snapshot.pusher_records import (
-    ATTENDANCE,
     COUNTED,
     HOOKS,
     ITEMS_PER_RECORD,
     PLACES,
+    PRESENCE,
     SEEN,
-    FrozenPages,
+    FrozenPusher,
     Record,
 )
 from riverbus.messages import MessageId
 
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
-_OF_PAGES = (ATTENDANCE, HOOKS, COUNTED, SEEN, PLACES)
+_OF_PAGES = (PRESENCE, HOOKS, COUNTED, SEEN, PLACES)
 RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS, *_OF_PAGES)
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact places
 
@@ -67,7 +67,7 @@ class _Keyspace(NamedTuple):
 
 class _Cluster(NamedTuple):
     level: int
-    roster: Roster | None
+    membership: Membership | None
 
 
 class _String(NamedTuple):
@@ -151,7 +151,7 @@ class FrozenKeyspace(NamedTuple):
     sequences: list[tuple[bytes, sequences.RunProducer]]
     cursors: list[tuple[Owner, list[tuple[DurableTarget, Cursor]]]]
     cluster: _Cluster
-    pages: FrozenPages
+    web_clients: FrozenPusher
     settings: dict[bytes, bytes]
     erased: int
     flushes: bytes
@@ -166,8 +166,8 @@ class FrozenKeyspace(NamedTuple):
             list(space.users.users.values()),
             space.sequences.frozen(),
             space.cursors.frozen(),
-            _Cluster(space.level, space.roster),
-            FrozenPages.of(space),
+            _Cluster(space.level, space.membership),
+            FrozenPusher.of(space),
             space.settings,
             space.erased,
             _encode(space.store.database_flushes) if space.store.database_flushes else b"",
@@ -195,7 +195,7 @@ class FrozenKeyspace(NamedTuple):
             yield ERASED, self.erased.to_bytes(8, "big")
         if self.flushes:
             yield FLUSHES, self.flushes
-        yield from self.pages.records()
+        yield from self.web_clients.records()
 
 
 def _parts(items: Sequence[_Item]) -> Iterator[Sequence[_Item]]:
@@ -267,7 +267,7 @@ class KeyspaceRestore:
         elif kind == USERS:
             self._space.users.restore(payload)
         elif kind == CLUSTER:
-            self._space.level, self._space.roster = _decode_cluster(payload)
+            self._space.level, self._space.membership = _decode_cluster(payload)
             if self._space.level > LEVEL:
                 raise ValueError(fault_of(self._space.level))
         elif kind == SETTINGS:

@@ -2,7 +2,7 @@
 
     slice  := u32 payload_bytes, u64 xxh3_64(payload), payload          the payloads, joined, are a stream of records:
     record := u8 type, u32 bytes, ...                                   a record may span slices
-    stream := HEAD, archive, SHARE?, TEARS?, TOMBSTONES*, (CHANNEL, CHUNK*)*, keyspace, END
+    stream := HEAD, archive, SHARE?, RESTORE_GAPS?, TOMBSTONES*, (CHANNEL, CHUNK*)*, keyspace, END
 
 A channel or key that is about to change, and is not written yet, is copied first. That is cheap: chunks never change,
 and blocks of pending entries are copied before they do. Partitions are written one by one, so neither the beginning nor
@@ -35,15 +35,17 @@ MAGIC = b"RBUS\x02\x00\x00\x00"  # with the version of the format
 MAGIC_WITHOUT_KEYS = b"RBUS\x01\x00\x00\x00"  # version 1 had no keyspace: still read
 FRAME = Struct("<IQ")
 RECORD = Struct("<BI")
-RECORD_HEAD, RECORD_TOMBSTONES, RECORD_CHANNEL, RECORD_CHUNK, RECORD_END, RECORD_SHARE, RECORD_TEARS = range(1, 8)
+RECORD_HEAD, RECORD_TOMBSTONES, RECORD_CHANNEL, RECORD_CHUNK, RECORD_END, RECORD_SHARE, RECORD_RESTORE_GAPS = range(
+    1, 8
+)
 # Index, time, hash, floor; channels, messages, bytes, memory, explicit bytes, dropped messages; the size of the rules,
 # which follow. After them come the next rules, if a change waits.
 HEAD = Struct("<8sQQ16sQQQQQQQQI")
 CHANNEL = Struct("<9QIIQIIIqHB")
 TOMBSTONE = Struct("<QQH")
 SHARE = Struct("<Q")  # the shard's part of the node's memory, if leaders have set one
-TEARS = Struct("<q")  # the time since when a tear is due, or -1; all tears follow
-TEAR = Struct("<QQ")
+RESTORE_GAPS = Struct("<q")  # the time since when a tear is due, or -1; all tears follow
+RESTORE_GAP = Struct("<QQ")
 END = Struct("<QQ16s")  # tombstones, chunks, digest
 NOT_RETIRED = -(2**63)  # in place of `cut_ms`, if the channel is under a present rule
 FLAG_EXPLICIT, FLAG_QUEUED, FLAG_RETIRED = 1, 2, 4
@@ -111,7 +113,7 @@ class SnapshotWriter:
         self._tombstone_count = len(store.tombstones)
         self._tombstones = store.tombstones.frozen()
         self._share = store.share
-        self._tears = store.tears
+        self._restore_gaps = store.restore_gaps
         self._keyspace = FrozenKeyspace.of(keyspace)
         self._key_partitions = list(keyspace.partitions)  # FLUSHALL replaces them
         self._saved: Saved[Channel] = {}  # by partition
@@ -226,10 +228,10 @@ class SnapshotWriter:
             yield from starmap(_record, archive_records(self.archive.manifest, self._totals, pinned))
         if self._share:
             yield _record(RECORD_SHARE, SHARE.pack(self._share))
-        since = self._tears.due_since
-        if self._tears.places or since is not None:
-            places = [TEAR.pack(*place) for place in self._tears.places]
-            yield _record(RECORD_TEARS, b"".join((TEARS.pack(-1 if since is None else since), *places)))
+        since = self._restore_gaps.due_since
+        if self._restore_gaps.places or since is not None:
+            places = [RESTORE_GAP.pack(*place) for place in self._restore_gaps.places]
+            yield _record(RECORD_RESTORE_GAPS, b"".join((RESTORE_GAPS.pack(-1 if since is None else since), *places)))
         while some := list(islice(self._tombstones, TOMBSTONES_PER_RECORD)):
             parts: list[bytes] = []
             for name, packed in some:

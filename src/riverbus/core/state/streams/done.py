@@ -28,7 +28,7 @@ from riverbus.core.state.streams.trimming import acknowledge, delete, drop, is_r
 from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, ACK_MORE_CHUNKS
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId, Reply
 
-LEFT_BEHIND_LOOKED_AT = 256  # a command without ids looks at so many messages
+LEFT_BEHIND_EXAMINED = 256  # a command without ids looks at so many messages
 DISK_CHUNK = 64, 2048  # replicas have a disk channel in different chunks, so at most these messages and bytes are one
 
 
@@ -59,8 +59,8 @@ def read_done(store: Store, channel: Channel, command: BusAck, time_ms: int) -> 
     """Reads about what the command will read of a disk channel."""
     window = store.window_for(command.key)
     if _has_left_behind(channel):
-        history.read_range(channel, -1, ID_MIN, channel.dropped_id, LEFT_BEHIND_LOOKED_AT)
-    elif not channel.length or not _may_drop(store, window, store.tears.cut_ms(time_ms, window.age_ms), channel):
+        history.read_range(channel, -1, ID_MIN, channel.dropped_id, LEFT_BEHIND_EXAMINED)
+    elif not channel.length or not _may_drop(store, window, store.restore_gaps.cut_ms(time_ms, window.age_ms), channel):
         return
     chunks, (count, size) = _chunks_max(command) + 1, DISK_CHUNK
     Excerpt(channel, channel.dropped_id, chunks * count, chunks * max(size, channel.retained_bytes // channel.length))
@@ -74,7 +74,7 @@ def _look_behind(space: Keyspace, found: Found, ids: Sequence[MessageId]) -> Non
     """Drops messages that were left behind for a group, and that no group needs any more."""
     gone = found.channel.dropped_id
     if not ids:  # they may have been acknowledged by XACK, or the group is gone
-        ids = [message.id for message in history.read_range(found.channel, -1, ID_MIN, gone, LEFT_BEHIND_LOOKED_AT)]
+        ids = [message.id for message in history.read_range(found.channel, -1, ID_MIN, gone, LEFT_BEHIND_EXAMINED)]
     delete(space, found, [id_ for id_ in ids if id_ <= gone and not is_referenced(found.key, id_)])
 
 
@@ -82,7 +82,7 @@ def _drop_done(space: Keyspace, found: Found, chunks_max: int) -> None:
     key, channel = found
     store, cut, length = space.store, space.store.cut, channel.length
     window = store.window_for(key.name) if channel.rule.is_retired or channel.name != key.name else channel.rule
-    cut_ms = store.tears.cut_ms(space.time_ms, window.age_ms)
+    cut_ms = store.restore_gaps.cut_ms(space.time_ms, window.age_ms)
     behind = channel.count_below(channel.dropped_id.next()) if _has_left_behind(channel) else 0
     while chunks_max and channel.length > behind:
         if channel.is_on_disk and not behind and not _may_drop(store, window, cut_ms, channel):

@@ -1,7 +1,8 @@
 """Keeps the resident disk channels of all shards within `limits.cache`, by flushes, eviction and backpressure.
 
 Only what is flushed can be evicted. When the rest nearly fills the cache, a leader delays writes, and then refuses them
-(consensus/disk_watch.py). A replica that follows or replays can't refuse, so it stalls: committed entries wait in the log.
+(consensus/disk_watch.py). A replica that follows or replays can't refuse, so it stalls: committed entries wait in the
+log.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ _PERIOD_S = 1.0
 _RESUME_S = 30.0  # after a start, the trees of an interrupted transfer wait so long for it to resume
 
 
-class HistoryUpkeep:
+class HistoryMaintenance:
     def __init__(
         self, shards: Sequence[Shard], storage: Storage, timers: Timers, disk: DiskWatch, mark: Callable[[int], None]
     ) -> None:
@@ -80,7 +80,7 @@ class HistoryUpkeep:
         is_due, is_erasing = now >= self._look_at, self.is_erasing
         if is_due:
             self._look_at = now + _PERIOD_S
-            self._look()
+            self._poll()
         if is_due or is_erasing:
             with suppress(OSError):  # the folder can't be listed now, as when no descriptor is free
                 self._remove(self._unused())
@@ -91,8 +91,8 @@ class HistoryUpkeep:
             for kind in KINDS:
                 self._compact(kind)
 
-    def _look(self) -> None:
-        self.scrub.look(self._live())
+    def _poll(self) -> None:
+        self.scrub.poll(self._live())
         is_tight = self._disk.spare_bytes < sum(each.retired_bytes for each in self._compactors)
         is_urgent = self._disk.is_full or is_tight or any(each.awaits_removal for each in self._erasures)
         for compactor in self._compactors:

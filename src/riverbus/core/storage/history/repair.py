@@ -1,7 +1,8 @@
 """A replica whose history is damaged gets a copy of the shard's state from a peer. It keeps its log and its vote.
 
-It asks one peer after the other. A sound one takes a new snapshot and offers it, and consensus/snapshot_install.py fetches that.
-Meanwhile the replica serves what it can. Only an entry that needs the damaged part halts it (consensus/prefetch.py).
+It asks one peer after the other. A sound one takes a new snapshot and offers it, and consensus/snapshot_install.py
+fetches that. Meanwhile the replica serves what it can. Only an entry that needs the damaged part halts it
+(consensus/prefetch.py).
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class Repair:
             self._last_damage, self._warn_until = damage, self._timers.now + _WARNING_S
             if shard.replica.is_alone:
                 shard.replica.apply_rest()  # its last peer may have left while it was halted
-            elif self._members.roster.level >= REPAIRS and not shard.install.is_under_way:
+            elif self._members.membership.level >= REPAIRS and not shard.install.is_under_way:
                 self._maybe_ask(shard)
 
     def _maybe_ask(self, shard: Shard) -> None:
@@ -105,6 +106,6 @@ class Repair:
                 "Commands that need it are refused. Stop the node, and put the file back from a copy, "
                 "restore a backup, or run `riverbus salvage`"
             )
-        if self._members.roster.level < REPAIRS:
+        if self._members.membership.level < REPAIRS:
             return "Run `riverbus upgrade finalize`, so that the node can repair itself, or `riverbus member replace`"
         return "The node copies the shard from another node that has no damage. Check its disk"

@@ -23,7 +23,7 @@ class Scrub:
         self._due_at: dict[int, float] = {}
         self._confirmed: set[int] = set()  # the damaged trees that it has verified
 
-    def look(self, trees: Mapping[int, Tree]) -> None:
+    def poll(self, trees: Mapping[int, Tree]) -> None:
         now, wall_s = self._timers.now, self._timers.wall_ms / 1000
         due_at = {each: self._due_at.get(each) or now + (crc32(b"%d" % each) - wall_s) % SCRUB_S for each in trees}
         damaged = [each for each, tree in trees.items() if tree.damage]
