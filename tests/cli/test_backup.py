@@ -17,7 +17,7 @@ import redis
 
 from riverbus.core.state.backup import BackupReader, states
 from riverbus.runtime.disk.files import new_file
-from riverbus.runtime.disk.restore import row_of
+from riverbus.runtime.disk.restore import member_of
 from tests.kit.processes import DEADLINE_S, PROGRAM, environment, node, riverbus
 from tests.runtime.disk.backups import small_backup
 
@@ -92,7 +92,7 @@ def test_salvage_writes_nothing_until_the_operator_has_typed_how_many_nodes_are_
         assert b"missing voters: none (0 of 1)" in refused.stderr
         assert not out.exists()
     riverbus("salvage", str(out), str(data), stdin=b"0\n")
-    rows = [[row_of(*shard) for shard in states(BackupReader(io.BytesIO(file.read_bytes())))] for file in (one, out)]
+    rows = [[member_of(*shard) for shard in states(BackupReader(io.BytesIO(file.read_bytes())))] for file in (one, out)]
     assert rows[0] == rows[1]
 
 

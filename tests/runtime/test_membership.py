@@ -151,7 +151,7 @@ async def test_the_secret_invites_a_node_that_joins_and_none_that_waits_for_the_
             await new.until(lambda: found.trouble is not None)
             uninvited = "node 4 is not invited: on a member, run `riverbus member add 4`"
             assert found.trouble == f"{Address(*wrong)} answers: {uninvited}"
-            assert members.membership.row_of(4) is None
+            assert members.membership.member_of(4) is None
             members.change(lambda membership: membership.invite(4))
         await asyncio.wait_for(taking, WAIT_S)
         assert node.identity.cluster_id == there[3].identity.cluster_id

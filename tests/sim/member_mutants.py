@@ -80,7 +80,7 @@ def old_lifes_id_again() -> Iterator[None]:
     """A node whose disk is lost comes back with an empty one as the peer that it was."""
 
     def replace(membership: Membership, node: int) -> Membership:
-        row = membership.row_of(node)
+        row = membership.member_of(node)
         return membership if row is None else membership._change(row, incarnation="")
 
     with patch.object(Membership, "replace", replace):

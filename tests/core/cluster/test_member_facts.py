@@ -26,7 +26,7 @@ def test_nodes_that_start_together_are_entered_at_once_and_again_only_with_news(
     world.begin()
     begun = roster_of(world).version
     assert world.clock.run_until(
-        30.0, lambda: all(row.address == "sim:1" for row in engines(world)[0].members.membership.rows)
+        30.0, lambda: all(row.address == "sim:1" for row in engines(world)[0].members.membership.listed)
     )
     world.clock.run_until(world.clock.now + 5.0)
     settled = roster_of(world)

@@ -191,10 +191,10 @@ class World:
     def role(self) -> None:
         """Some places are to vote, and perhaps others to learn."""
         voters, learners = self.draw.choice([1, 3, 3, 5]), self.draw.randint(0, 2)
-        peers = [self.incarnation_of(place) for place in self.draw.sample(PLACES, voters + learners)]
+        peers = [self.disk_number_of(place) for place in self.draw.sample(PLACES, voters + learners)]
         self.wants = {peer: "voter" if at < voters else "learner" for at, peer in enumerate(peers)}
 
-    def incarnation_of(self, place: int) -> int:
+    def disk_number_of(self, place: int) -> int:
         """A place that was not wanted returns as it was, or with another disk."""
         peer = self.lives[place] * LIFE + place
         if peer not in self.replicas or (peer not in self.wants and self.draw.random() < 0.3):
@@ -208,7 +208,7 @@ class World:
         del self.replicas[peer]
         want = self.wants.pop(peer, None)
         if want is not None:
-            self.wants[self.incarnation_of(peer % LIFE)] = want
+            self.wants[self.disk_number_of(peer % LIFE)] = want
 
     def heal(self) -> None:
         self.is_healed, self.cut = True, set()

@@ -11,7 +11,7 @@ PINNED = Members.founding(1, (1, 2, 3)).membership.pin(0, 3)
 
 
 @pytest.mark.parametrize(
-    ("roster", "leader"),
+    ("membership", "leader"),
     [
         (PINNED, 3),
         (PINNED.drain(3, True), 1),

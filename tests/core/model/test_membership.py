@@ -17,9 +17,9 @@ from riverbus.core.model.membership import (
     Membership,
     NodeFacts,
     Refusal,
+    disk_number_of,
     founded,
     from_bytes,
-    incarnation_of,
     name_of,
     node_of,
     peer_of,
@@ -196,7 +196,7 @@ def test_after_any_changes_no_id_comes_twice_and_somebody_votes(changes: list[tu
         for member in membership.listed:
             assert lives.setdefault(member.peer, member.incarnation) in ("", member.incarnation), "one id, one disk"
             lives[member.peer] = member.incarnation
-            assert member.peer == incarnation_of(member.peer) << NODE_BITS | node_of(member.peer)
+            assert member.peer == disk_number_of(member.peer) << NODE_BITS | node_of(member.peer)
         present = [node_of(member.peer) for member in membership.listed if member.role != "gone"]
         assert len(present) == len(set(present))
 

@@ -63,10 +63,10 @@ class Node:
                 "is_linked": row.peer in self.linked,
                 "is_drained": row.is_drained,
             }
-            for row in self.membership.rows
+            for row in self.membership.listed
         ]
         lacks = [row["name"] for row in rows if not row["is_linked"]] if len(self.linked) < 2 else []
-        roles = {name_of(row.peer): row.role for row in self.membership.rows}
+        roles = {name_of(row.peer): row.role for row in self.membership.listed}
         return {"wishes": roles, "members": rows, "shards": 8, "lacks": lacks}
 
     def upgrade(self) -> dict[str, object]:
@@ -322,12 +322,14 @@ async def test_a_replacement_that_is_asked_for_again_goes_on() -> None:
         await replace()
         node.membership = msgspec.structs.replace(
             node.membership,
-            rows=tuple(msgspec.structs.replace(row, incarnation="4" * 32) for row in node.membership.rows),
+            listed=tuple(msgspec.structs.replace(row, incarnation="4" * 32) for row in node.membership.listed),
         )
         node.linked |= {row.peer for row in node.membership.members}
         before = node.membership
         assert ((await replace()).status_code, node.membership) == (200, before)
-        node.membership = before = msgspec.structs.replace(before, rows=tuple(before.members))  # the old disk has left
+        node.membership = before = msgspec.structs.replace(
+            before, listed=tuple(before.members)
+        )  # the old disk has left
         [reason] = (await replace()).json()["reasons"]
         assert "with a new disk, 3.1: nothing is left to replace" in reason
         assert reason.endswith("stop the node first")

@@ -19,7 +19,7 @@ from riverbus.core.state.backup import BackupReader, BadBackup, states
 from riverbus.messages import NotAccepted
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from riverbus.runtime.config.config import load
-from riverbus.runtime.disk.restore import restore, row_of
+from riverbus.runtime.disk.restore import member_of, restore
 from riverbus.runtime.node import Node
 from tests.kit.ports import free_ports
 
@@ -53,7 +53,7 @@ async def read(node: Node) -> bytes:
 async def test_a_backup_of_a_node_has_the_state_of_all_shards(tmp_path: Path) -> None:
     async with started_node(tmp_path) as node:
         reader = BackupReader(io.BytesIO(await read(node)))
-        rows = [row_of(section, machine) for section, machine in states(reader)]
+        rows = [member_of(section, machine) for section, machine in states(reader)]
         assert node.engine is not None
         assert [row.shard for row in rows] == [0, 1]
         assert reader.header.shards == 2

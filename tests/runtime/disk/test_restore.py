@@ -20,7 +20,7 @@ from riverbus.core.state.snapshot.writer import FRAME
 from riverbus.runtime.disk.identity import IdentityError, open_identity
 from riverbus.runtime.disk.log import open_log
 from riverbus.runtime.disk.private_files import OTHERS
-from riverbus.runtime.disk.restore import restore, row_of
+from riverbus.runtime.disk.restore import member_of, restore
 from riverbus.runtime.disk.snapshot_format import name_of, read_snapshot
 from tests.core.state.traffic import visible
 from tests.runtime.disk.backups import CLUSTER, TERM, backup_of, empty_state, small_backup, some_state
@@ -33,7 +33,7 @@ def test_the_states_of_a_backup_are_those_that_were_written(seed: int) -> None:
     for (section, machine), expected in zip(states(reader), machines, strict=True):
         machine.invariants()
         assert all_of(machine) == all_of(expected)
-        row = row_of(section, machine)
+        row = member_of(section, machine)
         assert (row.entry, row.messages, row.keys) == (
             expected.applied_index,
             expected.retained_messages,

@@ -223,7 +223,7 @@ THREE = founded(INCARNATIONS, {})
 
 
 @pytest.mark.parametrize(
-    ("roster", "reason"),
+    ("membership", "reason"),
     [
         (THREE.remove(1), "node 1 was removed from this cluster; to have it again, give it an empty directory and run"),
         (THREE.replace(1), "node 1 was replaced, and is to come back with an empty data directory: give it one"),

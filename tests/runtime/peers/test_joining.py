@@ -55,7 +55,7 @@ async def test_a_member_that_is_cut_off_is_not_said_to_be_kept_out(tmp_path: Pat
         membership = founded(cluster[1].identity.incarnations, {})
         cluster[2].door = lambda theirs, request_to_join: Known(to_bytes(membership))
         await cluster[2].start()
-        assert (await found).rows == membership.rows
+        assert (await found).listed == membership.listed
         assert not cluster.said("not let into")
 
 

@@ -254,7 +254,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return Refusal(f"there is no node {node}: the cluster has {nodes}")
 
     def _next_peer(self, node: int) -> int:
-        lives = [incarnation_of(member.peer) for member in self.listed if node_of(member.peer) == node]
+        lives = [disk_number_of(member.peer) for member in self.listed if node_of(member.peer) == node]
         return peer_of(node, max(lives) + 1 if lives else 0)
 
     def _keep_a_voter(self, member: Member) -> None:
@@ -304,13 +304,13 @@ def node_of(peer: int) -> int:
     return peer & (1 << NODE_BITS) - 1
 
 
-def incarnation_of(peer: int) -> int:
+def disk_number_of(peer: int) -> int:
     return peer >> NODE_BITS
 
 
 def name_of(peer: int) -> str:
     """A peer's name as people read it: `3`, and after a lost disk `3.1`."""
-    return f"{node_of(peer)}.{incarnation_of(peer)}" if incarnation_of(peer) else str(node_of(peer))
+    return f"{node_of(peer)}.{disk_number_of(peer)}" if disk_number_of(peer) else str(node_of(peer))
 
 
 # --- bytes ------------------------------------------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from typing import Any, TextIO
 
 import structlog
 
-from riverbus.core.model.membership import incarnation_of, name_of
+from riverbus.core.model.membership import disk_number_of, name_of
 from riverbus.quoting import escaped
 
 SECRET_WORDS = ("password", "secret", "token", "authorization", "credential")
@@ -73,7 +73,7 @@ def mask_secrets(logger: object, method: str, event: MutableMapping[str, Any]) -
 
 def name_peers(logger: object, method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
     """A structlog processor: node 3 with its second disk is `3.1`, as for `riverbus member list`."""
-    if isinstance(peer := event.get("peer"), int) and incarnation_of(peer):
+    if isinstance(peer := event.get("peer"), int) and disk_number_of(peer):
         event["peer"] = name_of(peer)
     return event
 

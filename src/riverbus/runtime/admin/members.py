@@ -14,7 +14,7 @@ import msgspec
 from riverbus.core.cluster.changes import Edit
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.engine import Engine
-from riverbus.core.model.membership import Member, Membership, incarnation_of, name_of, node_of
+from riverbus.core.model.membership import Member, Membership, disk_number_of, name_of, node_of
 from riverbus.limits import NODES_MAX
 from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode
 
@@ -40,7 +40,7 @@ def members_of(engine: Engine, trouble_with: Callable[[int], str]) -> MembersAns
         "lacks": [] if is_removed else lacking(engine),
         "members": [
             _member_of(engine, member, "" if is_removed else trouble_with(member.peer))
-            for member in sorted(listed, key=lambda member: (node_of(member.peer), incarnation_of(member.peer)))
+            for member in sorted(listed, key=lambda member: (node_of(member.peer), disk_number_of(member.peer)))
         ],
     }
 

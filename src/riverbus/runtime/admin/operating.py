@@ -22,7 +22,7 @@ from riverbus.core.delivery.reports import name_of_text
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.membership import Refusal as Refused
 from riverbus.core.observe.explain.following import Answers, counts_of
-from riverbus.core.observe.explain.timeline import incarnation_of
+from riverbus.core.observe.explain.timeline import timeline_of
 from riverbus.core.observe.health import alarming
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted, OutcomeUnknown
@@ -238,7 +238,7 @@ async def _explain(node: Operated, given: Given) -> object:
     try:
         found = await node.about("explain", asked)
         if "id" in asked:
-            return incarnation_of(asked["channel"], asked["id"], found)
+            return timeline_of(asked["channel"], asked["id"], found)
         if "subscriber" not in asked:
             return found
         answers = Answers(found)

@@ -25,7 +25,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from riverbus.core.model.membership import Membership, fault_of, founded, from_bytes, incarnation_of, peer_of, to_bytes
+from riverbus.core.model.membership import Membership, disk_number_of, fault_of, founded, from_bytes, peer_of, to_bytes
 from riverbus.limits import NODES_MAX, SHARDS_DEFAULT, SHARDS_MAX
 from riverbus.runtime.disk.file_thread import FileThread
 from riverbus.runtime.disk.files import FULL, make_directory, naming, write_durably
@@ -151,7 +151,7 @@ class Identity:
             raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
         self.shards = shards
         self._change(
-            replace(self._record(membership.founders, membership), life=incarnation_of(member.peer), is_caught_up=False)
+            replace(self._record(membership.founders, membership), life=disk_number_of(member.peer), is_caught_up=False)
         )
 
     def adopt(self, membership: Membership) -> None:

@@ -74,7 +74,7 @@ def some_batch(dice: Random, at_ms: int, is_bundled: bool) -> BatchBuilder:
     return builder
 
 
-def incarnation_of(seed: int, is_bundled: bool) -> list[object]:
+def disk_number_of(seed: int, is_bundled: bool) -> list[object]:
     """All that can be seen of a shard, with snapshots that are written meanwhile."""
     dice, seen, writer = Random(seed), list[object](), None
     shard = Shard(Rules(shard_bytes_max=dice.choice([40_000, 10**9])))
@@ -97,7 +97,7 @@ def incarnation_of(seed: int, is_bundled: bool) -> list[object]:
 
 @pytest.mark.parametrize("seed", seeds(40))
 def test_the_bundles_of_old_logs_do_what_single_commands_do(seed: int) -> None:
-    assert incarnation_of(seed, is_bundled=True) == incarnation_of(seed, is_bundled=False)
+    assert disk_number_of(seed, is_bundled=True) == disk_number_of(seed, is_bundled=False)
 
 
 @given(st.integers(1, 30), st.integers(0, 9), st.integers(0, 30), st.integers(0, 20), st.integers(1, 8))

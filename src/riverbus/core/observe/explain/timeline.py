@@ -17,7 +17,7 @@ from riverbus.core.observe.explain.witness import id_of
 _decode = msgspec.json.Decoder(Trip).decode
 
 
-def incarnation_of(channel: str, id_: str, told: Mapping[str, Any]) -> Timeline:
+def timeline_of(channel: str, id_: str, told: Mapping[str, Any]) -> Timeline:
     """`told` is what `joined` in core/delivery/reports.py made of the nodes' answers."""
     trips = {node: _decode(raw) for node, raw in told["nodes"].items()}
     entries = {node: trip.entry for node, trip in trips.items() if trip.entry is not None}
