@@ -35,8 +35,9 @@ RETIRED = {
 }
 CHECKED = ("src/**/*.py", "src/**/*.pyi", "native/src/**/*.rs", "docs/**/*.md", "*.md")
 _PLAIN = re.compile(
-    r"signs? of life|lives (?:in|on|as long)|look(?:s|ed|ing)? (?:\w+ ){0,2}?(?:up|ahead|like)|in (?:\w+ )?place"
-    r"|(?:takes?|took) place|(?:tells?|told) (?:\w+ ){0,4}?apart|(?:this|web|html) page|page cache|/page/"
+    r"signs? of life|lives (?:in|on|as long)|look(?:s|ed|ing)? (?:\w+ ){0,2}?(?:up|ahead|like|for)|\.tell\(\)"
+    r"|(?:in|out of|one|takes?|taken|took) (?:the |its |their )?place"
+    r"|(?:tells?|told) (?:\w+ ){0,4}?apart|(?:this|web|html) page|page cache|/page/"
 )
 _WORD = re.compile(rf"\b(?:{'|'.join(f'({words})' for words in RETIRED)})\b")
 _KEY = re.compile(r'(?<!")"[^"\s]+"(?!")')

@@ -8,9 +8,9 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyTuple, PyType};
 
 use crate::channel::store::ChannelStore;
-use crate::nouns::{id_text, message_id, noun, Id};
 use crate::payloads::{length_of, LENGTH_BYTES};
 use crate::runs::{pack, Appended, Layout, Run, Runs, KIND_XADD};
+use crate::values::{id_text, message_id, named_tuple, Id};
 
 const OPCODE_RUN: u8 = 1;
 const OPCODE_RULES: u8 = 2;
@@ -66,9 +66,9 @@ fn reply_to<'py>(publish: &Any<'py>, first: Id, count: u64, receivers: u64) -> P
     let (py, style) = (publish.py(), publish.cast::<PyTuple>()?.get_borrowed_item(3)?.extract()?);
     match (style, count) {
         ("id", 1) => Ok(id_text(py, first).into_any()),
-        ("id", _) => noun(RUN_IDS.import(py, "riverbus.messages", "RunIds")?, (message_id(py, first)?, count)),
+        ("id", _) => named_tuple(RUN_IDS.import(py, "riverbus.messages", "RunIds")?, (message_id(py, first)?, count)),
         (_, 1) => Ok(receivers.into_pyobject(py)?.into_any()),
-        _ => noun(REPEATED.import(py, "riverbus.messages", "Repeated")?, (receivers, count)),
+        _ => named_tuple(REPEATED.import(py, "riverbus.messages", "Repeated")?, (receivers, count)),
     }
 }
 

@@ -26,8 +26,8 @@ use crate::channel::cold::Goal;
 use crate::channel::disk::Disk;
 use crate::channel::tail::Tail;
 use crate::history::archive::Archive;
-use crate::nouns::{message_id, Id};
 use crate::payloads::damaged;
+use crate::values::{message_id, Id};
 
 /// Small pieces are gathered to a chunk of CHUNK_BYTES: each append copies the chunk, so it must be small. Two kinds of
 /// chunks may be larger: those with fewer than CHUNK_FEW messages, and those of channels with more than LARGE_LENGTH
@@ -37,16 +37,16 @@ const CHUNK_FEW: u32 = 4;
 const CHUNK_FEW_BYTES: usize = 16 << 10;
 const LARGE_LENGTH: u64 = 32_768;
 const CHUNK_LARGE_BYTES: usize = 8192;
-/// A chunk's object header, its place in a list, and the allocator's rounding.
+/// A chunk's object header, its slot in a list, and the allocator's rounding.
 pub const CHUNK_COST: usize = 64;
-/// A channel's objects and its places in the store, about. benchmarks/memory.py measures them.
+/// A channel's objects and its slots in the store, about. benchmarks/memory.py measures them.
 pub const CHANNEL_COST: usize = 320;
 /// What a disk channel and each of its messages count against `limits.stored`, beside the name and the payload.
 const STORED_CHANNEL_COST: u64 = 128;
 const STORED_MESSAGE_COST: u64 = 24;
 /// The buffer of a tail is not counted as memory. It is at most this part of what its channel retains.
 const ROOM_PART: u64 = 32;
-/// So many freed places at the front of `chunks` are cut away, if they are half of it.
+/// So many freed slots at the front of `chunks` are cut away, if they are half of it.
 const BASE_MAX: usize = 64;
 
 type Garbage<'py> = Bound<'py, PyList>;

@@ -7,8 +7,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyIterator, PyList, PySlice, PyTuple};
 use rmp::{decode, encode};
 
-use crate::nouns::{message_id, Id};
 use crate::resp::number;
+use crate::values::{message_id, Id};
 
 /// `ms-seq`, in canonical form.
 pub fn parse_id(text: &[u8]) -> Option<Id> {
@@ -66,8 +66,8 @@ impl Ids {
             let ids = (0..some.slicelength as isize).map(|each| self.0[(some.start + each * some.step) as usize]);
             return Ok(Bound::new(at.py(), Ids(ids.collect()))?.into_any());
         }
-        let place: isize = at.extract()?;
-        let id = self.0.get(if place < 0 { place + length } else { place } as usize);
+        let index: isize = at.extract()?;
+        let id = self.0.get(if index < 0 { index + length } else { index } as usize);
         message_id(at.py(), *id.ok_or_else(|| PyIndexError::new_err("no such id"))?)
     }
 

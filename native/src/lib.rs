@@ -24,7 +24,7 @@
 //! - `step` refuses a malformed message with BadMessage and is unharmed. A panic inside raft-rs raises RaftPanic and
 //!   poisons that Raft: its process should stop.
 //! - `committed` may have entries that are on a majority's disks and not on this node's. They, and a snapshot that was
-//!   installed, may be reported as applied at once: raft-rs is told when they are durable, and `compact` goes no
+//!   installed, may be reported as applied at once: raft-rs learns when they are durable, and `compact` goes no
 //!   further. Only membership changes wait for this node's disk.
 //! - Where two voters are a majority, a follower may commit before its leader does (raft/self_commit.rs). The index of
 //!   a read covers that.
@@ -50,7 +50,6 @@ mod errors;
 mod history;
 mod ids;
 mod log;
-mod nouns;
 mod payloads;
 mod pending;
 mod raft;
@@ -62,6 +61,7 @@ mod sizes;
 mod sockets;
 mod system;
 mod tally;
+mod values;
 
 use pyo3::prelude::*;
 

@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 
 use crate::channel::excerpt::Excerpt;
 use crate::ids::Ids;
-use crate::nouns::{message_id, Id};
+use crate::values::{message_id, Id};
 
 /// In a snapshot a block is u32 count, then columns of so many bytes: ms, seq, time, deliveries, consumer.
 const COLUMNS: [usize; 5] = [8, 8, 8, 8, 4];
@@ -99,8 +99,8 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// The only block that may have the id, and the place there of the first entry at or above it.
-    fn place(&self, id: Id) -> Option<(usize, usize)> {
+    /// The only block that may have the id, and the position there of the first entry at or above it.
+    fn locate(&self, id: Id) -> Option<(usize, usize)> {
         let index = self.blocks.partition_point(|block| block.entries[0].id <= id).saturating_sub(1);
         Some((index, self.blocks.get(index)?.entries.partition_point(|entry| entry.id < id)))
     }
@@ -123,7 +123,7 @@ impl Pending {
 
     fn remove_ids(&mut self, mut ids: &[Id]) -> Vec<(u32, usize)> {
         let mut taken = Vec::new();
-        while let Some((index, at)) = ids.first().and_then(|id| self.place(*id)) {
+        while let Some((index, at)) = ids.first().and_then(|id| self.locate(*id)) {
             let there = &self.blocks[index].entries[at..];
             let count = there.iter().zip(ids).take_while(|(entry, id)| entry.id == **id).count();
             let of_one = there[..count].chunk_by(|one, other| one.consumer == other.consumer);
@@ -159,13 +159,13 @@ impl Pending {
     }
 
     fn find(&self, id: Id) -> Option<PendingEntry> {
-        let (index, at) = self.place(id)?;
+        let (index, at) = self.locate(id)?;
         self.blocks[index].entries.get(at).copied().filter(|entry| entry.id == id)
     }
 
     #[pyo3(signature = (first, last, consumer = None, until_ms = None))]
     fn entries(this: Bound<'_, Self>, first: Id, last: Id, consumer: Option<u32>, until_ms: Option<i128>) -> Walk {
-        let (index, at) = this.borrow().place(first).unwrap_or_default();
+        let (index, at) = this.borrow().locate(first).unwrap_or_default();
         Walk { pending: this.unbind(), index, at, last, consumer, until_ms: until_ms.unwrap_or(i128::MAX) }
     }
 
@@ -216,7 +216,7 @@ impl Pending {
     }
 
     fn put(&mut self, entry: PendingEntry) {
-        let Some((mut index, mut at)) = self.place(entry.id) else {
+        let Some((mut index, mut at)) = self.locate(entry.id) else {
             (self.blocks, self.length) = (vec![Block::of(vec![entry])], 1);
             return;
         };

@@ -24,7 +24,7 @@ const STEP_PAUSE: Duration = Duration::from_millis(10);
 const FILES_MAX: usize = 64; // that wait for the thread. More are freed at once
 const FILES_PACED: isize = 8;
 const ROOM_BYTES_MIN: u64 = 2 << 30; // a disk with less gets its room back at once
-const LOOKS_MAX: usize = 20; // whether its readers are done, a pause apart
+const CHECKS_MAX: usize = 20; // whether its readers are done, a pause apart
 
 static QUEUED: AtomicIsize = AtomicIsize::new(0);
 
@@ -100,7 +100,7 @@ fn sync_names(directory: &Path) -> Result<()> {
 }
 
 fn wait_until_alone(file: &File) -> Result<()> {
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..CHECKS_MAX {
         match system::is_open_once(file) {
             Some(true) => return Ok(()),
             Some(false) => thread::sleep(STEP_PAUSE),

@@ -1,6 +1,6 @@
 //! Writes to many sockets in one call, with the interpreter released.
 //!
-//! A write to a socket takes the kernel several microseconds, and an event may go to thousands of pages. So a second
+//! A write to a socket takes the kernel several microseconds, and an event may go to thousands of clients. So a second
 //! thread takes part where there is one core more. Nobody waits long for it: it takes few sockets at a time, and the
 //! calling thread all that are left.
 

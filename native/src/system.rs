@@ -57,12 +57,12 @@ pub fn uncache(file: &File, start: u64, bytes: u64) {
     dispatch!(uncache(file, start, bytes))
 }
 
-/// Whether no process has opened the file a second time. None if the system can't tell.
+/// Whether no process has opened the file a second time. None if the system does not say.
 pub fn is_open_once(file: &File) -> Option<bool> {
     dispatch!(is_open_once(file))
 }
 
-/// Gives the calling thread a smaller share of a busy CPU, for the rest of its life.
+/// Gives the calling thread a smaller share of a busy CPU, until it ends.
 pub fn lower_priority() {
     dispatch!(lower_priority())
 }

@@ -149,7 +149,7 @@ class Groups:
 
     def __new__(cls, rafts: Sequence[Raft]) -> Groups: ...
     def step(self, peer: int, messages: Iterator[PeerMessage]) -> PeerMessage | None:
-        """Give a peer's messages to their groups, up to the first one that the caller has to look at, which it returns.
+        """Give a peer's messages to their groups, up to the first one that the caller has to handle, which it returns.
 
         That is a snapshot, a call for an election, or a message that is not Raft's. None: there are no more.
         Raises BadMessage; the next call goes on behind that message.
@@ -360,7 +360,7 @@ class RequestReader:
     authenticated: bool
     is_traced: bool
     held_bytes: int  # received, and not commands yet
-    has_more: bool  # some of these have not been looked at
+    has_more: bool  # some of these have not been examined
     is_broken: bool  # after a `Malformed`, all input is ignored
     def __new__(cls, modes: ReadModes, authenticated: bool) -> Self: ...
     def receive_data(self, data: bytes) -> list[Command]:

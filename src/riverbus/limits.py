@@ -12,7 +12,7 @@ CHANNEL_BYTES_MAX = 16 * KIB  # a channel's or key's name may hold a GraphQL que
 SHORT_NAME_BYTES_MAX = (
     1024  # the limit below level 8; tables count a longer name several times (core/model/long_names.py)
 )
-MASTER_NAMES_MAX = 64  # master names that clients of Sentinel have asked a node for; a change is told for each
+MASTER_NAMES_MAX = 64  # master names that clients of Sentinel have asked a node for; a change is sent for each
 DATABASES = 16  # SELECT knows so many, like Redis by default
 STORED_PREFIX_BYTES = 18  # the prefix of keys in databases other than 0 (commands/databases.py)
 PATTERN_BYTES_MAX = CHANNEL_BYTES_MAX
@@ -25,7 +25,7 @@ INLINE_BYTES_MAX = 64 * KIB  # an inline (telnet) command, as in Redis
 PUBLISH_RUN_MESSAGES_MAX = 1024  # pipelined publishes to one channel that travel as one command
 PUBLISH_RUN_BYTES_MAX = 64 * KIB  # the bytes of those publishes, unless a single payload is larger
 BATCH_COMMANDS_MAX = 128  # pipelined writes that are submitted together: with WRITE_BYTES each, a group commit
-COMMANDS_PER_TURN = 2048  # nouns made from one chunk: 20 ms with their work; only very short commands reach it
+COMMANDS_PER_TURN = 2048  # commands made from one chunk: 20 ms with their work; only very short commands reach it
 TURN_BUDGET_US = 10_000  # estimated work of a turn: so much for new commands, and again for the run queue
 QUANTUM_US = 2500  # a task of the run queue gets so much of it before the next one runs
 BYTES_PER_US = 100  # the cost of reading and encoding a reply, if its strings are short
@@ -40,7 +40,7 @@ HELLO_SUBSCRIPTIONS_MAX = 512  # with more, HELLO can't change the protocol: it 
 SUBSCRIPTIONS_PER_SESSION_MAX = 65_536
 TRANSACTION_COMMANDS_MAX = 16_384
 TRANSACTION_WORK_MAX = 4096  # small writes in a transaction that is one operation of the log: 20 ms on every node
-CACHED_KEYS_MAX = 10_000  # a connection's keys in CLIENT TRACKING; with more, it is told to forget the oldest
+CACHED_KEYS_MAX = 10_000  # a connection's keys in CLIENT TRACKING; with more, it must forget the oldest
 WATCHED_MAX = 4096  # keys of a connection: each is looked up by WATCH, and again by EXEC on every node
 WATCHED_BYTES_MAX = 5 * MIB  # their names: they are in the operation of EXEC
 TRANSACTION_BYTES_MAX = 8 * MIB  # for a transaction that is one operation of the log: as much as one message
@@ -110,8 +110,8 @@ CLIENT_MEMORY_BYTES_MIN = (
     2 * SESSION_INFLIGHT_BYTES_MAX
 )  # half of it lets one client finish the largest that it may send
 CLIENT_MEMORY_SMALL_BYTES = 16 * KIB  # a connection that holds less is not counted, and never held back
-CLIENT_MEMORY_WEIGHED_MAX = 256  # connections that are looked at again in one turn: half a millisecond
-CLIENT_MEMORY_CHECK_S = 0.1  # the time between two looks while there is enough memory
+CLIENT_MEMORY_WEIGHED_MAX = 256  # connections that are weighed again in one turn: half a millisecond
+CLIENT_MEMORY_CHECK_S = 0.1  # the time between two checks while there is enough memory
 CLIENT_MEMORY_WARNING_S = 60.0  # status and log report for so long that a client was disconnected for its memory
 CLIENT_MEMORY_FINISH_S = 10.0  # the time to finish a begun command or MULTI, once memory is short and others wait
 
@@ -190,12 +190,12 @@ WRITE_ITEMS_MAX = 1024  # keys or ids of one operation outside of transactions; 
 CHANNELS_LISTED_MAX = 10_000  # one BUS.CHANNELS lists so many channels
 SCAN_NAMES_PER_STEP = 1024  # about so many channels or keys in memory are one page of a scan
 SCAN_RECORDS_MAX = 256  # of the catalog, in one page: 2 ms to decode
-SCAN_KEYS_MAX = 4096  # one SCAN looks at so many keys, whatever its COUNT: 2 ms
+SCAN_KEYS_MAX = 4096  # one SCAN examines so many keys, whatever its COUNT: 2 ms
 ADD_TRIMS_MAX = 64  # entries that groups are asked about (DELREF, ACKED) when one XADD trims: 0.5 ms
 SNAPSHOT_CHUNK_BYTES = 256 * KIB
 LOG_TRAILING_BYTES = 256 * MIB  # log that a node keeps behind its snapshots: a restarted peer catches up from it
 LOG_TRAILING_S = 600.0
-RESTORE_GAPS_MAX = 64  # a shard has one tear for each time that it was restored from a backup
+RESTORE_GAPS_MAX = 64  # a shard has one gap for each time that it was restored from a backup
 RESTORE_GAP_AHEAD_MS = (
     10_000  # a restored shard's time begins so far ahead of the clocks: above all ids that were given
 )
@@ -219,7 +219,7 @@ BRIDGE_HELD_BYTES_MAX = 256 * MIB  # held messages from Redis that Riverbus does
 BRIDGE_HELD_HIGH_BYTES = 64 * MIB  # held messages that Redis does not take; then Riverbus keeps the others
 BRIDGE_HELD_LOW_BYTES = 16 * MIB  # below this the bridge reads messages again
 
-# --- what operators look at -------------------------------------------------------------------------------------------
+# --- what operators see -----------------------------------------------------------------------------------------------
 PULSE_SECONDS = 300  # a node remembers so many seconds for charts: 30 KiB
 CHANNELS_FOUND_MAX = 200  # the console shows so many of the channels that match
 HISTORY_SHOWN_MAX = 200  # messages of a page of history in the console
@@ -230,11 +230,11 @@ SUBSCRIBERS_SHOWN_MAX = 100  # for one channel at one node
 PENDING_SHOWN_MAX = 100  # entries of a group
 
 # --- keys -------------------------------------------------------------------------------------------------------------
-GROUPS_PER_STREAM_MAX = 1024  # each is looked at when an entry is deleted by ACKED or DELREF
+GROUPS_PER_STREAM_MAX = 1024  # each is examined when an entry is deleted by ACKED or DELREF
 GROUPS_ASKED_MAX = 16_384  # ids times groups in one operation with ACKED or DELREF: some 30 ms
 CONSUMERS_PER_GROUP_MAX = 65_536  # kept until XGROUP DELCONSUMER; a snapshot copies those of a group at once
 READ_GROUP_BYTES_MAX = 16 * MIB  # of a stream, in one XREADGROUP, XCLAIM or XAUTOCLAIM, unless one entry is larger
-ATTEMPTS_PER_CLAIM = 10  # pending entries that XAUTOCLAIM looks at for each one that it may claim
+ATTEMPTS_PER_CLAIM = 10  # pending entries that XAUTOCLAIM examines for each one that it may claim
 # BUS.ACK drops at most one chunk for each id, as a message fills no more than one. It also drops so many chunks that
 # a slow group had held up. An entry may have thousands of such commands, and a chunk takes 5 us.
 ACK_MORE_CHUNKS = 4
@@ -260,15 +260,15 @@ DURABLE_SAVE_MS_DEFAULT = 250  # cursors are saved no more often; a node's death
 DURABLE_SAVE_BYTES_TARGET = 128 * KIB  # a node saves so many bytes of cursors in a shard at once, the rest next time
 DURABLE_NAMES_MAX = 16_384  # the names with a cursor in a shard; the longest unused one is forgotten first
 DURABLE_CURSORS_MAX = 65_536  # for a shard: a snapshot copies references to them at once, in a millisecond or two
-DURABLE_BYTES_MAX = 64 * MIB  # the memory of a shard's cursors, with the exact places of patterns
+DURABLE_BYTES_MAX = 64 * MIB  # the memory of a shard's cursors, with the exact offsets of patterns
 DURABLE_CURSORS_PER_NAME_MAX = 1024  # in one shard
 DURABLE_TARGETS_MAX = 1024  # channels, patterns and shard channels of one connection with a durable name
-DURABLE_CONNECTIONS_MAX = 8  # below level 3, the places of so many connections of one name are remembered
-DURABLE_EXACT_MAX = 256  # a pattern saves the exact place of so many channels a shard; with more, some come twice
+DURABLE_CONNECTIONS_MAX = 8  # below level 3, the offsets of so many connections of one name are remembered
+DURABLE_EXACT_MAX = 256  # a pattern saves the exact offset of so many channels a shard; with more, some come twice
 DURABLE_OPEN_S = 5.0  # a SUBSCRIBE waits so long for its cursors; then the client had better try another node
-DURABLE_LEAVE_S = 5.0  # UNSUBSCRIBE gives a place up so much later: clients of a cluster subscribe again elsewhere
-DURABLE_LEFT_MAX = 65_536  # places of a node that wait for this: 20 MB. Of more, each is given up at once
-# A place is also given up at once if its name has more cursors in a shard, so that the name loses none that it needs.
+DURABLE_LEAVE_S = 5.0  # UNSUBSCRIBE gives an offset up so much later: clients of a cluster subscribe again elsewhere
+DURABLE_LEFT_MAX = 65_536  # offsets of a node that wait for this: 20 MB. Of more, each is given up at once
+# An offset is also given up at once if its name has more cursors in a shard, so that the name loses none that it needs.
 DURABLE_LEAVE_CURSORS_MAX = 768
 DURABLE_SCAN_CHANNELS = 4096  # a turn searches so many channels for what a pattern's subscriber missed: 1 ms
 DURABLE_SCAN_CURSORS = 2048  # the search goes on only while fewer channels than this wait to be read
@@ -289,7 +289,7 @@ FAILED_LOGINS_S = 60.0
 PASSWORD_CHECKS_MAX = 32  # slow (scrypt) checks at once: some 16 MiB and 50 ms each, on one thread
 TLS_HANDSHAKES_MAX = 1024  # connections in their TLS handshake; for one more the oldest is closed
 TLS_HANDSHAKE_S = 10.0
-CERTIFICATES_POLL_S = 10.0  # how often TLS files are looked at for a change
+CERTIFICATES_POLL_S = 10.0  # how often TLS files are checked for a change
 
 # --- links between nodes ----------------------------------------------------------------------------------------------
 NODES_MAX = 64  # members of a cluster; a HELLO names them all
@@ -297,7 +297,7 @@ HANDSHAKE_FRAME_BYTES_MAX = 4 * KIB  # all that a stranger can make a node buffe
 HANDSHAKE_DEADLINE_S = 5.0
 HANDSHAKES_MAX = 64  # connections that have not proved themselves yet; for one more the oldest is closed
 JOIN_RETRY_S = 1.0  # the time between two tries to be let into a cluster
-VISITOR_S = 15.0  # an operator sees a refused node for so long: it knocks again much sooner
+VISITOR_S = 15.0  # an operator sees a refused node for so long: it asks again much sooner
 VISITORS_MAX = 32
 HASH_EVERY = 512  # a replica remembers its hash after every so many entries: busy nodes are never at the same one
 HASHES_MAX = 16  # so replicas can be compared while they are some thousand entries apart
@@ -357,23 +357,23 @@ SHARDS_DEFAULT = 1  # one order for everything: docs/decisions/0023
 SHARDS_MAX = 64
 SLOTS = 16_384  # as in Redis Cluster
 
-# Pages (core/pusher/): browsers, and other clients of the Pusher protocol.
-WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a page's message without the data that its app allows; more disconnects it
+# Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
+WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it
 WEB_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own
 WEB_EVENT_LENGTH_MAX = 200
 WEB_EVENT_BYTES_MAX = 10 * KIB  # an app may set another limit
-WEB_EVENTS_PER_SECOND = 10  # client events of one page; an app may set another limit
-WEB_CHANNELS_MAX = 256  # the channels of one page
-WEB_SOCKETS_MAX = 8  # earlier socket ids that a page may name
+WEB_EVENTS_PER_SECOND = 10  # client events of one client; an app may set another limit
+WEB_CHANNELS_MAX = 256  # the channels of one client
+WEB_SOCKETS_MAX = 8  # earlier socket ids that a client may name
 WEB_SOCKET_LENGTH_MAX = 64  # no node gives a longer socket id
 WEB_USER_LENGTH_MAX = 128  # a member's id, as Pusher has it
 WEB_USER_BYTES_MAX = 2 * KIB  # all that an app says about a member: each member gets the whole list
 WEB_MEMBERS_MAX = 1000  # in one channel, unless the app says otherwise: joining costs the square of it
-WEB_WATCHED_MAX = 100  # users of whom a page is told whether they are online, as Pusher has it
-WEB_GRACE_S = 3.0  # a member whose page is gone stays so long: a page that reloads is back by then
-WEB_ALONE_S = 10  # a node without a majority for so long sends its pages elsewhere
-WEB_LEAVE_S = 5  # about one in so many pages leaves each second, so that others need not take all at once
-WEB_JOIN_S = 5.0  # a page waits so long for the log to take it; then it had better try another node
+WEB_WATCHED_MAX = 100  # users of whom a client learns whether they are online, as Pusher has it
+WEB_GRACE_S = 3.0  # a member whose client is gone stays so long: a tab that reloads is back by then
+WEB_ALONE_S = 10  # a node without a majority for so long sends its web clients elsewhere
+WEB_LEAVE_S = 5  # about one in so many clients leaves each second, so that others need not take all at once
+WEB_JOIN_S = 5.0  # a client waits so long for the log to take it; then it had better try another node
 PRESENCE_MEMBERS_MAX = 131_072  # members of a shard's channels, by the nodes that hold them: some 600 bytes each
 PRESENCE_UPDATE_MAX = 1024  # so many members come or go in one operation of the log: 5 ms
 PRESENCE_NOTIFIED_MAX = 65_536  # one operation causes at most so many notices of one member to another
@@ -384,33 +384,33 @@ HOOKS_HUNG_AT_ONCE = 4  # so many more requests, for channels whose last request
 HOOK_HUNG_S = 1.0  # a refusal that took longer has held up others
 HOOK_BATCH_MAX = 100  # events in one request
 HOOK_BODY_BYTES_MAX = 256 * KIB  # a request with so many bytes takes no more events
-HOOKS_SEEN_PER_SECOND = 1000  # client events of a node's pages that have a webhook, a KiB counts as one: log entries
+HOOKS_SEEN_PER_SECOND = 1000  # client events of a node's clients that have a webhook, a KiB counts as one: log entries
 HOOK_ANSWER_S = 10.0  # a webhook has so long to answer
 HOOK_ANSWER_BYTES_MAX = 64 * KIB  # no more of its answer is read
 HOOK_RETRY_S_MAX = 60.0  # the longest time between two tries
 CACHE_MISS_S = 10.0  # the time between two hooks that say that a cache channel has no event
 COUNTED_CHANNELS_MAX = 4096  # the subscribers of so many channels are counted in one second; others wait
-WEB_AWAY_MS = 30_000  # a page that resumes by its name is forgotten when it was away for so long
-WEB_MARK_S = 5  # how often such a page is asked how far it has come; a page that comes back gets so much again
-WEB_BEHIND_S = 15  # a page that is further behind has a place of its own, and does not make others get more again
-WEB_OFFSETS_MAX = 65_536  # the named pages of a shard: about a KiB each
-DEPARTED_S = 8.0  # after a node is lost its members stay so long: their pages are back elsewhere by then
+WEB_AWAY_MS = 30_000  # a client that resumes by its name is forgotten when it was away for so long
+WEB_MARK_S = 5  # how often such a client is asked how far it has come; one that comes back gets so much again
+WEB_BEHIND_S = 15  # a client that is further behind has an offset of its own, and does not make others get more again
+WEB_OFFSETS_MAX = 65_536  # the named clients of a shard: about a KiB each
+DEPARTED_S = 8.0  # after a node is lost its members stay so long: their clients are back elsewhere by then
 PROXY_PATIENCE_S = 50  # HAProxy in Debian cuts a connection that is silent for so long, nginx and others after 60 s
-WEB_ACTIVITY_S = 30  # a page that hears nothing for so long sends a ping
-WEB_SILENT_S = 30  # the node pings a page that is silent for so long: some clients have their own timeout, or none
+WEB_ACTIVITY_S = 30  # a client that hears nothing for so long sends a ping
+WEB_SILENT_S = 30  # the node pings a client that is silent for so long: some have their own timeout, or none
 WEB_ANSWER_S = 60  # the node waits so long for the answer to its ping
-DRAIN_MS_DEFAULT = 5000  # all pages at once would be a storm of handshakes for the other nodes
-WEB_HIGH_BYTES = 64 * KIB  # a page's socket buffer, above which it is served from its cursor
-WEB_LOW_BYTES = 16 * KIB  # below this the page is served again
-WEB_POLL_S = 10  # how often each page is looked at; an event stream then gets a sign of life
+DRAIN_MS_DEFAULT = 5000  # all clients at once would be a storm of handshakes for the other nodes
+WEB_HIGH_BYTES = 64 * KIB  # a client's socket buffer, above which it is served from its cursor
+WEB_LOW_BYTES = 16 * KIB  # below this the client is served again
+WEB_POLL_S = 10  # how often each client is checked; an event stream then gets a sign of life
 EVENT_CHANNELS_MAX = 100  # the channels of one event of a backend, as Pusher has it
 EVENTS_PER_REQUEST_MAX = 10  # as Pusher has it
-WEB_TURN_S = 0.004  # a turn works so long on what pages say; the rest waits, so that others are heard
+WEB_TURN_S = 0.004  # a turn works so long on web clients' input; the rest waits, so that others are heard
 WEB_PIECE_BYTES = KIB  # heard at once: 170 empty frames, or 8 subscriptions with history, take some milliseconds
 HTTP_ACCEPTS = 16  # new connections in one turn
 HTTP_ACCEPTS_SEALED = 4  # the same over TLS, where a handshake takes a millisecond
 HTTP_BACKLOG = 4096  # so many connections wait in the system meanwhile, if it lets them
-API_REQUESTS_MAX = 8192  # connections that speak HTTP: pages that all come at once begin so. 6 KiB each
+API_REQUESTS_MAX = 8192  # connections that speak HTTP: web clients that all come at once begin so. 6 KiB each
 API_BODIES_BYTES_MAX = 64 * MIB  # the bodies of all requests that a node works on; for more it answers 503
 API_BODY_S = 10.0  # a request's body has so long to arrive
 API_BODY_BYTES_MAX = MIB
@@ -421,7 +421,7 @@ HTTP_CHUNKS_MAX = 2048  # the chunks of a request's body: a millisecond
 
 # --- gateways ---------------------------------------------------------------------------------------------------------
 
-GATEWAYS_MAX = 256  # of one home: each costs it a look at every batch, and a write in most turns
+GATEWAYS_MAX = 256  # of one home: each costs it work for every batch, and a write in most turns
 FEED_RING_BYTES = 64 * MIB  # recent entries that a home keeps for slow gateways, and for those of other homes
 FEED_KEEP_S = 30.0  # ... for so long: an edge that is away longer reads the channels' history, in no common order
 FEED_BACKLOG_BYTES = 8 * MIB  # if so much waits for a gateway, its feed pauses and holds only its position
@@ -447,7 +447,7 @@ GATEWAY_FORWARDED_BYTES = 16 * MIB  # large commands that a gateway has under wa
 GATEWAY_LINE_BYTES = 1 * MIB  # a client's commands that wait for its proxy; then its socket is not read
 
 assert MESSAGE_BYTES_MAX + 64 * KIB < COMMAND_BYTES_MAX
-assert WEB_SILENT_S + WEB_POLL_S < PROXY_PATIENCE_S  # a page may have been looked at just before
+assert WEB_SILENT_S + WEB_POLL_S < PROXY_PATIENCE_S  # a client may have been checked just before
 assert EVENTS_PER_REQUEST_MAX * 6 * WEB_EVENT_BYTES_MAX < API_BODY_BYTES_MAX  # JSON may write a byte as 6
 assert COMMAND_BYTES_MAX + COMMAND_ARGS_MAX * STORED_PREFIX_BYTES < OPERATION_BYTES_MAX < PEER_FRAME_BYTES_MAX - MIB
 assert MESSAGE_BYTES_MAX < SCRIPT_COMMANDS_BYTES_MAX < OPERATION_BYTES_MAX - WATCHED_BYTES_MAX - WATCHED_MAX * 64

@@ -214,9 +214,9 @@ class _Items(Generic[Item]):
         while isinstance(item := self._next_arrived(timeout), Gap):
             if items.is_for_program(item):
                 return cast(Item, item)
-            told = items.report(item)
-            if inspect.isawaitable(told):
-                background.run(cast(Coroutine[Any, Any, None], told))
+            result = items.report(item)
+            if inspect.isawaitable(result):
+                background.run(cast(Coroutine[Any, Any, None], result))
         return items.read(item)
 
     def _next_arrived(self, timeout: float | None) -> Message | Gap:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import redis.asyncio as redis
 
-from riverbus.bridge.prepare import Place, parse_place, prepare
+from riverbus.bridge.prepare import Mover, parse_mover, prepare
 from riverbus.client.address import parse_url
 from riverbus.messages import NotAccepted
 from tests.bridge.scene import Listener, Scene
@@ -14,14 +14,14 @@ from tests.bridge.scene import Listener, Scene
 @pytest.mark.needs("redis-server")
 async def test_a_prepared_name_gets_what_was_published_since(there: Scene) -> None:
     riverbus = parse_url(there.urls[1])
-    places = [parse_place("durable:billing=orders.*")]
+    movers = [parse_mover("durable:billing=orders.*")]
     with pytest.raises(NotAccepted, match="no bridge is at work"):
-        await prepare(riverbus, "prepared", places)
+        await prepare(riverbus, "prepared", movers)
     new = await there.listen(there.new)
     async with there.bridge(name="prepared"):
         await there.old.publish("orders.eu", "before")
         await new.wait(1)
-        await prepare(riverbus, "prepared", places)
+        await prepare(riverbus, "prepared", movers)
         for number in range(5):
             await there.old.publish("orders.eu", f"{number}")
         await new.wait(6)
@@ -34,8 +34,8 @@ async def test_a_prepared_name_gets_what_was_published_since(there: Scene) -> No
 
 
 def test_a_place_is_a_durable_name_and_a_channel_or_pattern() -> None:
-    assert parse_place("durable:a=b=c") == Place("durable:a", "b=c")
-    assert [parse_place(f"durable:a={target}").is_pattern for target in ("orders", "orders.*", "[ab]")] == [0, 1, 1]
+    assert parse_mover("durable:a=b=c") == Mover("durable:a", "b=c")
+    assert [parse_mover(f"durable:a={target}").is_pattern for target in ("orders", "orders.*", "[ab]")] == [0, 1, 1]
     for text in ("billing=orders", "durable:billing", "durable:=orders", "durable:billing=", "durable:a b=c"):
         with pytest.raises(ValueError, match="is not durable:NAME=CHANNEL"):
-            parse_place(text)
+            parse_mover(text)

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from redis.asyncio import Redis
 
-from riverbus.conformance.pusher.site import page_at, site_of
+from riverbus.conformance.pusher.site import connected, site_of
 from tests.kit.cluster import Cluster, Node, make_cluster, supervised
 from tests.kit.edges import home_of, new_edge, take_edges
 from tests.runtime.workers.servers import app, join
@@ -63,7 +63,7 @@ async def stocked(path, python):
         for database in (0, 3):
             await _store(await client(cluster.node(2), db=database))
         await _publish_and_configure(await client(edge))
-        await join(await stack.enter_async_context(page_at(site_of(pusher_url))), "presence-room", "zoë\x1b")
+        await join(await stack.enter_async_context(connected(site_of(pusher_url))), "presence-room", "zoë\x1b")
         blocked = asyncio.create_task((await client(cluster.node(2), socket_timeout=None)).blpop([ODD + b"empty"]))
         stack.callback(blocked.cancel)
         yield Stocked(cluster, edge, pusher_url)

@@ -11,8 +11,8 @@
 use pyo3::prelude::*;
 
 use crate::channel::Head;
-use crate::nouns::Id;
 use crate::payloads::{damaged, length_of, LENGTH_BYTES};
+use crate::values::Id;
 
 pub const HEADER_BYTES: usize = 25;
 pub const TRAILER_BYTES: usize = 24;

@@ -12,7 +12,7 @@ use crate::history::archive::Archive;
 use crate::history::rows::{after, before, key, live_pieces, split_key, Summary, MESSAGES};
 use crate::history::version::{Extent, Request};
 use crate::history::volume::Row;
-use crate::nouns::Id;
+use crate::values::Id;
 
 /// So many rows are counted one by one before summaries are asked for.
 const NEAR_ROWS: usize = 32;

@@ -1,7 +1,7 @@
 //! Deletes single messages from the middle of a channel (XDEL): the chunk that has them is written again without them.
 //!
 //! A large chunk, which comes from a large run, is split at its first deletion, so that later ones do not copy all of
-//! it. A set of deleted ids would not free memory, and each read, count and trim would have to look into it.
+//! it. A set of deleted ids would not free memory, and each read, count and trim would have to search it.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
@@ -9,7 +9,7 @@ use pyo3::types::{PyBytes, PyList};
 use crate::channel::chunks::{joined, pieces, Trailer};
 use crate::channel::tail::Tail;
 use crate::channel::{Channel, Garbage, CHUNK_COST, CHUNK_LARGE_BYTES};
-use crate::nouns::Id;
+use crate::values::Id;
 
 impl Channel {
     /// `ids` must rise. Returns those that existed, and the freed memory. The dropped id stays: readers see no gap.

@@ -13,7 +13,7 @@ use crate::channel::{Channel, Garbage, Head};
 use crate::history::archive::Archive;
 use crate::history::flush::Sealed;
 use crate::history::rows::after;
-use crate::nouns::Id;
+use crate::values::Id;
 
 const ALL: (Id, Id) = ((0, 0), ID_MAX);
 /// One `unload` frees no more, which takes a millisecond or two.

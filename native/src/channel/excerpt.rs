@@ -9,8 +9,8 @@ use crate::channel::chunks::{Piece, HEADER_BYTES};
 use crate::channel::read::{scan, ID_MAX};
 use crate::channel::store::next_id;
 use crate::channel::Channel;
-use crate::nouns::{message_id, noun, Id};
 use crate::payloads::{damaged, split};
+use crate::values::{message_id, named_tuple, Id};
 
 /// `keep` messages of the piece at `offset`, after its first `skip` ones.
 struct Part {
@@ -103,7 +103,7 @@ impl Excerpt {
                 earlier.as_sequence().in_place_concat(bodies.as_sequence())?;
                 bodies = earlier;
             } else {
-                runs.push(noun(class, (message_id(py, first)?, kind, &bodies))?);
+                runs.push(named_tuple(class, (message_id(py, first)?, kind, &bodies))?);
             }
             open = first.1.checked_add(keep.into()).map(|seq| ((kind, (first.0, seq)), bodies));
         }

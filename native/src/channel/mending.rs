@@ -14,8 +14,8 @@ use crate::history::export::Export;
 use crate::history::rows::{self, key, split_key, EXPIRY, FIRST, MESSAGES, SAMPLE, SUMMARY};
 use crate::history::version::Extent;
 use crate::history::volume::{SortedMap, Volume};
-use crate::nouns::Id;
 use crate::payloads::damaged;
+use crate::values::Id;
 
 /// Below and above the keys that are exported.
 const START: &[u8] = &[0];

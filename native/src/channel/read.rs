@@ -8,9 +8,9 @@ use crate::channel::chunks::{pieces, Piece, Trailer};
 use crate::channel::store::next_id;
 use crate::channel::{Channel, Head};
 use crate::history::NotYet;
-use crate::nouns::{message_id, noun, Id};
+use crate::values::{message_id, named_tuple, Id};
 
-/// One `read_after` looks at no more pieces, even if it skips many of unwanted kinds.
+/// One `read_after` examines no more pieces, even if it skips many of unwanted kinds.
 const PIECES_PER_READ_MAX: usize = 4096;
 pub const ID_MAX: Id = (u64::MAX, u64::MAX);
 
@@ -68,7 +68,7 @@ pub fn read_range<'py>(py: Python<'py>, channel: &Channel, range: (Id, Id), coun
             some.reverse();
         }
         for (body, at) in some {
-            found.append(noun(class, (message_id(py, piece.id(at))?, piece.kind, body))?)?;
+            found.append(named_tuple(class, (message_id(py, piece.id(at))?, piece.kind, body))?)?;
         }
         Ok((found.len() as u64) < count)
     })?;
@@ -84,10 +84,10 @@ pub fn read_after<'py>(
     mut room: i64,
     kinds: u8,
 ) -> PyResult<(Bound<'py, PyList>, Bound<'py, PyAny>)> {
-    let (runs, mut looked_at, mut goes_on) = (PyList::empty(py), 0, true);
+    let (runs, mut examined, mut goes_on) = (PyList::empty(py), 0, true);
     let scanned = scan(py, channel, (next_id(cursor, 0, 1).unwrap_or(ID_MAX), ID_MAX), false, |_, piece| {
-        looked_at += 1;
-        let mut keep = if looked_at > PIECES_PER_READ_MAX { 0 } else { piece.count };
+        examined += 1;
+        let mut keep = if examined > PIECES_PER_READ_MAX { 0 } else { piece.count };
         if kinds >> piece.kind & 1 == 1 {
             let payloads = PyList::empty(py);
             for body in piece.payloads().take(count.min(keep.into()) as usize) {
@@ -106,7 +106,7 @@ pub fn read_after<'py>(
         Ok(goes_on)
     });
     match scanned {
-        Err(error) if looked_at > 0 && error.is_instance_of::<NotYet>(py) => goes_on = false, // the reader asks again
+        Err(error) if examined > 0 && error.is_instance_of::<NotYet>(py) => goes_on = false, // the reader asks again
         other => other?,
     }
     // The last messages of a stream may have been deleted.

@@ -8,8 +8,8 @@ use crate::channel::Channel;
 use crate::history::archive::Archive;
 use crate::history::rows::split_record;
 use crate::history::version::Extent;
-use crate::nouns::Id;
 use crate::payloads::damaged;
+use crate::values::Id;
 
 /// No snapshot has this number, so the first change of a loaded channel is noticed.
 const NO_EPOCH: i64 = -2;

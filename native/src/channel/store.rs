@@ -11,9 +11,9 @@ use crate::channel::cold::Goal;
 use crate::channel::read::{scan, ID_MAX};
 use crate::channel::{Channel, Garbage, STORED_MESSAGE_COST};
 use crate::history::rows::catalog_partition;
-use crate::nouns::{id_text, message_id, Id};
 use crate::payloads::damaged;
 use crate::runs::{Appended, Run, KIND_XADD};
+use crate::values::{id_text, message_id, Id};
 
 /// After a rule got smaller, an append may drop so much more than it adds.
 const SHRINK_MESSAGES: u64 = 65_536;
@@ -294,10 +294,10 @@ impl ChannelStore {
     /// The channel if it is in memory, or Python's None if the name is known to have none.
     fn known<'py>(&self, name: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, PyAny>>> {
         let py = name.py();
-        let look = |all: &Py<PyList>, at: usize| all.bind(py).get_item(at)?.cast::<PyDict>()?.get_item(name);
+        let find = |all: &Py<PyList>, at: usize| all.bind(py).get_item(at)?.cast::<PyDict>()?.get_item(name);
         let at = crc32fast::hash(name.as_bytes()) as usize % self.partitions.bind(py).len().max(1);
-        match (look(&self.partitions, at)?, &self.resident) {
-            (None, Some(resident)) => look(resident, catalog_partition(name.as_bytes()).into()),
+        match (find(&self.partitions, at)?, &self.resident) {
+            (None, Some(resident)) => find(resident, catalog_partition(name.as_bytes()).into()),
             (found, _) => Ok(found),
         }
     }

@@ -8,8 +8,8 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use crate::channel::Channel;
-use crate::nouns::Id;
 use crate::payloads::{damaged, field_count};
+use crate::values::Id;
 
 /// Redis' stream-node-max-bytes, less about what the node itself takes.
 const NODE_BYTES: u64 = 4096 - 30;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::history::version::{Page, Request};
-use crate::nouns::Id;
+use crate::values::Id;
 
 const PAGE_COST: usize = 512;
 const ROW_COST: usize = 96;

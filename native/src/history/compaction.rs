@@ -14,7 +14,7 @@ use crate::history::job::{Job, Progress};
 use crate::history::rows::{key, live_pieces, split_key, SegmentWriter, HOLE, MESSAGES};
 use crate::history::version::{merged, Version};
 use crate::history::volume::{Kind, Put, Tree};
-use crate::nouns::Id;
+use crate::values::Id;
 
 fn position(all: &[Tree], some: &[Tree]) -> Option<usize> {
     let ids = |trees: &[Tree]| trees.iter().map(|tree| tree.id).collect::<Vec<_>>();

@@ -11,7 +11,7 @@ use crate::history::job::{Job, Progress};
 use crate::history::rows::{self, catalog_partition, expiry_key, live_pieces, record_key, SegmentWriter};
 use crate::history::version::Version;
 use crate::history::volume::{Kind, Put};
-use crate::nouns::Id;
+use crate::values::Id;
 
 type Changes = Vec<(Vec<u8>, Vec<u8>)>;
 

@@ -14,7 +14,7 @@ use crate::channel::Head;
 use crate::history::export::take_row;
 use crate::history::rows::{self, SegmentWriter, EXPIRY, FIRST, HOLE, MESSAGES, PRESENT, RECORD};
 use crate::history::volume::{Kind, Put, Tree, Volume};
-use crate::nouns::Id;
+use crate::values::Id;
 
 #[derive(Default)]
 #[pyclass(module = "riverbus._native")]

@@ -20,8 +20,8 @@ use crate::channel::store::next_id;
 use crate::channel::Head;
 use crate::history::sample::Sample;
 use crate::history::volume::{Put, Row};
-use crate::nouns::Id;
 use crate::payloads::damaged;
+use crate::values::Id;
 
 pub const EXPIRY: u8 = b'e';
 pub const FIRST: u8 = b'f';
@@ -184,7 +184,7 @@ impl<'a> SegmentWriter<'a> {
         self.open_bytes += self.row.len();
         self.row.clear();
         if self.open_bytes >= SUMMARY_BYTES {
-            // The next one begins right behind it, so that nobody has to look between them.
+            // The next one begins right behind it, so that nobody has to search between them.
             let next = Summary { first: after(self.open.last).unwrap_or_default(), ..Summary::default() };
             self.summaries.push((self.number, std::mem::replace(&mut self.open, next)));
             self.open_bytes = 0;

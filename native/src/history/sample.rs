@@ -39,7 +39,7 @@ impl Sample {
                 self.messages = self.messages.iter().copied().step_by(2).collect();
                 self.halvings += 1;
             }
-            // Without jitter, channels of equal size could all be hit at the same place.
+            // Without jitter, channels of equal size could all be hit at the same offset.
             let stride = STRIDE_BYTES_MIN << self.halvings;
             self.next_at += stride / 2 + u64::from(crc32fast::hash(&self.next_at.to_be_bytes())) % stride;
         }

@@ -9,7 +9,7 @@ use crate::channel::read::ID_MAX;
 use crate::history::job::Progress;
 use crate::history::rows::{self, key, live_pieces, split_key, Summary, HOLE, MESSAGES, SUMMARY};
 use crate::history::volume::{Row, Tree};
-use crate::nouns::Id;
+use crate::values::Id;
 
 const PAGE_BYTES: usize = 64 << 10;
 

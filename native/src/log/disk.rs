@@ -1,4 +1,4 @@
-//! The store on disk: raft-engine, its writer thread, and what recovery must be told about it.
+//! The store on disk: raft-engine, its writer thread, and what recovery must know about it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

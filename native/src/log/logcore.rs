@@ -18,7 +18,7 @@ use crate::log::windows::Windows;
 /// The pretended snapshot that all first replicas start from (as TiKV does): no empty newcomer looks like it.
 pub const BOOTSTRAP_INDEX: u64 = 5;
 pub const BOOTSTRAP_TERM: u64 = 5;
-/// A full cache is cut by so much more than it must, so that not every entry makes it look at all groups.
+/// A full cache is cut by so much more than it must, so that not every entry makes it visit all groups.
 const CACHE_STEP_BYTES: u64 = 256 << 10;
 /// With more in the cache, somebody is behind.
 const CACHE_USUAL_BYTES: u64 = 8 << 20;

@@ -13,11 +13,11 @@ use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
 
 use crate::errors::{Error, Result};
-use crate::nouns::noun;
 use crate::raft::node::Node;
 use crate::raft::ready::{encode, Parts, Ready};
 use crate::raft::validate::decode;
 use crate::raft::Raft;
+use crate::values::named_tuple;
 
 /// More messages than these wait only for a slow disk.
 const MESSAGES_MANY: usize = 8;
@@ -25,7 +25,7 @@ const MESSAGES_MANY: usize = 8;
 struct Group {
     raft: Py<Raft>,
     /// Role, term and leader, as Python knows them.
-    told: (StateRole, u64, u64),
+    reported: (StateRole, u64, u64),
     /// The log's last batch with anything of this group.
     awaited: u64,
 }
@@ -85,7 +85,7 @@ impl Groups {
                 }
                 self.outgoing.extend(parts.send_now.drain(..).map(|message| (number, message)));
                 let now = (parts.role, parts.term, parts.leader);
-                let is_same = std::mem::replace(&mut group.told, now) == now;
+                let is_same = std::mem::replace(&mut group.reported, now) == now;
                 if !(is_same && parts.committed.is_empty() && parts.read_states.is_empty() && parts.snapshot.is_empty())
                 {
                     return Ok(Some(parts));
@@ -100,7 +100,7 @@ impl Groups {
 impl Groups {
     #[new]
     fn new(rafts: Vec<Py<Raft>>) -> Groups {
-        let groups = rafts.into_iter().map(|raft| Group { raft, told: (StateRole::Follower, 0, 0), awaited: 0 });
+        let groups = rafts.into_iter().map(|raft| Group { raft, reported: (StateRole::Follower, 0, 0), awaited: 0 });
         Groups { groups: groups.collect(), ..Groups::default() }
     }
 
@@ -172,7 +172,7 @@ impl Groups {
     fn outgoing<'py>(&mut self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
         let (outgoing, class) = (PyList::empty(py), message_class(py)?);
         for (number, message) in self.outgoing.drain(..) {
-            outgoing.append((message.to, noun(class, (number, encode(py, &message)?))?))?;
+            outgoing.append((message.to, named_tuple(class, (number, encode(py, &message)?))?))?;
         }
         Ok(outgoing)
     }
@@ -183,7 +183,7 @@ impl Groups {
 
     fn in_batch(&self, batch: u64) -> PyResult<Vec<(usize, bool)>> {
         let numbers = self.unsynced.iter().copied().filter(|number| self.groups[*number].awaited == batch);
-        let tell = |number: usize| self.groups[number].raft.get().call(|node| Ok((number, node.owes_heartbeat(batch))));
-        Ok(numbers.map(tell).collect::<Result<_>>()?)
+        let owed = |number: usize| self.groups[number].raft.get().call(|node| Ok((number, node.owes_heartbeat(batch))));
+        Ok(numbers.map(owed).collect::<Result<_>>()?)
     }
 }

@@ -5,7 +5,7 @@
 //! under way; if there is none, it is done at once and its messages join those to be sent now.
 //!
 //! An entry is handed out to be applied once it is committed: a majority has it on disk. This node's own disk may be
-//! late. raft-rs waits for it, and so it is told of applied entries when they are on this disk, too.
+//! late. raft-rs waits for it, and so it learns of applied entries when they are on this disk, too.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -60,7 +60,7 @@ pub struct Node {
     committed_size_max: u64,
     /// Bytes of entries in an append, while no other group needs the link.
     append_size_max: u64,
-    /// Applied by the driver but not on this node's disk yet: raft-rs may not be told before.
+    /// Applied by the driver but not on this node's disk yet: raft-rs may not learn it before.
     applied_later: Option<u64>,
     self_commit: SelfCommit,
     random: Random,
@@ -167,7 +167,7 @@ impl Node {
         Ok(())
     }
 
-    /// Hands leadership over. raft-rs ignores a wish for a node that can't lead, without a word.
+    /// Hands leadership over. raft-rs ignores a request for a node that can't lead, without a word.
     pub fn transfer(&mut self, to: u64) -> Result<()> {
         self.require_leader()?;
         if !self.conf_state().voters.contains(&to) {
@@ -204,7 +204,7 @@ impl Node {
             Err(error) => return Err(Error::BadMessage(error.to_string())),
         }
         let raft = &mut self.raw.raft;
-        // The acceptance of a notice tells the leader nothing that the answer to the entries did not: left out, it saves
+        // The acceptance of a notice shows the leader nothing that the answer to the entries did not: left out, it saves
         // a third of the leader's incoming messages. Where the answer to the entries was lost, or the leader probes, an
         // append without news follows the next heartbeat, and that one is answered.
         if is_notice && raft.msgs.len() == queued + 1 && raft.msgs.last().is_some_and(is_acceptance) {
@@ -235,7 +235,7 @@ impl Node {
         let lacking = if is_served { core.group(self.group)?.bytes_after(has, whole) } else { 0 };
         let room = core.windows.take(answer.from, self.group, lacking, whole);
         raft.max_msg_size = room / few as u64;
-        // Not before appends arrive. If those under way are lost, each heartbeat frees only one place of the window.
+        // Not before appends arrive. If those under way are lost, each heartbeat frees only one slot of the window.
         if is_accepted {
             let appends = if lacking > room { few } else { raft.max_inflight };
             raft.adjust_max_inflight_msgs(answer.from, appends);

@@ -43,7 +43,7 @@ impl SelfCommit {
     /// More of the log is on this node's disk. `messages` are about to be sent.
     pub fn on_persisted(&mut self, raft: &mut Raft, messages: &mut Vec<Message>) {
         if raft.state == StateRole::Leader {
-            return self.tell_stored(raft, messages);
+            return self.report_stored(raft, messages);
         }
         self.commit(raft);
         for message in messages.iter_mut().filter(|message| is_acceptance(message)) {
@@ -51,7 +51,7 @@ impl SelfCommit {
         }
     }
 
-    fn tell_stored(&mut self, raft: &Raft, messages: &mut Vec<Message>) {
+    fn report_stored(&mut self, raft: &Raft, messages: &mut Vec<Message>) {
         let (log, voters) = (&raft.raft_log, raft.prs().conf().voters());
         if log.persisted <= log.committed.max(self.stored) || raft.has_pending_conf() {
             return;

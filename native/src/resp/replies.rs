@@ -8,9 +8,9 @@ use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString, PyTuple, PyType};
 
 use super::doubles::format_double;
 use super::CRLF;
-use crate::nouns::Id;
 use crate::payloads::{damaged, items, length_of, LENGTH_BYTES};
 use crate::runs::KIND_XADD;
+use crate::values::Id;
 
 /// A string of this size bypasses the buffer, so that it is copied only once.
 const LARGE_BYTES: usize = 512;

@@ -15,8 +15,8 @@ use pyo3::types::{PyBytes, PyList, PySequence, PyTuple, PyType};
 use super::doubles::parse_score;
 use super::number;
 use crate::ids::{parse_id, Ids};
-use crate::nouns::{message_id, noun};
 use crate::payloads::{encode_fields, slices_of, LENGTH_BYTES};
+use crate::values::{message_id, named_tuple};
 
 type Value<'py> = Bound<'py, PyAny>;
 
@@ -227,7 +227,7 @@ pub fn list_of<'py>(py: Python<'py>, args: &[&[u8]]) -> PyResult<Bound<'py, PyLi
 
 fn with_first_fields<'py>(template: &Bound<'py, PyTuple>, first: &[Value<'py>]) -> PyResult<Bound<'py, PyTuple>> {
     let fields = template.iter().enumerate().map(|(at, field)| first.get(at).cloned().unwrap_or(field));
-    Ok(noun(&template.get_type(), PyTuple::new(template.py(), fields)?)?.cast_into()?)
+    Ok(named_tuple(&template.get_type(), PyTuple::new(template.py(), fields)?)?.cast_into()?)
 }
 
 /// A `Publish` holds its payload in a list, behind its kind.

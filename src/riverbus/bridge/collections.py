@@ -1,7 +1,7 @@
 """Finds out whether hashes, sets, sorted sets or lists are in use at Redis. The bridge does not move them.
 
 INFO commandstats counts the calls of all databases, also those of scripts and of connections that have ended. A client
-that is blocked makes no calls, but CLIENT LIST shows it. Calls before the first look may be recent, so they count too.
+that is blocked makes no calls, but CLIENT LIST shows it. Calls before the first poll may be recent, so they count too.
 
 Where INFO is refused, each client's last command has to do. A script or a transaction then counts as use.
 """

@@ -60,10 +60,10 @@ class Echoes:
         copy = Copy(channel, payload, now, self._next)
         self._next += 1
         self._due.setdefault((channel, payload), deque()).append(copy)
-        place = self._channels.get(channel)
-        if place is None:
-            place = self._channels[channel] = _Channel()
-        place.due += 1
+        counts = self._channels.get(channel)
+        if counts is None:
+            counts = self._channels[channel] = _Channel()
+        counts.due += 1
         self.due += 1
         self.bytes += copy.size
         return copy
@@ -78,9 +78,9 @@ class Echoes:
             return None
         copy = same[0]
         if copy.is_sent:
-            place = self._channels[channel]
-            self.out_of_order += copy.number < place.newest
-            place.newest = max(place.newest, copy.number)
+            counts = self._channels[channel]
+            self.out_of_order += copy.number < counts.newest
+            counts.newest = max(counts.newest, copy.number)
         self.give_up(copy)
         return copy
 
@@ -94,9 +94,9 @@ class Echoes:
         same.remove(copy)  # it is the first one, nearly always
         if not same:
             del self._due[key]
-        place = self._channels[copy.channel]
-        place.due -= 1
-        if not place.due:
+        counts = self._channels[copy.channel]
+        counts.due -= 1
+        if not counts.due:
             del self._channels[copy.channel]
         self.due -= 1
         self.bytes -= copy.size

@@ -6,7 +6,7 @@ listened to Redis: since the key was written, or since `deaf_s` before that.
 
 It also has the durable name under which the holder hears Riverbus. The next bridge that begins while none is at work
 goes on under that name, so it gets what was published in between. Two bridges at work have two names: if they shared
-one, the place of the first that ends would stay behind, and a later bridge would begin there and repeat everything.
+one, the offset of the first that ends would stay behind, and a later bridge would begin there and repeat everything.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ STALE_S = 5.0
 KEPT_MS = 60 * 60 * 1000
 
 
-class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+class Record(msgspec.Struct, frozen=True, omit_defaults=True, rename={"location": "place"}):
     """What the key says."""
 
     id: str  # the id of the bridge that wrote it
-    place: str  # where that bridge runs, for people
+    location: str  # where that bridge runs, for people
     is_held: bool
     heard_as: str = ""  # the durable name of that bridge
     deaf_s: float = 0.0  # that bridge passed on its last message from Redis so long before it wrote this
@@ -41,16 +41,16 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Lock:
-    def __init__(self, dialer: Dialer, name: str, place: str) -> None:
+    def __init__(self, dialer: Dialer, name: str, location: str) -> None:
         self.key = _key(name)
         self.id = secrets.token_hex(8)
         self.heard_as = ""  # the durable name of this bridge, once `begin` has found it
         self._new_name = ""
-        self.before: Record | None = None  # another bridge's record, which the key had when this one looked last
+        self.before: Record | None = None  # another bridge's record, which the key had when this one last read it
         self.renewed_at = float("-inf")  # monotonic time
         self.deaf_since: float | None = None  # monotonic time from which on this bridge passes on nothing from Redis
         self._dialer = dialer
-        self._place = place
+        self._location = location
         self._connection: Connection | None = None
 
     @property
@@ -61,12 +61,12 @@ class Lock:
     async def begin(self, new_name: str) -> bool:
         """Take the lock and the name of the last holder. False: one is at work, so this bridge has the new name.
 
-        A holder that has died looks for `STALE_S` as if it were at work. So wait until it writes the key again.
+        A holder that has died seems for `STALE_S` to be at work. So wait until it writes the key again.
         """
         self._new_name = new_name
         age_s = 0.0
         while not await self.take():
-            found = await self._look(self.key)
+            found = await self._read(self.key)
             if found is not None and found.is_held and found.age_s < age_s:
                 self.heard_as = new_name
                 return False
@@ -93,10 +93,10 @@ class Lock:
 
     async def is_held(self, name: str) -> bool:
         """Is a bridge of that name at work?"""
-        found = await self._look(_key(name))
+        found = await self._read(_key(name))
         return found is not None and found.is_held and found.age_s < STALE_S
 
-    async def _look(self, key: bytes) -> Record | None:
+    async def _read(self, key: bytes) -> Record | None:
         begun_at = monotonic()
         value, ttl_ms = await self._run((b"GET", key), (b"PTTL", key))
         return _read(value, ttl_ms, begun_at)
@@ -113,7 +113,7 @@ class Lock:
 
     def _set(self, is_held: bool, heard_as: str) -> tuple[bytes, ...]:
         deaf_s = 0.0 if self.deaf_since is None else monotonic() - self.deaf_since
-        value = msgspec.json.encode(Record(self.id, self._place, is_held, heard_as, deaf_s))
+        value = msgspec.json.encode(Record(self.id, self._location, is_held, heard_as, deaf_s))
         return b"SET", self.key, value, b"PX", b"%d" % KEPT_MS
 
     async def _run(self, *commands: tuple[bytes, ...]) -> list[object]:

@@ -64,8 +64,8 @@ class Plan(NamedTuple):
 
 
 class Mirror:
-    def __init__(self, plan: Plan, place: str) -> None:
-        """`place` says to people where this bridge runs."""
+    def __init__(self, plan: Plan, location: str) -> None:
+        """`location` says to people where this bridge runs."""
         own_name, patterns = f"{BRIDGES}{plan.name}", plan.channels
         silence_s = max(plan.redis.reply_timeout, REDIS_SILENCE_S)
         redis = replace(plan.redis, client_name=own_name, reply_timeout=silence_s)
@@ -80,7 +80,7 @@ class Mirror:
             SocketDialer(riverbus), self._bus, patterns, results.to_riverbus, self._on_riverbus_message
         )
         self._listeners = (self.redis.listener, self.riverbus.listener)
-        self.lock = Lock(SocketDialer(riverbus), plan.name, place)
+        self.lock = Lock(SocketDialer(riverbus), plan.name, location)
         self._streams: Streams | None = None
         if plan.streams:
             dialers = SocketDialer(redis), AnyNodeDialer(riverbus)
@@ -155,10 +155,10 @@ class Mirror:
             await self.riverbus.listener.wait(FIRST_S)
             if not is_first:  # the other bridge publishes these, and their echoes may have passed
                 self.riverbus.forget(self.riverbus.listener.connected_at)
-            tasks.append(asyncio.create_task(self._look_at_clients()))
+            tasks.append(asyncio.create_task(self._poll_clients()))
             while not self._is_stopping:
                 self._change.clear()
-                await self._look_at_lock()
+                await self._check_lock()
                 self._tidy()
                 self.started.set()
                 for task in (*tasks, self._streaming):
@@ -213,7 +213,7 @@ class Mirror:
             self._pause()
         self._change.set()
 
-    async def _look_at_lock(self) -> None:
+    async def _check_lock(self) -> None:
         """A bridge that can't hear Redis gives the lock to one that can."""
         try:
             async with asyncio.timeout(STALE_S - RENEW_S):
@@ -245,7 +245,7 @@ class Mirror:
             await asyncio.sleep(HANDOVER_S)
         await self._check_circles(connection)
         if self.redis.listener.connection is not connection:
-            return  # it was lost meanwhile: the lock is looked at again
+            return  # it was lost meanwhile: the lock is checked again
         now = monotonic()
         deaf_since = self.lock.deaf_since if before is None else before.deaf_since
         if deaf_since is not None and deaf_since < self.redis.listener.connected_at:
@@ -258,7 +258,7 @@ class Mirror:
             self._streaming = asyncio.create_task(self._streams.run())
 
     async def _check_circles(self, connection: Connection) -> None:
-        """Raises ValueError if messages would go in circles. Without the rights to look, nothing is known."""
+        """Raises ValueError if messages would go in circles. Without the rights to ask, nothing is known."""
         with suppress(*Unavailable):
             if self.lock.id.encode() in (await connection.call(encode_command(b"GET", self.lock.key)) or b""):
                 raise ValueError("both addresses lead to the same server")
@@ -307,10 +307,10 @@ class Mirror:
         if self._streams is not None:
             found += self._streams.unknowns()
         if not self._is_publishing and self.lock.before is not None:
-            found.append(f"another bridge is at work ({self.lock.before.place}): this one waits")
+            found.append(f"another bridge is at work ({self.lock.before.location}): this one waits")
         return found
 
-    async def _look_at_clients(self) -> None:
+    async def _poll_clients(self) -> None:
         period_s = min(CLIENTS_S, max(POLL_S, self._plan.quiet_s))
         while True:
             cost_s = 0.0
@@ -322,7 +322,7 @@ class Mirror:
                 self.results.still_at_redis = found
                 may_have_streams = not found.has_call_counts or any("xadd" in calls for calls in survey.calls.values())
                 if self._streams is not None or may_have_streams:
-                    await self._shared.look(connection, self._streams or ())
+                    await self._shared.check(connection, self._streams or ())
             await asyncio.sleep(max(period_s, min(3600.0, cost_s * CLIENTS_COST)))
 
     # --- the end ------------------------------------------------------------------------------------------------------
@@ -333,15 +333,15 @@ class Mirror:
         It will hear Riverbus from where this one ends, and take an echo that comes after that for news. So this one
         first passes on nothing more from Redis, and then hears Riverbus until no echo is due.
         """
-        await self._look_at_lock()
+        await self._check_lock()
         if self._is_publishing and self._streams is not None:
             await self._streams.finish(FINISH_S)
-            await self._look_at_lock()
+            await self._check_lock()
         if self._is_publishing:
             self._is_leaving, self.lock.deaf_since = True, self.redis.listener.alive_at
             await _until(lambda: not self.riverbus.direction.echoes.due, FINISH_S)
             self._give_up(self.riverbus.direction)
-            await self._look_at_lock()
+            await self._check_lock()
             await self.riverbus.listener.end(FINISH_S / 2)
             await _until(lambda: not self.redis.direction.echoes.due, FINISH_S)
             self._give_up(self.redis.direction)

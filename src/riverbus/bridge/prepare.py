@@ -1,4 +1,4 @@
-"""Begins the place of a subscriber that will move, while its old process still reads from Redis.
+"""Starts the durable offset of a subscriber that will move, while its old process still reads from Redis.
 
 Riverbus remembers a `durable:` name (docs/use/durable-subscriptions.md). So the name can subscribe now, for a moment.
 The subscriber that comes under that name later gets everything since.
@@ -17,7 +17,7 @@ from riverbus.client.dialer import AnyNodeDialer
 from riverbus.client.values import Unreachable
 
 
-class Place(NamedTuple):
+class Mover(NamedTuple):
     name: str
     target: str  # a channel, or a pattern
 
@@ -26,15 +26,15 @@ class Place(NamedTuple):
         return any(letter in self.target for letter in "*?[")
 
 
-def parse_place(text: str) -> Place:
+def parse_mover(text: str) -> Mover:
     """`durable:billing=orders.*`. Raises ValueError."""
     name, equals, target = text.partition("=")
     if not (equals and target and re.fullmatch(r"durable:[!-~]{1,128}", name)):  # as Redis' names: no spaces
         raise ValueError(f"{text!r} is not durable:NAME=CHANNEL or durable:NAME=PATTERN")
-    return Place(name, target)
+    return Mover(name, target)
 
 
-async def prepare(riverbus: Address, bridge: str, places: list[Place]) -> None:
+async def prepare(riverbus: Address, bridge: str, movers: list[Mover]) -> None:
     """Raises Unreachable if no bridge is at work: then the subscriber would miss what is published at Redis."""
     lock = Lock(AnyNodeDialer(riverbus), bridge, "")
     try:
@@ -42,10 +42,10 @@ async def prepare(riverbus: Address, bridge: str, places: list[Place]) -> None:
             raise Unreachable("no bridge is at work: start one first, and leave it running")
     finally:
         lock.close()
-    for place in places:
-        connection = await AnyNodeDialer(replace(riverbus, client_name=place.name)).dial()
+    for mover in movers:
+        connection = await AnyNodeDialer(replace(riverbus, client_name=mover.name)).dial()
         try:
-            command = b"PSUBSCRIBE" if place.is_pattern else b"SUBSCRIBE"
-            await connection.call(encode_command(command, place.target.encode("utf-8", "surrogateescape")))
+            command = b"PSUBSCRIBE" if mover.is_pattern else b"SUBSCRIBE"
+            await connection.call(encode_command(command, mover.target.encode("utf-8", "surrogateescape")))
         finally:
             connection.close("the name is prepared")

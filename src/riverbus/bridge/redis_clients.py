@@ -1,6 +1,6 @@
 """Finds the clients that still publish or subscribe at any of Redis' servers.
 
-CLIENT LIST shows each client's last command only. So a publisher is remembered from look to look, until its connection
+CLIENT LIST shows each client's last command only. So a publisher is remembered from poll to poll, until its connection
 ends or it has published nothing for the whole quiet time.
 """
 

@@ -28,7 +28,7 @@ Fields = dict[str, str]  # a line of CLIENT LIST
 
 
 class NotKnown(Exception):
-    """A server does not tell its clients, or which other servers there are."""
+    """A server does not list its clients, or which other servers there are."""
 
 
 _FAILURES = (NotKnown, ConnectionError, TimeoutError, ConnectionLost, BusError)

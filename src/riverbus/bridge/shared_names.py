@@ -16,9 +16,9 @@ from riverbus.client.bus import Bus
 from riverbus.client.connection import Connection, encode_command
 from riverbus.messages import BusError
 
-SAMPLED_MAX = 256  # channels between two looks
+SAMPLED_MAX = 256  # channels between two checks
 SHOWN_MAX = 5
-RULES_S = 1.0  # a Riverbus that does not answer must not hold up the looks at Redis
+RULES_S = 1.0  # a Riverbus that does not answer must not hold up the polls of Redis
 
 
 class SharedNames:
@@ -32,7 +32,7 @@ class SharedNames:
         if len(self._heard) < SAMPLED_MAX:
             self._heard.add(channel)
 
-    async def look(self, redis: Connection, mirrored: Container[bytes]) -> None:
+    async def check(self, redis: Connection, mirrored: Container[bytes]) -> None:
         heard, self._heard = list(self._heard), set()
         asked = (redis.call(encode_command(b"TYPE", name)) for name in heard)
         types = await asyncio.gather(*asked, return_exceptions=True)

@@ -44,7 +44,7 @@ class RedisSide:
         self.listener = Listener(
             "Redis", dialer, patterns, encode_command(b"PING"), on_message, self._check_server, self._on_change
         )
-        self._tell = on_change
+        self._notify = on_change
         self.is_active = False
         self._waiting: deque[Copy] = deque()
         self._sent: deque[Copy] = deque()  # without an answer yet, in order
@@ -68,7 +68,7 @@ class RedisSide:
             self.direction.repeated += len(again)
             self._waiting.extendleft(reversed(again))
             self._sent.clear()
-        self._tell()
+        self._notify()
 
     def send(self, copy: Copy) -> None:
         if self.is_active and not self._waiting and self.listener.connection is not None:
@@ -140,7 +140,7 @@ class RiverbusSide:
         self._tasks: dict[bytes, asyncio.Task[None]] = {}  # by channel
 
     async def _check_server(self, connection: Connection) -> None:
-        with suppress(Refused):  # the user may not ask: then the first publish will tell
+        with suppress(Refused):  # the user may not ask: then the first publish will show it
             if await connection.call(encode_command(b"COMMAND", b"INFO", b"BUS.PUBLISHRUN")) == [None]:
                 raise ValueError("this server is not a Riverbus node: name Redis first, then Riverbus")
 
@@ -207,7 +207,7 @@ class RiverbusSide:
             copy.is_sent = False
             self.problem = str(reply)
             return False
-        else:  # if the outcome is unknown, the echo will tell
+        else:  # if the outcome is unknown, the echo will show it
             self.problem = ""
             self.direction.echoes.on_accepted(copy, monotonic())
         return True

@@ -1,10 +1,10 @@
 """Mirrors streams both ways: history first, then new entries, under their own ids. Consumer groups come from Redis.
 
-An entry's id tells what it is. The bridge remembers the ids that it has written until it reads them again. It begins
+An entry's id shows what it is. The bridge remembers the ids that it has written until it reads them again. It begins
 behind the newest entry that both sides have, so it keeps nothing on disk.
 
 If both sides write to one stream, an entry may come too late for its id. It then gets a new one on the other side.
-A group's place follows the one at Redis until somebody reads the group at Riverbus. Entries that a side drops before
+A group's offset follows the one at Redis until somebody reads the group at Riverbus. Entries that a side drops before
 the bridge has read them are counted as missing (tally.py).
 """
 
@@ -28,13 +28,13 @@ from riverbus.messages import BusError
 REDIS, RIVERBUS = SIDES = (0, 1)
 READ_COUNT = 256  # entries of each stream that are read and copied together
 BLOCK_MS = 500  # a new stream is read after this time
-POLL_S = 1.0  # between two looks at trimmed history and at groups
+POLL_S = 1.0  # between two checks of trimmed history and at groups
 SCAN_COST = 10  # the bridge looks for new streams during a tenth of its time at most
 SCAN_COUNT = 1000
 TOO_LATE = "equal or smaller"  # words of the error for an id that is not above the stream's last one
 NO_SUCH_KEY = "no such key"
 _NO_STREAM = {b"entries-added": 0, b"length": 0, b"last-generated-id": b"0-0"}
-_TOLD_BY = {b"STREAM": "the trimmed entries", b"GROUPS": "the consumer groups"}
+_SHOWN_BY = {b"STREAM": "the trimmed entries", b"GROUPS": "the consumer groups"}
 OTHER_NODES = "streams at other nodes of a Redis Cluster are not mirrored"
 UNFINISHED = "the bridge ended before all entries were mirrored"
 
@@ -46,7 +46,7 @@ class Stream:
 
     def __init__(self, common: bytes) -> None:
         """`common` is the newest id that both sides have."""
-        # Held while entries are written, and while read ones are compared with those. Tells when some are copied.
+        # Held while entries are written, and while read ones are compared with those. Notified when some are copied.
         self.copied = asyncio.Condition()
         self.read = [common, common]  # the last id that was read
         self.written: tuple[set[bytes], set[bytes]] = (set(), set())  # by the bridge, and not read again yet
@@ -65,7 +65,7 @@ class Streams:
         globs: tuple[bytes, ...],
         on_missing: Callable[[int, bytes, int], None],
     ) -> None:
-        """`on_missing` is told a side, a stream, and the number of entries that the side will never get."""
+        """`on_missing` gets a side, a stream, and the number of entries that the side will never get."""
         self._on_missing = on_missing
         self.mirrored = [0, 0]  # entries written to Redis and to Riverbus
         self.renumbered = 0
@@ -111,7 +111,7 @@ class Streams:
                 tasks.create_task(self._follow(REDIS, opened[2]))
                 tasks.create_task(self._follow(RIVERBUS, opened[3]))
                 tasks.create_task(self._find_for_ever())
-                tasks.create_task(self._look_for_ever())
+                tasks.create_task(self._poll_forever())
         finally:
             for connection in opened:
                 connection.close("the streams are begun anew")
@@ -138,10 +138,10 @@ class Streams:
         return not (self.problem or self.refused) and all(each.are_groups_mirrored for each in self._streams.values())
 
     def unknowns(self) -> list[str]:
-        """What the bridge can't see. Each kind of refusal is told for one stream."""
+        """What the bridge can't see. Each kind of refusal is reported for one stream."""
         found = {
             (side, subcommand): f"{('Redis', 'Riverbus')[side]} refuses XINFO {subcommand.decode()}, so "
-            f"{_TOLD_BY[subcommand]} of {name_as_text(key)!r} are not known: {reason!r}"
+            f"{_SHOWN_BY[subcommand]} of {name_as_text(key)!r} are not known: {reason!r}"
             for key, stream in self._streams.items()
             for (side, subcommand), reason in stream.refusals.items()
         }
@@ -219,10 +219,10 @@ class Streams:
             if not streams:
                 await asyncio.sleep(POLL_S)
                 continue
-            places = [stream.read[source] for stream in streams.values()]
+            offsets = [stream.read[source] for stream in streams.values()]
             options = (b"COUNT", b"%d" % READ_COUNT, b"BLOCK", b"%d" % BLOCK_MS, b"STREAMS")
             due: dict[bytes, list[Entry]] = {key: [] for key in streams if streams[key].tallies[source].on_ask()}
-            found = await reader.call(encode_command(b"XREAD", *options, *streams, *places))
+            found = await reader.call(encode_command(b"XREAD", *options, *streams, *offsets))
             for key, entries in (due | (found or {})).items():
                 try:
                     await self._copy(key, streams[key], source, entries)
@@ -303,7 +303,7 @@ class Streams:
 
     # --- trimmed history, and groups ----------------------------------------------------------------------------------
 
-    async def _look_for_ever(self) -> None:
+    async def _poll_forever(self) -> None:
         while True:
             for key, stream in list(self._streams.items()):
                 await self._count(key, stream)
@@ -333,7 +333,7 @@ class Streams:
             if before is not None and id_from_bytes(first) > id_from_bytes(before):
                 async with stream.copied:
                     if (read := id_from_bytes(stream.read[1 - side])) < id_from_bytes(first):
-                        first = read.next().to_bytes()  # the next look goes on from there
+                        first = read.next().to_bytes()  # the next check goes on from there
                     await self._call(1 - side, b"XTRIM", key, b"MINID", first)
             stream.first[side] = first
 
@@ -346,11 +346,11 @@ class Streams:
         for name, group in at_redis.items():
             self.pending[key, name] = group[b"pending"]
             there = at_riverbus.get(name)
-            place = group[b"last-delivered-id"]
+            offset = group[b"last-delivered-id"]
             if there is None:
-                await self._call(RIVERBUS, b"XGROUP", b"CREATE", key, name, place, b"MKSTREAM")
-            elif not there[b"consumers"] and there[b"last-delivered-id"] != place:
-                await self._call(RIVERBUS, b"XGROUP", b"SETID", key, name, place)
+                await self._call(RIVERBUS, b"XGROUP", b"CREATE", key, name, offset, b"MKSTREAM")
+            elif not there[b"consumers"] and there[b"last-delivered-id"] != offset:
+                await self._call(RIVERBUS, b"XGROUP", b"SETID", key, name, offset)
         stream.are_groups_mirrored = True
 
     async def _info(self, side: int, subcommand: bytes, key: bytes, stream: Stream, if_absent: object) -> Any:

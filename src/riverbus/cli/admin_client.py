@@ -31,14 +31,14 @@ if TYPE_CHECKING:
 
 TIMEOUT_S = 2.0
 _CHANGE_TIMEOUT_S = 10.0  # a node answers a change within five seconds
-POLL_S = 0.5  # between two looks at how far a change is
+POLL_S = 0.5  # between two requests for the progress of a change
 TOKEN_VARIABLE = "RIVERBUS_ADMIN_OPERATOR_TOKEN"
 _TOKEN_VARIABLES = [TOKEN_VARIABLE, "RIVERBUS_ADMIN_TOKEN"]
 DATA_DEFAULT = Path("riverbus-data")
 
 T = TypeVar("T")
 Progress = TypeVar("Progress", bound=Mapping[str, object])
-Place = Address | Path  # an admin port, or a node's data directory
+Endpoint = Address | Path  # an admin port, or a node's data directory
 
 Data = Annotated[
     Path, typer.Option(envvar="RIVERBUS_NODE_DATA", readable=False, help="Data directory of a node on this machine.")
@@ -60,8 +60,8 @@ def node_numbers(words: Sequence[str]) -> list[int]:
     for word in filter(None, ",".join(words).split(",")):
         node, _, disk = word.partition(".")
         if not word.isdecimal() or not word.isascii():
-            is_life = f"{node}{disk}".isdecimal() and disk
-            hint = f"this is a disk of node {node}: say {node}" if is_life else "name nodes as in: 2 3"
+            is_disk = f"{node}{disk}".isdecimal() and disk
+            hint = f"this is a disk of node {node}: say {node}" if is_disk else "name nodes as in: 2 3"
             output.fail(f"{word!r} is no node's number; {hint}", code=output.USAGE)
         found.append(int(word))
     return found
@@ -73,10 +73,10 @@ def patience_of(wait: str) -> float:
         return parse_duration(wait) / 1000
 
 
-def end_with(left: str, look: str) -> None:
-    """End a command whose change has happened. `left`: what the cluster still has to do, which `look` shows."""
+def end_with(left: str, command: str) -> None:
+    """End a command whose change has happened. `left`: what the cluster still has to do, which `command` shows."""
     if left:
-        output.errors.print(f"{left}: this goes on by itself; `riverbus {look}` shows it")
+        output.errors.print(f"{left}: this goes on by itself; `riverbus {command}` shows it")
         raise typer.Exit(output.GOES_ON)
 
 
@@ -89,7 +89,7 @@ class Credentials(NamedTuple):
 
 
 class NoAnswer(Exception):
-    """No node tells anything. The arguments say why."""
+    """No node answers. The arguments say why."""
 
 
 class Cluster:
@@ -97,15 +97,15 @@ class Cluster:
 
     def __init__(self, credentials: Credentials, data: Path = DATA_DEFAULT, admin: str | None = None) -> None:
         """The parameters are the options of the command. Ends it if one of them is wrong."""
-        self.places: Sequence[Place] = _nodes_in(data)
+        self.endpoints: Sequence[Endpoint] = _nodes_in(data)
         self.token: str | None = None
         self._token_source = ""
         self.tls: ssl.SSLContext | None = None
         if admin is None:
             return
         with output.usage_errors("--admin: "):
-            self.places = parse_addresses(admin)
-        if not self.places:
+            self.endpoints = parse_addresses(admin)
+        if not self.endpoints:
             output.fail("--admin: names no node", code=output.USAGE)
         tls_files, token, token_file = credentials
         self.tls = tls_files.context()
@@ -135,13 +135,13 @@ class Cluster:
         kind: type[Progress],
         given: Mapping[str, object],
         wait: str,
-        look_at: str,
+        progress_path: str,
         progress: Callable[[Progress], str],
     ) -> tuple[Progress, str]:
-        """Ask for a change, and look until the cluster has followed it. Ends the command if it is refused.
+        """Ask for a change, and poll until the cluster has followed it. Ends the command if it is refused.
 
-        `progress` gets each look, and returns what is left to do, or nothing. Returns the last look, and what was left
-        then.
+        `progress` gets each answer, and returns what is left to do, or nothing. Returns the last answer, and what was
+        left then.
         """
         patience_s = patience_of(wait)
         found = self.ask("POST", path, kind, given)
@@ -151,7 +151,7 @@ class Cluster:
                 output.errors.print(left)
             said = left
             time.sleep(POLL_S)
-            answer, problems = self.first_answer("GET", look_at, kind)
+            answer, problems = self.first_answer("GET", progress_path, kind)
             if answer is None:  # a node that was removed stops as soon as no shard needs it
                 return found, "" if found.get("is_removed") else "; ".join(problems)
             found = answer
@@ -163,12 +163,12 @@ class Cluster:
         """The first answer, or None and the reasons. A node that says it has no majority speaks only for itself."""
         problems: list[str] = []
         lonely: T | None = None
-        for place in self.places:
+        for endpoint in self.endpoints:
             try:
                 timeout_s = TIMEOUT_S if lonely else _CHANGE_TIMEOUT_S
-                status, answer = ask(place, path, self.token, self.tls, method, given, timeout_s)
+                status, answer = ask(endpoint, path, self.token, self.tls, method, given, timeout_s)
             except OSError as error:
-                problems.append(f"no node answers at {place}: {output.reason(error)}")
+                problems.append(f"no node answers at {endpoint}: {output.reason(error)}")
                 continue
             if status != 200:
                 problems += self.reasons_of(status, answer)
@@ -178,34 +178,37 @@ class Cluster:
             try:
                 found = shaped(answer, kind)
             except msgspec.ValidationError as error:
-                problems.append(f"{place} gives an answer that this release can't read: {error}")
+                problems.append(f"{endpoint} gives an answer that this release can't read: {error}")
                 break  # it may have carried the request out
             if method == "GET" and isinstance(answer, dict) and answer.get("trouble"):
                 lonely = lonely or found
                 continue
-            self.places = [place, *(other for other in self.places if other != place)]
+            self.endpoints = [endpoint, *(other for other in self.endpoints if other != endpoint)]
             return found, ()
         return lonely, () if lonely else list(dict.fromkeys(problems))
 
-    async def about(self, topic: str, given: Mapping[str, str]) -> Mapping[str, Any]:
-        """What the nodes tell about a topic (core/delivery/reports.py). Raises NoAnswer.
+    async def about(self, report: str, given: Mapping[str, str]) -> Mapping[str, Any]:
+        """A report of all nodes (core/delivery/reports.py). Raises NoAnswer.
 
         A node that is cut off from others does not know whether they live. So if one is missing in the first answer,
-        all places are asked, and what they tell is joined.
+        all endpoints are asked, and their answers are joined.
         """
-        path = f"/api/{topic}?{urlencode(given)}"
+        path = f"/api/{report}?{urlencode(given)}"
         first, problems = self.first_answer("GET", path, ByNode[Any])
         if first is None:
             raise NoAnswer(*problems)
-        others = self.places[1:] if first["silent"] else ()
-        told = [first, *await asyncio.gather(*(asyncio.to_thread(self._told_at, place, path) for place in others))]
-        nodes = {node: answer for each in told for node, answer in each["nodes"].items()}
-        silent = {node: why for each in told for node, why in each["silent"].items() if node not in nodes}
+        others = self.endpoints[1:] if first["silent"] else ()
+        answers = [
+            first,
+            *await asyncio.gather(*(asyncio.to_thread(self._answer_at, endpoint, path) for endpoint in others)),
+        ]
+        nodes = {node: answer for each in answers for node, answer in each["nodes"].items()}
+        silent = {node: why for each in answers for node, why in each["silent"].items() if node not in nodes}
         return {"nodes": nodes, "silent": silent}
 
-    def _told_at(self, place: Place, path: str) -> Mapping[str, Any]:
+    def _answer_at(self, endpoint: Endpoint, path: str) -> Mapping[str, Any]:
         try:
-            status, answer = ask(place, path, self.token, self.tls)
+            status, answer = ask(endpoint, path, self.token, self.tls)
         except OSError:
             status, answer = 0, None
         return answer if status == 200 else {"nodes": {}, "silent": {}}
@@ -215,12 +218,12 @@ def _nodes_in(data: Path) -> list[Path]:
     """The directory itself, or the directories of the nodes that `riverbus dev` has made in it."""
     if os.path.exists(data / SOCKET_NAME):
         return [data]
-    sockets = (sorted(iglob(f"{place}/{SOCKET_NAME}", root_dir=data)) for place in ("node-*", "dev/node-*"))
+    sockets = (sorted(iglob(f"{folder}/{SOCKET_NAME}", root_dir=data)) for folder in ("node-*", "dev/node-*"))
     return [(data / name).parent for name in next(filter(None, sockets), [])] or [data]
 
 
 def ask(
-    place: Place,
+    endpoint: Endpoint,
     path: str,
     token: str | None = None,
     tls: ssl.SSLContext | None = None,
@@ -229,7 +232,7 @@ def ask(
     timeout_s: float = TIMEOUT_S,
 ) -> tuple[int, Any]:
     """The status code, and the answer as decoded JSON or text. Uses HTTPS if `tls` is given. Raises OSError."""
-    with requested(place, path, token, tls, method, given, timeout_s) as response:
+    with requested(endpoint, path, token, tls, method, given, timeout_s) as response:
         return response.status_code, decoded(response.read())
 
 
@@ -252,7 +255,7 @@ def decoded(body: bytes) -> Any:
 
 @contextmanager
 def requested(
-    place: Place,
+    endpoint: Endpoint,
     path: str,
     token: str | None = None,
     tls: ssl.SSLContext | None = None,
@@ -263,15 +266,15 @@ def requested(
     """The response, to read its body within the block. `given` is sent as JSON. Raises OSError, also in the block."""
     import httpx  # the import takes a tenth of a second, which commands that ask no node should not pay
 
-    if isinstance(place, Path):
-        connect_in(place, timeout_s).close()  # explains a failure, after which httpx would also leak its socket
-    origin = "http://localhost" if isinstance(place, Path) else f"{'https' if tls else 'http'}://{place}"
+    if isinstance(endpoint, Path):
+        connect_in(endpoint, timeout_s).close()  # explains a failure, after which httpx would also leak its socket
+    origin = "http://localhost" if isinstance(endpoint, Path) else f"{'https' if tls else 'http'}://{endpoint}"
     headers = {} if token is None else {b"Authorization": f"Bearer {token}".encode("latin-1", "replace")}
     body = None if given is None else msgspec.json.encode(given)
     extensions = {"timeout": httpx.Timeout(timeout_s).as_dict()}
     with ExitStack() as stack:
         try:
-            socket = stack.enter_context(named_in(place)) if isinstance(place, Path) else None
+            socket = stack.enter_context(named_in(endpoint)) if isinstance(endpoint, Path) else None
             # A bare transport uses no proxy. Without TLS, verify=False only saves loading the system's certificates.
             transport = stack.enter_context(httpx.HTTPTransport(verify=tls or False, uds=socket))
             request = httpx.Request(method, origin + path, headers=headers, content=body, extensions=extensions)
@@ -279,27 +282,27 @@ def requested(
         except httpx.LocalProtocolError:  # its text would show the token
             raise OSError("the token has characters that an HTTP header cannot hold") from None
         except (httpx.RemoteProtocolError, httpx.ReadError, httpx.WriteError) as error:
-            raise OSError(_why_closed(error, place, tls)) from error
+            raise OSError(_why_closed(error, endpoint, tls)) from error
         except (httpx.TransportError, httpx.InvalidURL) as error:
-            raise OSError(_why_unanswered(error, place, tls)) from error
+            raise OSError(_why_unanswered(error, endpoint, tls)) from error
         try:
             yield response
         except httpx.TransportError as error:
-            raise OSError(f"{place} did not finish its answer") from error
+            raise OSError(f"{endpoint} did not finish its answer") from error
 
 
-def _why_unanswered(error: BaseException, place: Place, tls: ssl.SSLContext | None) -> str:
+def _why_unanswered(error: BaseException, endpoint: Endpoint, tls: ssl.SSLContext | None) -> str:
     while not isinstance(error, OSError) and error.__context__ is not None:  # httpx wraps the socket's error
         error = error.__context__
     if isinstance(error, ConnectionResetError | BrokenPipeError | ssl.SSLError):
-        return _why_closed(error, place, tls)
+        return _why_closed(error, endpoint, tls)
     return output.reason(error)
 
 
-def _why_closed(error: BaseException, place: Place, tls: ssl.SSLContext | None) -> str:
+def _why_closed(error: BaseException, endpoint: Endpoint, tls: ssl.SSLContext | None) -> str:
     """A node with TLS says nothing to a client without TLS, or without the certificate that it wants."""
-    if isinstance(place, Path):
-        return f"{place} closed the connection without an answer"
+    if isinstance(endpoint, Path):
+        return f"{endpoint} closed the connection without an answer"
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is refused: {error.verify_message}"
     if isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):

@@ -72,8 +72,8 @@ class _Meter:
         if self._done >= _MIB and (now := time.monotonic()) >= self._next_at:
             self._next_at = now + _PROGRESS_S
             total = f" of {self._total // _MIB}" if self._total else ""
-            place = "" if shard is None else f", {shard} of {shards} shards done"
-            output.errors.print(f"{self._verb} {self._done // _MIB}{total} MiB{place}")
+            done = "" if shard is None else f", {shard} of {shards} shards done"
+            output.errors.print(f"{self._verb} {self._done // _MIB}{total} MiB{done}")
 
 
 class _Metered:
@@ -123,7 +123,7 @@ def save(
         return
     seconds = time.monotonic() - begun_at
     speed = f"{reader.bytes / _MIB:.1f} MiB in {seconds:.1f} s, {reader.bytes / _MIB / seconds:.1f} MiB/s"
-    _tell(json, f"{file}: {speed}", rows, file=file, bytes=reader.bytes, seconds=seconds)
+    _print(json, f"{file}: {speed}", rows, file=file, bytes=reader.bytes, seconds=seconds)
 
 
 def _sizes(reader: BackupReader, meter: _Meter) -> Iterator[dict[str, int]]:
@@ -167,16 +167,18 @@ class _Copied:
 def _begin(cluster: Cluster) -> tuple[ExitStack, Iterator[bytes]]:
     """The response body of the first node that can make a backup now. Ends the command if none can."""
     problems = []
-    for place in cluster.places:
+    for endpoint in cluster.endpoints:
         opened = ExitStack()
         try:
-            response = opened.enter_context(requested(place, "/backup", cluster.token, cluster.tls, timeout_s=_STALL_S))
+            response = opened.enter_context(
+                requested(endpoint, "/backup", cluster.token, cluster.tls, timeout_s=_STALL_S)
+            )
             if response.status_code == 200:
                 return opened, response.iter_raw(_MIB)
             reasons = cluster.reasons_of(response.status_code, decoded(response.read()))
-            problems += [f"{place}: {reason}" for reason in reasons]
+            problems += [f"{endpoint}: {reason}" for reason in reasons]
         except OSError as error:
-            problems.append(f"{place}: {output.reason(error)}")
+            problems.append(f"{endpoint}: {output.reason(error)}")
         opened.close()
     return output.fail(*problems)
 
@@ -191,7 +193,7 @@ def verify(file: File, json: Json = False, progress: Progress = None) -> None:
     with _source(file, "checked", progress) as source:
         reader = BackupReader(source)
         rows = [row._asdict() for row in check(reader)]
-    _tell_of(file, reader.header, rows, json)
+    _print_backup(file, reader.header, rows, json)
 
 
 def restore(
@@ -217,12 +219,12 @@ def restore(
             header, rows = make_directory(source, data, node_id)
     except (IdentityError, LogError) as error:
         output.fail(str(error))
-    _tell_of(file, header, [row._asdict() for row in rows], json)
+    _print_backup(file, header, [row._asdict() for row in rows], json)
     if not json:
-        _tell_start(header, data, node_id, config)
+        _print_start(header, data, node_id, config)
 
 
-def _tell_start(header: Header, data: Path, node_id: int, config: Path | None) -> None:
+def _print_start(header: Header, data: Path, node_id: int, config: Path | None) -> None:
     words: list[object] = ["riverbus", "serve", "--data", data, "--node-id", node_id, "--shards", header.shards]
     if config is not None:
         output.say("Now start the node:")
@@ -232,7 +234,9 @@ def _tell_start(header: Header, data: Path, node_id: int, config: Path | None) -
     else:
         guards = header.known_guards
         had = "may have had configured users" if guards is None else f"had {', '.join(guards)}"
-        output.say(f"The old cluster {had}, which no backup holds. Start the node with its file in place of OLD.toml:")
+        output.say(
+            f"The old cluster {had}, which no backup holds. Start the node with its file in endpoint of OLD.toml:"
+        )
         words += ["--config", "OLD.toml"]
     output.say(" ".join(map(shell_word, words)))
 
@@ -261,12 +265,12 @@ def salvage(
     os.umask(0o077)
     try:
         with new_file(out) as file, opened(sources, out.absolute().parent) as salvaged:
-            _tell_missing(salvaged)
+            _print_missing(salvaged)
             if yes is not None:
                 _check(salvaged, yes)
             meter = _Meter("processed", progress)
             salvaged.write(file, lambda size: meter.add(size, len(salvaged.found), salvaged.shards))
-            _tell_found(salvaged)
+            _print_found(salvaged)
             if yes is None:
                 question = f"To go on, type the number of missing voters ({len(salvaged.missing)})"
                 _check(salvaged, typer.prompt(question, type=int, err=True))
@@ -275,7 +279,7 @@ def salvage(
     output.say(f"{out}: done. `riverbus restore {shell_word(out)} --data DIR` makes a new cluster of it.")
 
 
-def _tell_missing(salvaged: Salvage) -> None:
+def _print_missing(salvaged: Salvage) -> None:
     from riverbus.core.model.membership import name_of
 
     missing = ", ".join(map(name_of, salvaged.missing)) or "none"
@@ -290,7 +294,7 @@ def _check(salvaged: Salvage, missing: int) -> None:
         output.fail(f"{len(salvaged.missing)} voters are missing, not {missing}: nothing was written")
 
 
-def _tell_found(salvaged: Salvage) -> None:
+def _print_found(salvaged: Salvage) -> None:
     """Prints what the backup has, and what is lost."""
     now_ms = time.time_ns() // 1_000_000
     for fault in salvaged.faults:
@@ -322,13 +326,13 @@ def _source(file: str, verb: str, progress: bool | None) -> Iterator[_Metered]:
         yield _Metered(source, _Meter(verb, progress, 0 if file == "-" else os.fstat(source.fileno()).st_size))
 
 
-def _tell_of(file: str, header: Header, rows: Sequence[Mapping[str, object]], json: bool) -> None:
+def _print_backup(file: str, header: Header, rows: Sequence[Mapping[str, object]], json: bool) -> None:
     begun = datetime.fromtimestamp(header.begun_ms / 1000, UTC).isoformat(" ", "seconds")
     line = f"{file}: a whole backup of cluster {header.cluster}, begun {begun}, by Riverbus {header.release}"
-    _tell(json, line, rows, file=file, cluster=header.cluster, begun_ms=header.begun_ms, release=header.release)
+    _print(json, line, rows, file=file, cluster=header.cluster, begun_ms=header.begun_ms, release=header.release)
 
 
-def _tell(json: bool, line: str, rows: Sequence[Mapping[str, object]], **facts: object) -> None:
+def _print(json: bool, line: str, rows: Sequence[Mapping[str, object]], **facts: object) -> None:
     """A line and a table, or JSON."""
     if json:
         output.print_json({**facts, "shards": rows})

@@ -34,7 +34,7 @@ from riverbus.runtime.config.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
     from riverbus.bridge.mirror import Mirror, Plan
-    from riverbus.bridge.prepare import Place
+    from riverbus.bridge.prepare import Mover
 
 REDIS_PORT = 6379
 REDIS_VARIABLE = "REDIS_URL"
@@ -89,7 +89,7 @@ def bridge(
     The exit code is 0 if every message arrived on the other side, in order, and 1 if not.
     """
     from riverbus.bridge.mirror import Plan
-    from riverbus.bridge.prepare import parse_place
+    from riverbus.bridge.prepare import parse_mover
 
     ours = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(target, "the URL TO")
     theirs = plain_target(source, source_of(source, "the URL FROM", REDIS_VARIABLE))
@@ -98,33 +98,33 @@ def bridge(
         patterns, keys = (tuple(map(os.fsencode, dict.fromkeys(globs))) for globs in (channels or ["*"], streams or []))
         every_s, quiet_s = (parse_duration(each) / 1000 for each in (every, quiet))
         plan = Plan(redis, parse_url(ours.url), name, patterns, keys, database, quiet_s)
-        places = [parse_place(each) for each in prepare or []]
+        movers = [parse_mover(each) for each in prepare or []]
         if not re.fullmatch(r"[\w.-]{1,64}", name, re.ASCII):
             raise ValueError("a bridge's name has 1 to 64 letters, digits and _.-")
         if not every_s:
             raise ValueError("the time between two reports is above 0")
-    run(ours, _prepare(plan, places) if places else _mirror(plan, ours, theirs, every_s, json))
+    run(ours, _prepare(plan, movers) if movers else _mirror(plan, ours, theirs, every_s, json))
 
 
 def _parse_redis(url: str) -> tuple[Address, int]:
     """The address and the number of the database. Raises ValueError, which never shows the password."""
     base, question, options = url.partition("?")
     scheme, separator, rest = base.partition("://")
-    place, _, database = rest.partition("/")
+    location, _, database = rest.partition("/")
     if scheme not in ("redis", "rediss") or not separator:
         raise ValueError("the address of a Redis starts with redis:// or rediss://")
     if database and not (database.isascii() and database.isdigit()):
         raise ValueError("behind the host's / stands the number of a database; a / in a password is written %2F")
-    return parse_url(f"{scheme}://{place}{question}{options}", port=REDIS_PORT), int(database or 0)
+    return parse_url(f"{scheme}://{location}{question}{options}", port=REDIS_PORT), int(database or 0)
 
 
-async def _prepare(plan: Plan, places: list[Place]) -> None:
+async def _prepare(plan: Plan, movers: list[Mover]) -> None:
     from riverbus.bridge.prepare import prepare
 
-    await prepare(plan.riverbus, plan.name, places)
-    for place in places:
-        kind = "pattern" if place.is_pattern else "channel"
-        output.write_line(f"{place.name}: messages of the {kind} {place.target} are kept from now on".encode())
+    await prepare(plan.riverbus, plan.name, movers)
+    for mover in movers:
+        kind = "pattern" if mover.is_pattern else "channel"
+        output.write_line(f"{mover.name}: messages of the {kind} {mover.target} are kept from now on".encode())
 
 
 async def _mirror(plan: Plan, ours: Target, theirs: Target, every_s: float, json: bool) -> None:
@@ -217,8 +217,8 @@ def _remarks(report: dict[str, Any]) -> list[str]:
             found.append(f"... of which {streams['renumbered']:,} got a new id, because both sides wrote to a stream")
         found += [f"stream {output.printable_name(each['stream'])}: {each['reason']}" for each in streams["refused"]]
         for each in streams["pending_at_redis"]:
-            place = f"{output.printable_name(each['stream'])}, group {output.printable_name(each['group'])}"
-            found.append(f"stream {place}: {each['entries']:,} entries are not acknowledged at Redis")
+            where = f"{output.printable_name(each['stream'])}, group {output.printable_name(each['group'])}"
+            found.append(f"stream {where}: {each['entries']:,} entries are not acknowledged at Redis")
     found += [f"blind: Redis was not heard from {each['from']} to {each['until']}" for each in report["blind"]]
     return [*found, *_remaining(report)]
 

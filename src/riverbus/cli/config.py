@@ -68,24 +68,24 @@ def reload(
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
 ) -> None:
-    """Tell running nodes to read their configuration again: users, channel rules and limits. SIGHUP does the same."""
+    """Have running nodes read their configuration again: users, channel rules and limits. SIGHUP does the same."""
     cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     problems: list[str] = []
-    for place in cluster.places:
+    for endpoint in cluster.endpoints:
         try:
-            code, answer = ask(place, "/reload", cluster.token, cluster.tls, "POST")
+            code, answer = ask(endpoint, "/reload", cluster.token, cluster.tls, "POST")
             reloaded = shaped(answer, Reload) if code == 200 else None
         except (OSError, msgspec.ValidationError) as error:
-            problems.append(f"no node answers at {place}: {output.reason(error)}")
+            problems.append(f"no node answers at {endpoint}: {output.reason(error)}")
             continue
         if reloaded is None:
-            problems += [f"{place} keeps its old settings: {reason}" for reason in cluster.reasons_of(code, answer)]
+            problems += [f"{endpoint} keeps its old settings: {reason}" for reason in cluster.reasons_of(code, answer)]
             continue
-        output.say(f"{place}: taken: {', '.join(reloaded['taken']) or 'nothing has changed'}")
+        output.say(f"{endpoint}: taken: {', '.join(reloaded['taken']) or 'nothing has changed'}")
         if reloaded["needs_restart"]:
-            output.say(f"{place}: needs a restart: {', '.join(reloaded['needs_restart'])}")
+            output.say(f"{endpoint}: needs a restart: {', '.join(reloaded['needs_restart'])}")
         for warning in reloaded["warnings"]:
-            output.say(f"{place}: {warning}")
+            output.say(f"{endpoint}: {warning}")
     if problems:
         output.fail(*problems)
 

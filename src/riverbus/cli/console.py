@@ -17,7 +17,7 @@ from riverbus.runtime.config.units import Address
 
 
 def console(
-    port: Annotated[int, typer.Option(min=0, max=65_535, help="Port of the page, on this machine. 0: any.")] = 0,
+    port: Annotated[int, typer.Option(min=0, max=65_535, help="Port of the console, on this machine. 0: any.")] = 0,
     data: Data = DATA_DEFAULT,
     admin: Admin = None,
     token: Token = None,
@@ -37,25 +37,25 @@ def console(
 async def _serve(cluster: Cluster, port: int) -> None:
     import httpx
 
-    from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Place
+    from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Upstream
     from riverbus.runtime.admin.guards import Guard
     from riverbus.runtime.admin.local_socket import named_in
 
-    if not cluster.token and isinstance(cluster.places[0], Address):
+    if not cluster.token and isinstance(cluster.endpoints[0], Address):
         output.fail(f"--admin needs the operator's token: see --token-file, or set {TOKEN_VARIABLE}", code=output.USAGE)
-    if not isinstance(cluster.places[0], Address):
+    if not isinstance(cluster.endpoints[0], Address):
         cluster.ask("GET", "/livez", object)  # or say now that no node runs there
     with ExitStack() as opened:
         nodes = []
-        for place in cluster.places:
-            if isinstance(place, Address):
+        for endpoint in cluster.endpoints:
+            if isinstance(endpoint, Address):
                 client = httpx.AsyncClient(timeout=ANSWER_S, verify=cluster.tls or True, trust_env=False)
                 nodes.append(
-                    Place(client, f"{'http' if cluster.tls is None else 'https'}://{place}", cluster.token or "")
+                    Upstream(client, f"{'http' if cluster.tls is None else 'https'}://{endpoint}", cluster.token or "")
                 )
             else:
-                socket = httpx.AsyncHTTPTransport(uds=opened.enter_context(named_in(place)))
-                nodes.append(Place(httpx.AsyncClient(timeout=ANSWER_S, transport=socket), "http://node", ""))
+                socket = httpx.AsyncHTTPTransport(uds=opened.enter_context(named_in(endpoint)))
+                nodes.append(Upstream(httpx.AsyncClient(timeout=ANSWER_S, transport=socket), "http://node", ""))
         token, stopped = secrets.token_hex(16), asyncio.Event()
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stopped.set)

@@ -1,6 +1,6 @@
-"""Serves the console's page for a command, and passes on what the page asks to a node that can answer.
+"""Serves the console for a command, and passes on the browser's requests to a node that can answer.
 
-So the page has one address, whichever node answers, and a node needs no operator's token of its own for it.
+So the console has one address, whichever node answers, and a node needs no operator's token of its own for it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ ANSWER_S = 8.0
 _PASSED_ON = ("content-type", "cache-control", "x-content-type-options")
 
 
-class Place(NamedTuple):
+class Upstream(NamedTuple):
     """A node's admin endpoints. `token`: this program's own there, or "" if it needs none. None: that of who asks."""
 
     client: httpx.AsyncClient
@@ -33,11 +33,11 @@ class Place(NamedTuple):
 
 
 class ConsoleServer:
-    """`places` are those that can answer now. `guard` says who may ask for what, and `more` has further routes."""
+    """`upstreams` are those that can answer now. `guard` says who may ask for what, and `more` has further routes."""
 
-    def __init__(self, guard: Guard, places: Callable[[], Iterable[Place]], more: Sequence[Route] = ()) -> None:
+    def __init__(self, guard: Guard, upstreams: Callable[[], Iterable[Upstream]], more: Sequence[Route] = ()) -> None:
         self._guard = guard
-        self._places = places
+        self._upstreams = upstreams
         self._last = ""  # the node that answered last: it is asked first
         routes = [
             *pages.routes(),
@@ -70,7 +70,7 @@ class ConsoleServer:
             body += part
             if len(body) > BODY_BYTES_MAX:
                 return refused(413, f"the request is longer than {BODY_BYTES_MAX} bytes")
-        for client, url, token in sorted(self._places(), key=lambda place: place.url != self._last):
+        for client, url, token in sorted(self._upstreams(), key=lambda each: each.url != self._last):
             said = request.headers.get("authorization") if token is None else token and f"Bearer {token}"
             try:
                 answer = await client.request(

@@ -1,9 +1,9 @@
 """`riverbus dev --nodes 3` runs a cluster on this machine. Each node is a process of its own.
 
 Node i (from 0) serves Redis clients on port P+i. Its ports for peers and admin follow, each a stride higher. Browsers
-have one port for all nodes, so that a page whose node was killed finds another one at the same address.
+have one port for all nodes, so that a web client whose node was killed finds another one at the same address.
 Edges, and the nodes' ports for them, begin four strides above P.
-When the cluster can commit, dev_page.py prints the addresses and some commands to try. In a pipe the last line is
+When the cluster can commit, dev_summary.py prints the addresses and some commands to try. In a pipe the last line is
 `ready`. If a node ends before that, the command prints the end of its log and fails.
 
 A node that is killed later comes back after a few seconds. On a terminal, typing its number kills it, or brings it
@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from riverbus import certificates, limits
-from riverbus.cli import dev_page, output
+from riverbus.cli import dev_summary, output
 from riverbus.cli.admin_client import TOKEN_VARIABLE
 from riverbus.cli.dev_node import Node
 from riverbus.cli.options import as_seconds
@@ -174,7 +174,7 @@ def _plan_edges(count: int, nodes: list[Node], first: int, stride: int, secret: 
 
 
 async def _run(members: list[Node], config: Config, revive_s: float, chat: str, console_at: Address, token: str) -> int:
-    """The exit code. `chat` is the built-in app's page, if there is one. `token` is the operator's."""
+    """The exit code. `chat` is the built-in app's URL, if there is one. `token` is the operator's."""
     loop = asyncio.get_running_loop()
     console: DevConsole | None = None
     nodes = [member for member in members if member.http is None]
@@ -243,7 +243,7 @@ def _introduce(members: list[Node], config: Config, revive_s: float, chat: str, 
         leads.setdefault(shard["leader"], []).append(str(shard["shard"]))
     redis, http = ("rediss" if config.tls.is_on else "redis"), ("https" if config.admin.tls.is_on else "http")
     rows = [
-        dev_page.Row(
+        dev_summary.Row(
             node.id,
             f"{redis}://{node.resp}",
             f"{http}://{node.admin}/metrics",
@@ -254,12 +254,12 @@ def _introduce(members: list[Node], config: Config, revive_s: float, chat: str, 
         for node in members
         if node.http is None
     ]
-    pages = "https" if config.http.tls.is_on else "http"
+    scheme = "https" if config.http.tls.is_on else "http"
     edges = [
-        dev_page.EdgeRow(
+        dev_summary.EdgeRow(
             edge.id,
             f"{redis}://{edge.resp}",
-            f"{pages}://{edge.http}",
+            f"{scheme}://{edge.http}",
             f"{http}://{edge.admin}/metrics",
             edge.process.pid,
             edge.log,
@@ -267,11 +267,11 @@ def _introduce(members: list[Node], config: Config, revive_s: float, chat: str, 
         for edge in members
         if edge.http is not None and edge.process is not None
     ]
-    dev_page.show(rows, edges, str(members[0].admin), revive_s, chat, console)
+    dev_summary.show(rows, edges, str(members[0].admin), revive_s, chat, console)
 
 
 async def _watch(members: list[Node], revive_s: float, stopping: asyncio.Task[bool]) -> int:
-    """Returns the exit code, when the command is told to stop or when no node is left that could come back."""
+    """Returns the exit code, when the command is asked to stop or when no node is left that could come back."""
     keeping = [asyncio.create_task(_keep(node, revive_s)) for node in members]
     left = asyncio.ensure_future(
         asyncio.wait([task for task, node in zip(keeping, members, strict=True) if node.http is None])

@@ -1,6 +1,6 @@
 """The console of `riverbus dev`: it also says which processes there are, and kills, pauses and starts them.
 
-Only who has the operator's token may do so. The page goes on when a node is taken away, because others answer.
+Only who has the operator's token may do so. The console goes on when a node is taken away, because others answer.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from riverbus.cli import output
-from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Place, refused
+from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Upstream, refused
 from riverbus.cli.dev_node import CHANGES, Node
 from riverbus.runtime.admin.guards import Guard
 
@@ -33,16 +33,16 @@ class DevConsole(ConsoleServer):
         await super().close()
         await self._client.aclose()
 
-    def _able(self) -> Iterator[Place]:
+    def _able(self) -> Iterator[Upstream]:
         for state in ("running", "starting"):
             for node in self._nodes:
                 if node.state == state:
-                    yield Place(self._client, f"{self._scheme}://{node.admin}")
+                    yield Upstream(self._client, f"{self._scheme}://{node.admin}")
 
     async def _processes(self, request: Request) -> Response:
-        return self._guard.refusal(request, False) or self._told()
+        return self._guard.refusal(request, False) or self._state()
 
-    def _told(self) -> Response:
+    def _state(self) -> Response:
         return JSONResponse({"nodes": {str(node.id): {"state": node.state} for node in self._nodes}})
 
     async def _change(self, request: Request) -> Response:
@@ -58,4 +58,4 @@ class DevConsole(ConsoleServer):
             return refused(400, f'name a node, {{"node": "1"}}, and what to do with it: {", ".join(CHANGES)}')
         output.errors.print(f"node {node.id}: {change}, as somebody at the console wants it", style="dim")
         node.change(change)
-        return self._told()
+        return self._state()

@@ -32,7 +32,7 @@ def doctor(
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
 ) -> None:
-    """Look at all nodes and their machines, and name what is wrong, the worst first.
+    """Check all nodes and their machines, and name what is wrong, the worst first.
 
     The exit code is 0 for a healthy cluster, 1 for one that works and needs care, and 2 if something does not work.
     """

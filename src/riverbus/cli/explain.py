@@ -76,8 +76,8 @@ def _print_timeline(timeline: Timeline) -> None:
     if timeline.deliveries:
         lines += ["", "delivered"]
         for node, counts in timeline.deliveries.items():
-            told = ", ".join(f"{count} {what.replace('_', ' ')}" for what, count in counts.items())
-            lines.append(f"  node {node}  {told or 'nobody was subscribed'}")
+            outcomes = ", ".join(f"{count} {what.replace('_', ' ')}" for what, count in counts.items())
+            lines.append(f"  node {node}  {outcomes or 'nobody was subscribed'}")
     if timeline.missed:
         lines += ["", "not delivered"]
         for missed in timeline.missed:

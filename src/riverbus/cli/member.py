@@ -128,7 +128,7 @@ def _show(found: MembersAnswer, json: bool) -> None:
 
 def _refused(visitor: RefusedNode) -> str:
     who = f"node {visitor['node']}" if visitor["node"] else "somebody"
-    return f"{who} knocks from {visitor['host']} and is not let in: {visitor['reason']}"
+    return f"{who} asks to join from {visitor['host']} and is not let in: {visitor['reason']}"
 
 
 def _progress(asked: Sequence[int], found: MembersAnswer) -> str:

@@ -16,8 +16,8 @@ def print_message(message: Message, json: bool) -> None:
         output.print_json(_fields(message))
     elif output.is_terminal():
         channel = output.printable_name(message.channel)
-        place = channel if message.id is None else f"{channel} {message.id}"
-        output.console().print(Text(place, style="dim"), output.printable(_payload(message)), soft_wrap=True)
+        where = channel if message.id is None else f"{channel} {message.id}"
+        output.console().print(Text(where, style="dim"), output.printable(_payload(message)), soft_wrap=True)
     else:
         output.write_line(_payload(message))
 
@@ -26,8 +26,8 @@ def print_gap(gap: Gap, json: bool) -> None:
     """In JSON a gap is a line among the others; else it is a line on standard error."""
     where = output.printable_name(gap.channel or gap.pattern or "")
     if json:
-        place = output.named("channel", gap.channel) | output.named("pattern", gap.pattern)
-        output.print_json({"gap": True} | place | {"after": _text(gap.after), "until": _text(gap.until)})
+        names = output.named("channel", gap.channel) | output.named("pattern", gap.pattern)
+        output.print_json({"gap": True} | names | {"after": _text(gap.after), "until": _text(gap.until)})
     elif gap.until is None:
         output.errors.print(f"gap: {where}: the connection was lost, messages may have been missed", style="yellow")
     else:

@@ -1,6 +1,6 @@
 """`riverbus serve` runs one node until SIGINT or SIGTERM. A second signal ends it without further delay.
 
-Every flag sets a key of the configuration. The defaults are in runtime/config/sections.py. This file looks after the
+Every flag sets a key of the configuration. The defaults are in runtime/config/sections.py. This file takes care of the
 node's process: signals, logs, Python's garbage collector and the exit code. The node itself is in runtime/node.py.
 
 The command imports the server's modules only when it runs, so that `riverbus pub` starts quickly.

@@ -61,7 +61,7 @@ def sim(
     shrink_s: Annotated[
         float,
         typer.Option(
-            "--shrink", metavar="SECONDS", parser=as_seconds, help="Look this long for fewer faults that still fail."
+            "--shrink", metavar="SECONDS", parser=as_seconds, help="Search this long for fewer faults that still fail."
         ),
     ] = 120.0,
     story: Annotated[
@@ -74,7 +74,7 @@ def sim(
     from riverbus.sim.world import Options
 
     if story is not None:
-        _tell_story(story)
+        _play_story(story)
         return
     only = None if only_faults is None else _numbers(only_faults)
     first = Options(seed, nodes, chaos, faults, only, rate, crowd=crowd)
@@ -97,7 +97,7 @@ def _watched(outcomes: Iterator[Outcome], minutes: float, shrink_s: float) -> It
     for outcome in outcomes:
         yield outcome
         if outcome.is_failed:
-            _tell(outcome, shrink_s)
+            _print_failure(outcome, shrink_s)
         if minutes and time.monotonic() >= until:
             break
 
@@ -116,7 +116,7 @@ def _range(text: str) -> tuple[int, int]:
     return int(found[1]), int(found[2] or found[1])
 
 
-def _tell_story(file: Path) -> None:
+def _play_story(file: Path) -> None:
     from riverbus.sim import scenario
 
     try:
@@ -125,7 +125,7 @@ def _tell_story(file: Path) -> None:
         output.fail(f"{file}: {error}")
 
 
-def _tell(outcome: Outcome, shrink_s: float) -> None:
+def _print_failure(outcome: Outcome, shrink_s: float) -> None:
     """Print on standard error what broke, the fewest faults that break it, and the command to replay it."""
     from riverbus.sim.campaign import replay_command, shrink
 

@@ -13,7 +13,7 @@ from rich.panel import Panel
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, Credentials, Place, Token, TokenFile, ask, shaped
+from riverbus.cli.admin_client import Cluster, Credentials, Endpoint, Token, TokenFile, ask, shaped
 from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.status import GatewayStatus, ShardStatus, Status
@@ -52,24 +52,24 @@ def status(
         cluster = Cluster(credentials, data)
     else:
         cluster = Cluster(credentials, admin=admin or ADMIN_DEFAULT)
-    found = [_status_of(cluster, place) for place in cluster.places]
+    found = [_status_of(cluster, endpoint) for endpoint in cluster.endpoints]
     problems = [state["error"] for state in found if "error" in state]
     if json and not (problems and len(found) == 1):
         output.print_json(found[0] if len(found) == 1 else found)
     else:
-        for place, state in zip(cluster.places, found, strict=True):
+        for endpoint, state in zip(cluster.endpoints, found, strict=True):
             if "error" in state:
                 continue
             node = shaped(state, Status)
             if output.is_terminal():
-                output.console().print(_panel(place, node))
+                output.console().print(_panel(endpoint, node))
             else:
                 _print_lines(node)
     if problems:
         output.fail(*problems)
 
 
-def _status_of(cluster: Cluster, address: Place) -> dict[str, Any]:
+def _status_of(cluster: Cluster, address: Endpoint) -> dict[str, Any]:
     """The node's state, or only its address and an `error`."""
     try:
         code, state = ask(address, "/status", cluster.token, cluster.tls)
@@ -87,7 +87,7 @@ def _status_of(cluster: Cluster, address: Place) -> dict[str, Any]:
     return {**state, "admin": str(address), "reasons": ready.get("reasons", [])}
 
 
-def _panel(address: Place, node: Status) -> Panel:
+def _panel(address: Endpoint, node: Status) -> Panel:
     lines = [Text("ready", style="green") if node.ready else Text("not ready", style="bold red")]
     lines += [Text(f"  {reason}", style="red") for reason in node.reasons]
     lines += [Text(f"  {warning}", style="yellow") for warning in node.warnings]

@@ -68,7 +68,7 @@ async def _subscribe(
         else:
             subscriptions = [bus.subscribe(*names, since=since, on_gap="yield")]
         tasks = [asyncio.create_task(pump(subscription)) for subscription in subscriptions]
-        tasks += [asyncio.create_task(show()), asyncio.create_task(_tell_of_losses(subscriptions))]
+        tasks += [asyncio.create_task(show()), asyncio.create_task(_report_losses(subscriptions))]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
@@ -79,7 +79,7 @@ async def _subscribe(
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _tell_of_losses(subscriptions: list[Subscription[Message | Gap]]) -> None:
+async def _report_losses(subscriptions: list[Subscription[Message | Gap]]) -> None:
     """Report on standard error when no node can be reached, and when one can be reached again."""
     is_lost = False
     while True:

@@ -34,9 +34,9 @@ _RATES_S = 1.1  # clients' rates are those between two questions that are a seco
 
 
 def top(
-    interval: Annotated[str, typer.Option(metavar="TIME", help="Look so often.")] = "2s",
+    interval: Annotated[str, typer.Option(metavar="TIME", help="Refresh so often.")] = "2s",
     once: Annotated[bool, typer.Option("--once", help="Print it once, and end.")] = False,
-    json: Annotated[bool, typer.Option("--json", help="Print a line of JSON for each look.")] = False,
+    json: Annotated[bool, typer.Option("--json", help="Print a line of JSON for each refresh.")] = False,
     data: Data = DATA_DEFAULT,
     admin: Admin = None,
     token: Token = None,
@@ -61,7 +61,7 @@ def top(
         _Watching(cluster, Screen(), interval_s).run()
 
 
-def _look(cluster: Cluster) -> Facts:
+def _facts_of(cluster: Cluster) -> Facts:
     """Raises NoAnswer."""
     from riverbus.runtime.admin.checkup import facts_of
 
@@ -70,10 +70,10 @@ def _look(cluster: Cluster) -> Facts:
 
 def _print(cluster: Cluster, screen: Screen, interval_s: float, is_once: bool, as_json: bool) -> None:
     try:
-        screen.show(_look(cluster))
+        screen.show(_facts_of(cluster))
         while True:
             time.sleep(_RATES_S if is_once else interval_s)
-            facts = _look(cluster)
+            facts = _facts_of(cluster)
             screen.show(facts)
             if as_json:
                 output.print_json(facts)
@@ -91,7 +91,7 @@ class _Watching:
         self._cluster = cluster
         self._interval_s = interval_s
         self._screen = screen
-        self._news, self._tell = os.pipe()  # a byte for each look
+        self._news, self._announce = os.pipe()  # a byte for each refresh
         self._has_ended = threading.Event()
 
     def run(self) -> None:
@@ -117,10 +117,10 @@ class _Watching:
         pause_s = _RATES_S
         while not self._has_ended.is_set():
             try:
-                self._screen.show(_look(self._cluster))
+                self._screen.show(_facts_of(self._cluster))
             except NoAnswer as error:
                 self._screen.miss("; ".join(error.args))
-            os.write(self._tell, b".")
+            os.write(self._announce, b".")
             self._has_ended.wait(pause_s)
             pause_s = self._interval_s
 

@@ -1,7 +1,7 @@
-"""What `riverbus top` shows, drawn from the facts that the nodes tell. It fits into 80 columns.
+"""What `riverbus top` shows, drawn from the facts that the nodes report. It fits into 80 columns.
 
 `show` takes new facts, `press` a key, and `drawn` returns the screen. Nodes count drops since their start. Here they
-are told as they happen.
+are printed as they happen.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class _Drop(msgspec.Struct):
 
 
 class Row(NamedTuple):
-    """`about` is shown when the row is opened. `key` tells it from the other rows of its table."""
+    """`about` is shown when the row is opened. `key` distinguishes it from the other rows of its table."""
 
     cells: Sequence[str]
     about: msgspec.Struct
@@ -152,7 +152,7 @@ class Screen:
         if self._facts is None:
             return Text("asking the nodes ...")
         machines, silent = self._facts.machines.values(), self._facts.silent
-        whole = max(self._facts.busiest.values(), key=lambda told: told.messages, default=None)
+        whole = max(self._facts.busiest.values(), key=lambda each: each.messages, default=None)
         published = sum(machine.now.published for machine in machines)
         delivered = sum(machine.now.delivered for machine in machines)
         size = "" if whole is None else f" {short(whole.bytes)}B/s"
@@ -193,15 +193,15 @@ class Screen:
 
     def _channels(self, facts: Facts) -> list[Row]:
         """Each node sees the traffic of all of them."""
-        found = max((told.channels for told in facts.busiest.values()), key=len, default=[])
+        found = max((node.channels for node in facts.busiest.values()), key=len, default=[])
         return self._sorted((each.channel, each.messages, each.bytes, each) for each in found)
 
     def _publishers(self, facts: Facts) -> list[Row]:
-        found = [client for told in facts.busiest.values() for client in told.publishers]
+        found = [client for node in facts.busiest.values() for client in node.publishers]
         return self._sorted((_who(each), each.published, each.published_bytes, each) for each in found)
 
     def _subscribers(self, facts: Facts) -> list[Row]:
-        found = [client for told in facts.busiest.values() for client in told.subscribers]
+        found = [client for node in facts.busiest.values() for client in node.subscribers]
         found.sort(key=lambda each: _who(each) if self._sort == "name" else -each.delivered_bytes)
         return [
             Row((_who(each), short(each.delivered_bytes), short(each.unread_bytes)), each, each.address)

@@ -53,9 +53,9 @@ def trace(
     given = {"name": secrets.token_hex(8)}
     begun = cluster.ask("POST", PATH, ByNode[Begun], {**given, "seconds": seconds})
     try:
-        for node, told in begun["nodes"].items():
-            if "refused" in told:
-                output.fail(f"node {node}: {told['refused']}: wait until it is done")
+        for node, head in begun["nodes"].items():
+            if "refused" in head:
+                output.fail(f"node {node}: {head['refused']}: wait until it is done")
         file.touch(0o600)  # a trace is for operators only
         file.open("wb").close()  # an error now, and not after the recording
         with suppress(KeyboardInterrupt):
@@ -91,16 +91,16 @@ def _collect(cluster: Cluster, given: Mapping[str, object], nodes: Mapping[str, 
         part = min(len(parts[node]) for node in waiting)
         answer = cluster.ask("GET", PATH, ByNode[Part], {**given, "part": part})
         for node in [node for node in waiting if len(parts[node]) == part]:
-            told = answer["nodes"].get(node)
-            if told is None:
+            head = answer["nodes"].get(node)
+            if head is None:
                 missed[node] += 1
             else:
-                heads[node] = told
-                parts[node].append(told["records"])
+                heads[node] = head
+                parts[node].append(head["records"])
             if missed[node] == _TRIES:
                 output.errors.print(f"node {node} is not in the trace: {answer['silent'].get(node)}")
                 del parts[node]
-            if missed[node] == _TRIES or (told is not None and part + 1 >= told["parts"]):
+            if missed[node] == _TRIES or (head is not None and part + 1 >= head["parts"]):
                 waiting.remove(node)
     found = []
     for node, packed in parts.items():

@@ -4,7 +4,7 @@ https://docs.google.com/document/d/1CvAClvFfyA5R-PhYUmn5OOQtYMH4h6I0nSsKchNAySU
 
 Each node is a process with these tracks: its event loop, the log's thread, why publishes wait for a round, and the
 rounds of each shard that it leads. Arrows lead from a publish to its batch, to the leader, to the nodes that apply it,
-and to the write that tells clients of it.
+and to the write that sends it to clients.
 """
 
 from __future__ import annotations
@@ -69,8 +69,8 @@ def write(path: Path, traces: Sequence[NodeTrace]) -> int:
 def events(traces: Sequence[NodeTrace]) -> Iterator[Event]:
     """Times are in microseconds since the first record."""
     begin = min((records[0].start for trace in traces for records in trace.by_step.values() if records), default=0)
-    for place, trace in enumerate(traces):
-        yield from _named(trace, place)
+    for index, trace in enumerate(traces):
+        yield from _named(trace, index)
         for event in (*_slices(trace), *_rounds(trace), *_levels(trace)):
             yield event | {"pid": trace.peer, "ts": (event["ts"] - begin) / 1000}
     ids = count(1)
@@ -82,10 +82,10 @@ def events(traces: Sequence[NodeTrace]) -> Iterator[Event]:
             yield event | {"ts": (time - begin) / 1000} | ({"bp": "e"} if phase == "f" else {})
 
 
-def _named(trace: NodeTrace, place: int) -> Iterator[Event]:
+def _named(trace: NodeTrace, index: int) -> Iterator[Event]:
     tracks = _TRACKS | {track: name for track, name, _ in _lanes(trace)}
     yield {"ph": "M", "pid": trace.peer, "name": "process_name", "args": {"name": f"node {trace.name}"}}
-    yield {"ph": "M", "pid": trace.peer, "name": "process_sort_index", "args": {"sort_index": place}}
+    yield {"ph": "M", "pid": trace.peer, "name": "process_sort_index", "args": {"sort_index": index}}
     for track, name in tracks.items():
         yield {"ph": "M", "pid": trace.peer, "tid": track, "name": "thread_name", "args": {"name": name}}
         yield {"ph": "M", "pid": trace.peer, "tid": track, "name": "thread_sort_index", "args": {"sort_index": track}}
@@ -120,7 +120,7 @@ def _slices(trace: NodeTrace) -> Iterator[Event]:
 
 
 def _arguments(record: Record) -> Event:
-    """A record's further values. Durations are in microseconds; places and points in time are left out."""
+    """A record's further values. Durations are in microseconds; offsets and points in time are left out."""
     found: Event = {}
     if record.step in (Step.BATCH, Step.PROPOSE, Step.APPLY, Step.SNAPSHOT):
         found["shard"] = record.shard
@@ -129,7 +129,7 @@ def _arguments(record: Record) -> Event:
             found["waited_us"] = (record.start - value) / 1000
         elif name.endswith("_ns"):
             found[name.removesuffix("ns") + "us"] = value / 1000
-        elif name not in ("", "peer", "place"):
+        elif name not in ("", "peer", "index"):
             found[name] = value
     return found
 

@@ -16,11 +16,11 @@ from riverbus.runtime.tracing.records import PACKED, Head, Record, Step
 
 
 class NodeTrace:
-    def __init__(self, name: str, told: Head, packed: bytes) -> None:
+    def __init__(self, name: str, head: Head, packed: bytes) -> None:
         self.name = name
-        self.peer = told["node"]
-        self.is_whole = told["is_whole"]
-        self.wall_ns = told["wall_ns"] - told["clock_ns"]  # the time of its wall clock when its own clock was 0
+        self.peer = head["node"]
+        self.is_whole = head["is_whole"]
+        self.wall_ns = head["wall_ns"] - head["clock_ns"]  # the time of its wall clock when its own clock was 0
         self.shift = 0  # to be added to its times
         self.by_step: defaultdict[int, list[Record]] = defaultdict(list)
         for record in map(Record._make, PACKED.iter_unpack(packed)):
@@ -41,9 +41,9 @@ def trips(sender: NodeTrace, receiver: NodeTrace) -> Iterator[tuple[Record, Reco
     """
     sent = _of_last_link([record for record in sender.by_step[Step.SENT] if record.a == receiver.peer])
     taken = _of_last_link([record for record in receiver.by_step[Step.MESSAGES] if record.a == sender.peer])
-    places = [record.b for record in taken]
+    offsets = [record.b for record in taken]
     for record in sent:
-        at = bisect_left(places, record.b)
+        at = bisect_left(offsets, record.b)
         if 0 < at < len(taken):  # before the first record it may have come unseen
             yield record, taken[at]
 

@@ -100,10 +100,10 @@ class _Way:
         if not (sent_back and stored and flush and came and sent) or sent.start < round_.proposed.start:
             return []
         write = next_after(self._leader.by_step[Step.WRITE], round_.applied.start)
-        told = round_.applied.end if write is None else write.end
+        answered = round_.applied.end if write is None else write.end
         begin = round_.proposed.start
         moments = [begin, sent.end, came.start, flush.start, flush.end, sent_back.end, answer.start]
-        return [_since(self._leader, round_), *moments, round_.applied.start, told]
+        return [_since(self._leader, round_), *moments, round_.applied.start, answered]
 
 
 def _since(leader: NodeTrace, round_: Round) -> int:

@@ -43,12 +43,12 @@ def parse_url(
         raise ValueError("a Riverbus URL starts with redis:// or rediss://")
     rest, _, query = rest.partition("?")
     options = _options(query)
-    place, _, database = rest.partition("/")
+    authority, _, database = rest.partition("/")
     if "@" in database:
         raise ValueError("a / in a user or password is written as %2F")
     if database not in ("", "0"):
         raise ValueError(f"channels are the same in every database: leave out /{database}")
-    credentials, _, hosts = place.rpartition("@")
+    credentials, _, hosts = authority.rpartition("@")
     if scheme == "redis" and (unused := [name for name in TLS_OPTIONS if name in options]):
         raise ValueError(f"{unused[0]} is for TLS: the URL then starts with rediss://")
     user, has_password, password = credentials.partition(":")

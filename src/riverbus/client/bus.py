@@ -24,7 +24,7 @@ from riverbus.client.history import Position, read_channel, read_history
 from riverbus.client.hub import Hub
 from riverbus.client.items import GapChoice
 from riverbus.client.lifetime import until_loop_ends
-from riverbus.client.observer import Observer, tell
+from riverbus.client.observer import Observer, notify
 from riverbus.client.publisher import Publisher
 from riverbus.client.subscription import Subscription
 from riverbus.client.values import (
@@ -76,7 +76,7 @@ class Bus:
         self.observer = observer
         self._lines: dict[asyncio.AbstractEventLoop, _Line] = {}
         self._subscriptions: dict[Subscription[Any] | Group[Any], None] = {}  # some may be closed
-        self._living = 0  # how many were not, when they were last looked at
+        self._living = 0  # how many were not, when they were last counted
         self._is_closed = False
 
     def __repr__(self) -> str:
@@ -193,7 +193,7 @@ class Bus:
             raise
         finally:
             took_s = time.perf_counter() - started_at
-            tell(observer.on_published, name_from_bytes(channel), ids, count, took_s, failure)
+            notify(observer.on_published, name_from_bytes(channel), ids, count, took_s, failure)
 
     @overload
     def subscribe(

@@ -101,7 +101,7 @@ class Connection(asyncio.Protocol):
         self._mention(_NOTICE)
 
     def introduce(self, library: bytes, version: bytes) -> None:
-        """Tell the node what CLIENT LIST may say of this client."""
+        """Send the node what CLIENT LIST may say of this client."""
         self._mention(encode_command(b"CLIENT", b"SETINFO", b"LIB-NAME", library))
         self._mention(encode_command(b"CLIENT", b"SETINFO", b"LIB-VER", version))
 

@@ -107,18 +107,18 @@ class SocketDialer:
     async def _connect(self, connection: Connection, host: str, port: int) -> None:
         """Connect to the first of the host's addresses that can be reached. Raises OSError."""
         loop, tls = asyncio.get_running_loop(), self._address.tls
-        places = await _resolve(host, port)
-        for at, place in enumerate(places, 1):
+        addresses = await _resolve(host, port)
+        for at, resolved in enumerate(addresses, 1):
             try:
                 await loop.create_connection(
-                    *(lambda: connection, place, port),
+                    *(lambda: connection, resolved, port),
                     ssl=tls,
                     server_hostname=host if tls else None,
                     ssl_handshake_timeout=TLS_TIMEOUT_S if tls else None,
                 )
                 return
             except OSError:
-                if at == len(places):
+                if at == len(addresses):
                     raise
 
     async def close(self) -> None:

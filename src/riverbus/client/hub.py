@@ -4,9 +4,9 @@
     async with hub.subscribe("room 7", since=last_event_id) as messages:  # for each browser
         async for message in messages: ...
 
-For each channel that somebody reads, the hub keeps one window of the newest messages. A reader has only a place there.
-If it is so slow that its place is no longer in the window, it reads on from the channel's history, and costs the others
-nothing. Messages that are gone from the history, too, are reported as a `Gap`.
+For each channel that somebody reads, the hub keeps one window of the newest messages. A reader has only an offset
+there. If it is so slow that its offset is no longer in the window, it reads on from the channel's history, and costs
+the others nothing. Messages that are gone from the history, too, are reported as a `Gap`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-BEHIND = -1  # the place of a reader that begins in the past
+BEHIND = -1  # the offset of a reader that begins in the past
 QUIET_S = 1.0  # a read of history that brings nothing for so long may have reached its end
 
 
@@ -130,7 +130,7 @@ class Hub:
                         continue
                     for item in items:
                         found.append(item)
-                        position = place_of(item) or position
+                        position = id_of(item) or position
                         size += size_of(item)
                         if size > HUB_WINDOW_BYTES_MAX or len(found) == HUB_WINDOW_COUNT_MAX:
                             return found
@@ -183,7 +183,7 @@ class Hub:
 
 
 class Window:
-    """The newest messages of a channel. Each has a number, by which readers know their place."""
+    """The newest messages of a channel. Each has a number, by which readers know their offset."""
 
     opening: asyncio.Task[None]
 
@@ -205,12 +205,12 @@ class Window:
 
     def put(self, item: Message | Gap) -> None:
         self.items.append(item)
-        self.last = place_of(item) or self.last
+        self.last = id_of(item) or self.last
         self._size += size_of(item)
         while len(self.items) > HUB_WINDOW_COUNT_MAX or (self._size > HUB_WINDOW_BYTES_MAX and len(self.items) > 1):
             dropped = self.items.popleft()
             self.first += 1
-            self.before = place_of(dropped) or self.before
+            self.before = id_of(dropped) or self.before
             self._size -= size_of(dropped)
         self.wake()
 
@@ -293,13 +293,13 @@ class Reader(Items[Item]):
             else:
                 await window.news()
                 continue
-            place = place_of(item)
-            if place is None or self._position is None or place > self._position:  # otherwise it came from history
-                self._position = place or self._position
+            offset = id_of(item)
+            if offset is None or self._position is None or offset > self._position:  # otherwise it came from history
+                self._position = offset or self._position
                 return item
 
     async def _catch_up(self, window: Window) -> None:
-        """Catches up, because the reader's place is not in the window."""
+        """Catches up, because the reader's offset is not in the window."""
         if self._position is None or window.before is None:  # without ids there is no history
             self._missed.append(Gap(self._name, None, None))
             self._at = window.first + (len(window.items) if self._at == BEHIND else 0)
@@ -309,7 +309,7 @@ class Reader(Items[Item]):
             self._missed.extend(await self._hub.missed(self._name, self._position, window.before))
 
 
-def place_of(item: Message | Gap) -> MessageId | None:
+def id_of(item: Message | Gap) -> MessageId | None:
     return item.until if isinstance(item, Gap) else item.id
 
 

@@ -1,4 +1,4 @@
-"""The program's side of a subscription: it iterates over messages, and is told of gaps among them.
+"""The program's side of a subscription: it iterates over messages, and learns of gaps among them.
 
 A `Subscription` has a connection of its own. A `Reader` (hub.py) shares one with others. riverbus/sync.py has the same
 for programs without asyncio.
@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Mapping
 from typing import Any, Generic, Literal, Self, TypeAlias, TypeVar, cast
 
 from riverbus.client.channel import Decode, decoded
-from riverbus.client.observer import Observer, tell
+from riverbus.client.observer import Observer, notify
 from riverbus.client.values import Gap, HistoryLost, Message, OnGap, log_gap
 
 Item = TypeVar("Item", bound="Message[Any] | Gap", covariant=True)
@@ -52,15 +52,15 @@ class Items(ABC, Generic[Item]):
         while isinstance(item := await self.take(), Gap):
             if self.is_for_program(item):
                 return cast(Item, item)
-            told = self.report(item)
-            if told is not None and inspect.isawaitable(told):
-                await told
+            result = self.report(item)
+            if result is not None and inspect.isawaitable(result):
+                await result
         return self.read(item)
 
     def is_for_program(self, gap: Gap) -> bool:
         """True if the iterator returns gaps."""
         if self._observer is not None:
-            tell(self._observer.on_gap, gap)
+            notify(self._observer.on_gap, gap)
         return self._on_gap == "yield"
 
     def report(self, gap: Gap) -> Awaitable[None] | None:
@@ -72,7 +72,7 @@ class Items(ABC, Generic[Item]):
     def read(self, message: Message) -> Item:
         """The message as the program gets it. Raises Undecodable."""
         if self._observer is not None:
-            tell(self._observer.on_message, message)
+            notify(self._observer.on_message, message)
         if self._decoders and (decode := self._decoders.get(message.channel)) is not None:
             return cast(Item, decoded(message, decode))
         return cast(Item, message)

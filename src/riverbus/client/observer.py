@@ -1,4 +1,4 @@
-"""An observer tells a program what its bus is doing, for metrics, traces and logs.
+"""An observer reports to a program what its bus is doing, for metrics, traces and logs.
 
     class Counters(riverbus.Observer):
         def on_publish(self, channel, count, seconds, error):
@@ -57,7 +57,7 @@ class Observer:
         """The bus has moved to another node, or back to the same one after it was away."""
 
 
-def tell(hook: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> None:
+def notify(hook: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> None:
     """Call a function of the program's observer."""
     try:
         hook(*arguments, **options)
@@ -66,7 +66,7 @@ def tell(hook: Callable[P, None], *arguments: P.args, **options: P.kwargs) -> No
 
 
 def notify_failover(observer: Observer | None, failover: Failover, *, is_planned: bool) -> None:
-    """Tell the observer of a failover, and log it: as a warning, unless the node had said that it was about to stop."""
+    """Notify the observer of a failover, and log it: as a warning, unless the node had announced its stop."""
     (logger.info if is_planned else logger.warning)("%s", failover)
     if observer is not None:
-        tell(observer.on_failover, failover)
+        notify(observer.on_failover, failover)

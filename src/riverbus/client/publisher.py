@@ -24,7 +24,7 @@ from riverbus.limits import CLIENT_PLAIN_CHANNELS_MAX, PUBLISH_RUN_BYTES_MAX, PU
 from riverbus.messages import ID_MIN, BusError, MessageId, OutcomeUnknown
 
 NO_KEYS = "NOKEYS"  # the error's code
-_POLL_S = 0.02  # a first try is slow if two looks find it without a reply
+_POLL_S = 0.02  # a first try is slow if two polls find it without a reply
 
 Outcome = MessageId | Exception
 Item = tuple[bytes, asyncio.Future[MessageId], float]  # payload, answer, and the time of the call
@@ -67,7 +67,7 @@ class Publisher:
         self._plain: dict[bytes, None] = {}  # channels that refuse numbers
         self._tasks: dict[asyncio.Task[None], _Run] = {}
         self._tries: dict[asyncio.Future[Any], _Try] = {}  # first tries without a task, in the order of their numbers
-        self._look: asyncio.TimerHandle | None = None
+        self._poll: asyncio.TimerHandle | None = None
 
     async def publish(self, channel: bytes, payload: bytes) -> MessageId:
         loop = asyncio.get_running_loop()
@@ -118,8 +118,8 @@ class Publisher:
         return id_from_bytes(await self._commander.send(command, Retry.ONCE, asyncio.get_running_loop().time()))
 
     def close(self) -> None:
-        if self._look is not None:
-            self._look.cancel()
+        if self._poll is not None:
+            self._poll.cancel()
         tries, self._tries = self._tries, {}
         for run, *_ in tries.values():
             run.give_up()
@@ -134,7 +134,7 @@ class Publisher:
         for channel, items in gathered.items():
             payloads, futures, times = zip(*items, strict=True)
             for part in _parts(payloads):
-                self._send(_Run(channel, payloads[part], times[part.start], partial(_tell_each, futures[part])))
+                self._send(_Run(channel, payloads[part], times[part.start], partial(_resolve_each, futures[part])))
 
     def _send(self, run: _Run) -> None:
         if run.channel in self._plain:
@@ -149,8 +149,8 @@ class Publisher:
         answer = connection.call(command)
         answer.add_done_callback(self._on_first_answer)
         self._tries[answer] = run, first, command, connection
-        if self._look is None:
-            self._look_for_slow(0)
+        if self._poll is None:
+            self._poll_slow(0)
 
     def _on_first_answer(self, answer: asyncio.Future[Any]) -> None:
         reply = answer.cancelled() or answer.exception() or answer.result()
@@ -164,12 +164,12 @@ class Publisher:
         else:
             self._carry_on(answer)
 
-    def _look_for_slow(self, below: int) -> None:
-        """The last look has seen the numbers below this one."""
+    def _poll_slow(self, below: int) -> None:
+        """The last poll has seen the numbers below this one."""
         for answer in [answer for answer, (_, first, _, _) in self._tries.items() if first < below]:
             self._carry_on(answer)
         loop, wait_s = asyncio.get_running_loop(), min(_POLL_S, self._commander.deadline / 4)
-        self._look = loop.call_later(wait_s, self._look_for_slow, self._next) if self._tries else None
+        self._poll = loop.call_later(wait_s, self._poll_slow, self._next) if self._tries else None
 
     def _carry_on(self, answer: asyncio.Future[Any]) -> None:
         run, first, command, connection = self._tries.pop(answer)
@@ -243,7 +243,7 @@ def _outcome_of(reply: Any) -> Outcome:
         return Refused("ERR", f"the node answered no id: {broken}")
 
 
-def _tell_each(futures: Sequence[asyncio.Future[MessageId]], outcomes: list[Outcome]) -> None:
+def _resolve_each(futures: Sequence[asyncio.Future[MessageId]], outcomes: list[Outcome]) -> None:
     for future, outcome in zip(futures, outcomes, strict=True):
         if future.done():  # its caller was cancelled
             continue

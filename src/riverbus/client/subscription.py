@@ -84,8 +84,8 @@ class Subscription(Items[Item]):
 
     def __repr__(self) -> str:
         connection = self._connection
-        place = "not connected" if connection is None else f"connected to {connection.node}"
-        return f"<Subscription to {self._label}: {'closed' if self._is_closed else place}, {len(self._buffer)} waiting>"
+        state = "not connected" if connection is None else f"connected to {connection.node}"
+        return f"<Subscription to {self._label}: {'closed' if self._is_closed else state}, {len(self._buffer)} waiting>"
 
     @property
     def _label(self) -> str:

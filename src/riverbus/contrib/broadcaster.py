@@ -23,7 +23,7 @@ from broadcaster import BroadcastBackend
 
 import riverbus
 from riverbus import Gap, MessageId
-from riverbus.client.hub import place_of
+from riverbus.client.hub import id_of
 from riverbus.client.subscription import Subscription
 from riverbus.client.values import id_from, log_gap
 
@@ -115,7 +115,7 @@ class RiverbusBackend(BroadcastBackend):
         async with self._bus.subscribe(channel, since=position, on_gap=on_gap or self.on_gap) as subscription:
             while position < until:  # a gap may reach the end, so gaps are taken as items
                 item = await subscription.take()
-                position = place_of(item) or until
+                position = id_of(item) or until
                 if not isinstance(item, Gap):
                     yield _event(item)
                 elif inspect.isawaitable(reported := subscription.report(item)):

@@ -79,7 +79,7 @@ class Process:
                 raise ChannelFull(channel)
             queue.put(now_ms(), body)
         elif owner is not None:
-            await self._tell(owner, MESSAGE, channel, body)
+            await self._send_to(owner, MESSAGE, channel, body)
         else:
             await self._named.send(channel, body)
 
@@ -123,7 +123,7 @@ class Process:
                 del self._waiting[channel]
 
     def _sweep(self) -> None:
-        """Forget channels that nobody has received for longer than a message lives."""
+        """Forget channels that nobody has received for longer than a message is kept."""
         until = monotonic() - self._settings.expiry_s
         for channel in [channel for channel, left_at in self._left.items() if left_at < until]:
             del self._left[channel]
@@ -157,7 +157,7 @@ class Process:
         if owner is None:
             raise ValueError(f"{channel!r} can't be in a group: only channels of new_channel() can")
         if owner != self.id:
-            await self._tell(owner, GROUP_ADD, channel, group.encode())
+            await self._send_to(owner, GROUP_ADD, channel, group.encode())
             return
         subscription = await self._subscribed()
         name = self._group_name(group)
@@ -177,7 +177,7 @@ class Process:
     async def group_discard(self, group: str, channel: str) -> None:
         owner = _owner(channel)
         if owner is not None and owner != self.id:
-            await self._tell(owner, GROUP_DISCARD, channel, group.encode())
+            await self._send_to(owner, GROUP_DISCARD, channel, group.encode())
             return
         name = self._group_name(group)
         with self._group(group) as state:
@@ -270,7 +270,7 @@ class Process:
         group = self._groups.get(source.removeprefix(self._group_name("")))
         return [] if group is None else list(group.members)
 
-    async def _tell(self, process: str, kind: int, channel: str, body: bytes) -> None:
+    async def _send_to(self, process: str, kind: int, channel: str, body: bytes) -> None:
         await self._bus.publish(self._process_name(process), msgspec.msgpack.encode((kind, channel, body)))
 
     def _report(self, group: str | None, channels: tuple[str, ...], loss: Loss) -> None:
@@ -278,9 +278,9 @@ class Process:
             self._spawn(self._call_hook(LayerGap(group, channels, loss.after, loss.until, loss.reason)))
 
     async def _call_hook(self, gap: LayerGap) -> None:
-        told = self._settings.on_gap(gap)
-        if inspect.isawaitable(told):
-            await told
+        result = self._settings.on_gap(gap)
+        if inspect.isawaitable(result):
+            await result
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run it in a task. Tasks start in this order. The event loop logs those that fail."""

@@ -1,10 +1,10 @@
-"""Tells OpenTelemetry what a bus does: a span for each publish and each delivery, and metrics.
+"""Reports to OpenTelemetry what a bus does: a span for each publish and each delivery, and metrics.
 
     bus = riverbus.connect(url, observer=Telemetry())
 
 It uses the providers that the program has set, or those that it is given. Names follow OpenTelemetry's conventions for
 messaging. A published message has no headers: both its spans have its id, and no link. Entries of streams and events
-for pages can carry a `traceparent`, to which `origin_of` returns the way back (docs/use/python-client.md).
+for web clients can carry a `traceparent`, to which `origin_of` returns the way back (docs/use/python-client.md).
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ def traceparent() -> str:
 
 def origin_of(message: Message) -> trace.SpanContext | None:
     """The span in which it was sent, if the message says so."""
-    told = None
+    parent = None
     if message.fields is not None:
-        told = message.fields.get(TRACEPARENT.encode(), b"").decode(errors="replace")
+        parent = message.fields.get(TRACEPARENT.encode(), b"").decode(errors="replace")
     elif TRACEPARENT.encode() in message.payload and message.payload.startswith(b"{"):
         try:
-            told = _events.decode(message.payload).traceparent
+            parent = _events.decode(message.payload).traceparent
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return None  # it is no event
-    found = trace.get_current_span(_W3C.extract({TRACEPARENT: told or ""}, Context())).get_span_context()
+    found = trace.get_current_span(_W3C.extract({TRACEPARENT: parent or ""}, Context())).get_span_context()
     return found if found.is_valid else None
 
 

@@ -52,7 +52,7 @@ class App:
     ) -> MessageId:
         """Send an event to all browsers of a channel, but for the one with this `socket_id`. `data` is text, or JSON.
 
-        The id and the errors are those of `bus.publish`, as is `key`. Browsers are told the `traceparent`. Raises
+        The id and the errors are those of `bus.publish`, as is `key`. Browsers get the `traceparent`. Raises
         ValueError for a name that browsers would not take, and for an encrypted channel whose data has no `nonce` and
         `ciphertext`.
         """

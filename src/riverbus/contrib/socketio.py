@@ -1,6 +1,6 @@
 """Lets several python-socketio servers work together over Riverbus. They lose no emit with a connection or a node.
 
-    manager = RiverbusManager("redis://127.0.0.1:6380,127.0.0.1:6381", on_gap=tell_clients_to_reload)
+    manager = RiverbusManager("redis://127.0.0.1:6380,127.0.0.1:6381", on_gap=ask_clients_to_reload)
     server = socketio.AsyncServer(client_manager=manager)
 
 It replaces AsyncRedisManager. When a server has lost its connection, it later reads the others' emits from the

@@ -67,9 +67,9 @@ def unordered(reference: Iterable[Any], test: Iterable[Any]) -> bool:
         return reference is test
     left = list(test)
     for item in reference:
-        for place, other in enumerate(left):
+        for index, other in enumerate(left):
             if same(item, other):
-                del left[place]
+                del left[index]
                 break
         else:
             return False

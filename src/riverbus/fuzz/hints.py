@@ -37,7 +37,7 @@ class Done:
 
 @dataclass
 class State:
-    """What a stateful generator may look at: the reference, as the model, and the calls made so far."""
+    """What a stateful generator may read: the reference, as the model, and the calls made so far."""
 
     reference: Any
     done: list[Done] = field(default_factory=list)

@@ -69,7 +69,7 @@ class TestFile:
         names = _names_of_results(program)
         lines: list[str] = []
         depth = 2
-        told = str(found.difference)
+        difference = str(found.difference)
         for number, call in enumerate(program.calls):
             indent = "    " * depth
             is_last = number == len(program.calls) - 1
@@ -78,7 +78,7 @@ class TestFile:
                 if lines[-1].endswith(":") and not lines[-1].lstrip().startswith("#"):
                     lines.append(f"{indent}pass")
                 if is_last:
-                    lines += _comment(told, "    " * depth)
+                    lines += _comment(difference, "    " * depth)
                 continue
             text = self._call(call, names)
             member = self._contract.interface.members[call.key]
@@ -94,7 +94,7 @@ class TestFile:
                 lines.append(indent + text)
         if lines and lines[-1].startswith("    " * (depth - 1) + "with"):
             lines.append("    " * depth + "pass")
-        return lines or [*_comment(told, "    " * depth), "    " * depth + "pass"]
+        return lines or [*_comment(difference, "    " * depth), "    " * depth + "pass"]
 
     def _call(self, call: Call, names: Mapping[int, str]) -> str:
         what = f"an argument of {call.member}"
@@ -184,6 +184,6 @@ def why_not_reproduced(text: str) -> str:
                 function()
     except Disagreement:
         return ""
-    except Exception as error:  # noqa: BLE001 - whatever keeps it from running is told
+    except Exception as error:  # noqa: BLE001 - whatever keeps it from running is reported
         return f"NOT RUNNABLE AS IT IS: run by itself, it ended with {type(error).__name__}: {error}"
     return "NOT REPRODUCED: run as a file of its own, this does not differ."

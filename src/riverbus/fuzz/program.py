@@ -62,14 +62,14 @@ class Program:
                 depth = max(0, depth - 1)
             elif number not in gone and entering(call):
                 depth += 1
-        places = {old: new for new, old in enumerate(n for n in range(len(self.calls)) if n not in gone)}
+        positions = {old: new for new, old in enumerate(n for n in range(len(self.calls)) if n not in gone)}
 
         def renumber(value: object) -> object:
-            return Earlier(places[value.call], value.path) if isinstance(value, Earlier) else value
+            return Earlier(positions[value.call], value.path) if isinstance(value, Earlier) else value
 
         kept = []
         for number, call in enumerate(self.calls):
-            if number in places:
+            if number in positions:
                 arguments = rebuilt(call.arguments, renumber)
                 keywords = rebuilt(dict(call.keywords), renumber)
                 kept.append(replace(call, arguments=arguments, keywords=keywords))

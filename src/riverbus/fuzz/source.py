@@ -1,7 +1,7 @@
 """Writes values as Python expressions that make them again, with the imports that these need.
 
 Some values have no such expression: a lambda, a class made inside a function, an object whose repr is not code. They
-become `...`, and a problem explains it. A file with problems cannot run until somebody fills in these places.
+become `...`, and a problem explains it. A file with problems cannot run until somebody fills in these blanks.
 """
 
 from __future__ import annotations
@@ -49,8 +49,8 @@ class Source:
         """A class or function by its import. `what` is it, for the problem."""
         module, path = getattr(thing, "__module__", None), getattr(thing, "__qualname__", "")
         if module is None or not path or "<" in path or not _is_at(thing, module, path):
-            place = getattr(getattr(thing, "__code__", None), "co_filename", None)
-            where = f" (in {place})" if place else ""
+            file = getattr(getattr(thing, "__code__", None), "co_filename", None)
+            where = f" (in {file})" if file else ""
             return self._problem(
                 f"{what} is {getattr(thing, '__qualname__', thing)!s}{where}, which cannot be imported"
             )

@@ -159,7 +159,7 @@ def parent_death_hook() -> Callable[[], None]:
 
 @functools.cache
 def _lifeline() -> int:
-    return os.pipe()[0]  # the other end stays open for as long as this process lives
+    return os.pipe()[0]  # the other end stays open for as long as this process runs
 
 
 def peak_resident_bytes() -> int:
@@ -167,7 +167,7 @@ def peak_resident_bytes() -> int:
 
 
 def resident_bytes() -> int:
-    """The memory that this process takes. POSIX tells only the peak."""
+    """The memory that this process takes. POSIX reports only the peak."""
     return peak_resident_bytes()
 
 

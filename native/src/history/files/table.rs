@@ -5,7 +5,7 @@
 //!
 //! The engine compares each block's checksum before it parses the block. But it allocates by a count in the file's
 //! table of contents before it checks that, and one flipped bit would abort the process. So the seal has a checksum
-//! of the file's tail. The tail also has a random id, which tells the file from any other.
+//! of the file's tail. The tail also has a random id, which distinguishes the file from any other.
 
 use std::fs::{self, File, Permissions};
 use std::hash::{BuildHasher, RandomState};

@@ -14,7 +14,7 @@ import httpx
 from websockets.exceptions import WebSocketException
 
 from riverbus.conformance.pusher.questions import answers
-from riverbus.conformance.pusher.site import Backend, Site, in_words, page_at
+from riverbus.conformance.pusher.site import Backend, Site, connected, in_words
 from riverbus.conformance.verdicts import Result, Unreachable, Verdict
 
 _REFUSED = r"(subscription_)?error .*"
@@ -29,7 +29,7 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
             "pusher:connection_established str int",
         ),
         "an unknown key": (
-            "A client with an unknown key is told so, and disconnected.",
+            "A client with an unknown key gets an error, and disconnected.",
             "error 4001, closed .*",
         ),
         "ping": ("The server answers a client's ping.", "pong"),
@@ -53,7 +53,7 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
         "subscribe to a private channel with another one's `auth`": ("A signature is for one channel only.", _REFUSED),
         "subscribe to an encrypted channel": ("An encrypted channel takes clients as a private one does.", _JOINED),
         "subscribe to a cache channel without events": (
-            "Who subscribes to a cache channel is told that there is no event yet.",
+            "Who subscribes to a cache channel learns that there is no event yet.",
             f"{_JOINED}, cache_miss",
         ),
         "subscribe to a cache channel with an event": (
@@ -70,10 +70,10 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
             "Nobody comes in without a name.",
             _REFUSED,
         ),
-        "a user comes to a presence channel": ("Members are told who is new.", r'member_added \{"user_id": "bob".*'),
+        "a user comes to a presence channel": ("Members learn who is new.", r'member_added \{"user_id": "bob".*'),
         "he comes with a second page": ("A second connection of the same user is no new member.", "nothing"),
         "he closes one of them": ("While one of his connections is there, so is the member.", "nothing"),
-        "he leaves the channel": ("Members are told when one has gone.", r'member_removed \{"user_id": "bob"\}'),
+        "he leaves the channel": ("Members learn when one has gone.", r'member_removed \{"user_id": "bob"\}'),
     },
     "client events": {
         "he sends a client event": (
@@ -81,7 +81,7 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
             "client-a .* user_id 'bob'",
         ),
         "a client event in a public channel": (
-            "A public channel takes no client events, and the client is told.",
+            "A public channel takes no client events, and the client gets an error.",
             r"error 4301",
         ),
         "a client event in a channel without a subscription": (
@@ -90,7 +90,7 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "a client event of 30 KB": ("A client event has 10 KiB at most.", f"{_JOINED}, error 4301"),
         "12 client events at once": (
-            "A client may send 10 events a second, and is told of those above.",
+            "A client may send 10 events a second, and gets an error for each further one.",
             "error 4301.*",
         ),
     },
@@ -155,7 +155,7 @@ PROMISES: dict[str, dict[str, tuple[str, str]]] = {
     "signatures": {
         "a wrong secret": ("A request that is signed with another secret is refused.", "401"),
         "the HTTP status of a refusal": (
-            "A refusal has an error's HTTP status: libraries look at nothing else.",
+            "A refusal has an error's HTTP status: libraries read nothing else.",
             "401",
         ),
         "another body than the signed one": ("The signature is for one body only.", "401"),
@@ -185,11 +185,11 @@ def judged(found: Mapping[str, str]) -> Iterator[Result]:
 
 async def _ask(site: Site) -> dict[str, str]:
     try:
-        async with page_at(site) as page:
-            if not page.socket_id:
-                raise Unreachable(f"{site.address} does not let a client in: {in_words(page.first)}")
-        async with httpx.AsyncClient(base_url=site.address, verify=site.tls or True, timeout=10) as client:
-            answer = await Backend(client, site.app).get("/channels")
+        async with connected(site) as client:
+            if not client.socket_id:
+                raise Unreachable(f"{site.address} does not let a client in: {in_words(client.first)}")
+        async with httpx.AsyncClient(base_url=site.address, verify=site.tls or True, timeout=10) as http:
+            answer = await Backend(http, site.app).get("/channels")
     except (OSError, TimeoutError, ValueError, LookupError, httpx.HTTPError, WebSocketException) as error:
         raise Unreachable(f"{site.address}: {error or type(error).__name__}") from None
     if isinstance(answer, int):

@@ -15,7 +15,7 @@ from typing import Any
 import httpx
 from websockets.exceptions import WebSocketException
 
-from riverbus.conformance.pusher.site import Backend, Message, Page, Site, in_words, page_at
+from riverbus.conformance.pusher.site import Backend, Message, Site, WebClient, connected, in_words
 
 STORY_S = 30.0
 ANN, BOB = '{"user_id":1,"user_info":{"name":"Ann"}}', '{"user_id":"bob"}'
@@ -24,39 +24,42 @@ Answers = dict[str, str]
 
 
 # What one client says; and what it hears.
-ON_A_PAGE: dict[str, Callable[[Page], list[Message | str]]] = {
-    "subscribe": lambda page: [page.subscribe("a-news")],
-    "subscribe twice": lambda page: [page.subscribe("b-news"), page.subscribe("b-news")],
-    "subscribe to `a b`": lambda page: [page.subscribe("a b")],
-    "subscribe to a name of 201 characters": lambda page: [page.subscribe("x" * 201)],
-    "subscribe to a cache channel without events": lambda page: [page.subscribe("cache-empty")],
-    "subscribe to a private channel": lambda page: [page.subscribe("private-i")],
-    "subscribe to a private channel without `auth`": lambda page: [
-        {"event": "pusher:subscribe", "data": {"channel": page.subscribe("private-a")["data"]["channel"]}}
+ON_A_CLIENT: dict[str, Callable[[WebClient], list[Message | str]]] = {
+    "subscribe": lambda client: [client.subscribe("a-news")],
+    "subscribe twice": lambda client: [client.subscribe("b-news"), client.subscribe("b-news")],
+    "subscribe to `a b`": lambda client: [client.subscribe("a b")],
+    "subscribe to a name of 201 characters": lambda client: [client.subscribe("x" * 201)],
+    "subscribe to a cache channel without events": lambda client: [client.subscribe("cache-empty")],
+    "subscribe to a private channel": lambda client: [client.subscribe("private-i")],
+    "subscribe to a private channel without `auth`": lambda client: [
+        {"event": "pusher:subscribe", "data": {"channel": client.subscribe("private-a")["data"]["channel"]}}
     ],
-    "subscribe to a private channel with another one's `auth`": lambda page: [
+    "subscribe to a private channel with another one's `auth`": lambda client: [
         {
             "event": "pusher:subscribe",
-            "data": {**page.subscribe("private-a")["data"], "channel": page.subscribe("private-b")["data"]["channel"]},
+            "data": {
+                **client.subscribe("private-a")["data"],
+                "channel": client.subscribe("private-b")["data"]["channel"],
+            },
         }
     ],
-    "subscribe to an encrypted channel": lambda page: [page.subscribe("private-encrypted-a")],
-    "subscribe to a presence channel": lambda page: [page.subscribe("presence-a", ANN)],
-    "subscribe to a presence channel without `channel_data`": lambda page: [page.subscribe("presence-b")],
-    "subscribe to somebody's user channel": lambda page: [page.subscribe("#server-to-user-cas")],
-    "unsubscribe": lambda page: [page.unsubscribe("nothing")],
-    "ping": lambda page: [{"event": "pusher:ping", "data": {}}],
-    "an event that nobody knows": lambda page: [{"event": "pusher:nothing", "data": {}}],
-    "a message that is no JSON": lambda page: ["{"],
-    "a client event in a public channel": lambda page: [page.client_event("c-news")],
-    "a client event in a channel without a subscription": lambda page: [page.client_event("private-c")],
-    "a client event of 30 KB": lambda page: [
-        page.subscribe("private-d"),
-        page.client_event("private-d", "x" * 30_000),
+    "subscribe to an encrypted channel": lambda client: [client.subscribe("private-encrypted-a")],
+    "subscribe to a presence channel": lambda client: [client.subscribe("presence-a", ANN)],
+    "subscribe to a presence channel without `channel_data`": lambda client: [client.subscribe("presence-b")],
+    "subscribe to somebody's user channel": lambda client: [client.subscribe("#server-to-user-cas")],
+    "unsubscribe": lambda client: [client.unsubscribe("nothing")],
+    "ping": lambda client: [{"event": "pusher:ping", "data": {}}],
+    "an event that nobody knows": lambda client: [{"event": "pusher:nothing", "data": {}}],
+    "a message that is no JSON": lambda client: ["{"],
+    "a client event in a public channel": lambda client: [client.client_event("c-news")],
+    "a client event in a channel without a subscription": lambda client: [client.client_event("private-c")],
+    "a client event of 30 KB": lambda client: [
+        client.subscribe("private-d"),
+        client.client_event("private-d", "x" * 30_000),
     ],
-    "sign in": lambda page: [page.sign_in('{"id":"dan"}')],
-    "sign in with a wrong signature": lambda page: [page.sign_in('{"id":"dan"}', "guessed")],
-    "sign in without an id": lambda page: [page.sign_in("{}")],
+    "sign in": lambda client: [client.sign_in('{"id":"dan"}')],
+    "sign in with a wrong signature": lambda client: [client.sign_in('{"id":"dan"}', "guessed")],
+    "sign in without an id": lambda client: [client.sign_in("{}")],
 }
 
 
@@ -109,11 +112,11 @@ async def ask(backend: Backend, path: str, body: object) -> str:
 
 
 async def connecting(site: Site) -> Answers:
-    async with page_at(site) as page, page_at(site, "nobody") as stranger:
-        data = json.loads(page.first["data"])
+    async with connected(site) as client, connected(site, "nobody") as stranger:
+        data = json.loads(client.first["data"])
         kinds = " ".join(type(data[name]).__name__ for name in ("socket_id", "activity_timeout"))
         return {
-            "connect": f"{page.first['event']} {kinds}",
+            "connect": f"{client.first['event']} {kinds}",
             "an unknown key": f"{in_words(stranger.first)}, {await stranger.heard()}",
         }
 
@@ -121,12 +124,12 @@ async def connecting(site: Site) -> Answers:
 async def members_come_and_go(site: Site) -> Answers:
     """What Ann hears of Bob, who has two connections."""
     found = {}
-    async with page_at(site) as ann:
+    async with connected(site) as ann:
         await ann.join("presence-e", ANN)
-        async with page_at(site) as bob:
+        async with connected(site) as bob:
             await bob.join("presence-e", BOB)
             found["a user comes to a presence channel"] = await ann.heard()
-            async with page_at(site) as again:
+            async with connected(site) as again:
                 await again.join("presence-e", BOB)
                 found["he comes with a second page"] = await ann.heard()
             found["he closes one of them"] = await ann.heard()
@@ -140,50 +143,50 @@ async def members_come_and_go(site: Site) -> Answers:
 
 
 async def many_client_events(site: Site) -> Answers:
-    async with page_at(site) as page:
-        await page.join("private-f")
-        await page.say(*[page.client_event("private-f")] * 12)
-        return {"12 client events at once": await page.heard()}
+    async with connected(site) as client:
+        await client.join("private-f")
+        await client.say(*[client.client_event("private-f")] * 12)
+        return {"12 client events at once": await client.heard()}
 
 
 async def user_is_ended(site: Site, backend: Backend) -> Answers:
     user = site.own("eve")
-    async with page_at(site) as page:
-        await page.say(page.sign_in(json.dumps({"id": user})))
-        await page.heard()
-        await page.say({"event": "pusher:subscribe", "data": {"channel": f"#server-to-user-{user}"}})
-        await page.heard()
+    async with connected(site) as client:
+        await client.say(client.sign_in(json.dumps({"id": user})))
+        await client.heard()
+        await client.say({"event": "pusher:subscribe", "data": {"channel": f"#server-to-user-{user}"}})
+        await client.heard()
         await backend.post("/events", {**event(site), "channel": f"#server-to-user-{user}"})
-        for_user = await page.heard()
+        for_user = await client.heard()
         await backend.post(f"/users/{user}/terminate_connections", {})
-        return {"an event for a signed-in user": for_user, "`terminate_connections` of this user": await page.heard()}
+        return {"an event for a signed-in user": for_user, "`terminate_connections` of this user": await client.heard()}
 
 
 async def events_of_a_backend(site: Site, backend: Backend) -> Answers:
-    async with page_at(site) as page, page_at(site) as other:
-        for each in (page, other):
+    async with connected(site) as client, connected(site) as other:
+        for each in (client, other):
             await each.say(each.subscribe("g-news"), each.subscribe("private-encrypted-g"))
-        await asyncio.gather(page.heard(), other.heard())
+        await asyncio.gather(client.heard(), other.heard())
         batch = [{**event(site, "g-news"), "name": name} for name in "abcde"]
         await backend.post("/batch_events", {"batch": batch})
-        found = {"a batch of 5 events": await page.heard()}
+        found = {"a batch of 5 events": await client.heard()}
         await other.heard()
-        await backend.post("/events", {**event(site, "g-news"), "socket_id": page.socket_id})
-        heard = await asyncio.gather(page.heard(), other.heard())
+        await backend.post("/events", {**event(site, "g-news"), "socket_id": client.socket_id})
+        heard = await asyncio.gather(client.heard(), other.heard())
         found["an event with the `socket_id` of one of two pages"] = " and ".join(heard)
         await backend.post("/events", {**event(site, "private-encrypted-g"), "data": SEALED})
-        return {**found, "an event of an encrypted channel": await page.heard()}
+        return {**found, "an event of an encrypted channel": await client.heard()}
 
 
 async def cached_event(site: Site, backend: Backend) -> Answers:
     await backend.post("/events", event(site, "cache-g"))
-    async with page_at(site) as page:
-        return {"subscribe to a cache channel with an event": await page.join("cache-g")}
+    async with connected(site) as client:
+        return {"subscribe to a cache channel with an event": await client.join("cache-g")}
 
 
 async def occupied_channel(site: Site, backend: Backend) -> Answers:
-    async with page_at(site) as page:
-        await page.join("h-news")
+    async with connected(site) as client:
+        await client.join("h-news")
         return {
             "GET `channels/NAME`": site.short(await ask(backend, f"/channels/{site.own('h-news')}", None)),
             "GET `channels`": site.short(await ask(backend, f"/channels?filter_by_prefix={site.own('h-')}", None)),
@@ -194,7 +197,7 @@ async def wrong_requests(site: Site, backend: Backend) -> Answers:
     """Each differs from a good one in one thing."""
     client, path, body = backend.client, f"/apps/{site.app.id}/events", json.dumps(event(site)).encode()
     old = {"auth_timestamp": f"{time.time() - 3600:.0f}"}
-    guess = await Backend(client, site.with_secret("?").app).post("/events", event(site))
+    guess = await Backend(http, site.with_secret("?").app).post("/events", event(site))
     return {
         "a wrong secret": summary(guess),
         "the HTTP status of a refusal": f"{guess.status_code}",
@@ -211,10 +214,10 @@ async def answers(site: Site) -> Answers:
     """The answers, by question. A question without a readable answer is missing."""
     found: Answers = {}
 
-    async def on_a_page(title: str, messages: Callable[[Page], list[Message | str]]) -> Answers:
-        async with page_at(site) as page:
-            await page.say(*messages(page))
-            return {title: await page.heard()}
+    async def on_a_client(title: str, messages: Callable[[WebClient], list[Message | str]]) -> Answers:
+        async with connected(site) as client:
+            await client.say(*messages(client))
+            return {title: await client.heard()}
 
     async def by_backend(title: str, path: str, body: object) -> Answers:
         return {title: site.short(await ask(backend, path, body))}
@@ -224,10 +227,10 @@ async def answers(site: Site) -> Answers:
             async with asyncio.timeout(STORY_S):
                 found.update(await story)
 
-    async with httpx.AsyncClient(base_url=site.address, verify=site.tls or True, timeout=20) as client:
-        backend = Backend(client, site.app)
+    async with httpx.AsyncClient(base_url=site.address, verify=site.tls or True, timeout=20) as http:
+        backend = Backend(http, site.app)
         await asyncio.gather(
-            *(heeded(on_a_page(title, messages)) for title, messages in ON_A_PAGE.items()),
+            *(heeded(on_a_client(title, messages)) for title, messages in ON_A_CLIENT.items()),
             *(heeded(by_backend(title, *asked)) for title, asked in by_a_backend(site).items()),
             *(heeded(story(site)) for story in (connecting, members_come_and_go, many_client_events)),
             *(

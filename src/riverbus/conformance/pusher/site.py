@@ -103,7 +103,7 @@ class Backend:
         return answer.json() if answer.status_code == 200 else answer.status_code
 
 
-class Page:
+class WebClient:
     """`first` is what the server said before anything was asked."""
 
     def __init__(self, site: Site, connection: ClientConnection, first: dict[str, Any]) -> None:
@@ -159,11 +159,11 @@ class Page:
 
 
 @asynccontextmanager
-async def page_at(site: Site, key: str | None = None) -> AsyncIterator[Page]:
+async def connected(site: Site, key: str | None = None) -> AsyncIterator[WebClient]:
     url = f"{site.address.replace('http', 'ws', 1)}/app/{key or site.app.key}?protocol=7&client=js&version=8.4.0"
     tls = (site.tls or True) if url.startswith("wss:") else None
     async with connect(url, max_size=None, ssl=tls) as connection:
-        yield Page(site, connection, json.loads(await connection.recv()))
+        yield WebClient(site, connection, json.loads(await connection.recv()))
 
 
 def in_words(message: dict[str, Any]) -> str:

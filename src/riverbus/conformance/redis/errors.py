@@ -1,4 +1,4 @@
-"""How errors begin that libraries and programs look at."""
+"""How errors begin that libraries and programs match."""
 
 from __future__ import annotations
 

@@ -73,7 +73,7 @@ def claiming(server: Server) -> None:
 
 @groups.check
 def claiming_all_that_was_left(server: Server) -> None:
-    """XAUTOCLAIM gives on what a dead consumer had, with a place to go on from, and names deleted entries."""
+    """XAUTOCLAIM gives on what a dead consumer had, with an id to go on from, and names deleted entries."""
     client, key = group(server)
     read(client, key, "ann")
     client("XDEL", key, "1-0")
@@ -102,7 +102,7 @@ def a_consumer_that_waits(server: Server) -> None:
 
 @groups.check
 def a_group_that_ends(server: Server) -> None:
-    """A consumer that waits is told with NOGROUP when its group is destroyed."""
+    """A consumer that waits gets NOGROUP when its group is destroyed."""
     client, key = group(server, 1)
     read(client, key, "ann")
     reader = server.connect()
@@ -123,7 +123,7 @@ def a_consumer_that_is_deleted(server: Server) -> None:
 
 @groups.check
 def how_far_a_group_is(server: Server) -> None:
-    """XINFO GROUPS names what is pending, the last id that was given, and the lag: monitoring looks at it."""
+    """XINFO GROUPS names what is pending, the last id that was given, and the lag: monitoring reads it."""
     client, key = group(server)
     read(client, key, "ann", "COUNT", 1)
     [state] = map(fields, client("XINFO", "GROUPS", key))

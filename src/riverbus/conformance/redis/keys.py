@@ -122,7 +122,7 @@ def keys_of_an_event(server: Server) -> None:
 
 @events.check
 def a_key_has_ended(server: Server) -> None:
-    """A key whose time is over tells `expired`, though nobody asks for it."""
+    """A key whose time is over sends `expired`, though nobody asks for it."""
     with server.keyspace_events():
         client, subscriber, key = server.connect(), server.connect(), server.name("key")
         subscriber("SUBSCRIBE", f"__keyspace@0__:{key}")

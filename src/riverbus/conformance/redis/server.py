@@ -132,7 +132,7 @@ class Server:
         self._address = address
         number = next(_NUMBERS)
         self._prefix = f"{{{facts.tag}}}:{number}:"
-        self._place = f"{facts.tag}:{number}:"
+        self._scope = f"{facts.tag}:{number}:"
         self._names: set[str] = set()
         self._clients: list[Client] = []
 
@@ -143,14 +143,14 @@ class Server:
         return name
 
     def scattered(self, word: str, count: int) -> list[str]:
-        """Names that a cluster keeps in several places."""
-        names = [f"{self._place}{word}{number}" for number in range(count)]
+        """Names that a cluster keeps in several shards."""
+        names = [f"{self._scope}{word}{number}" for number in range(count)]
         self._names.update(names)
         return names
 
     def short(self, text: str) -> str:
         """Removes from a text the part that is the same in all names."""
-        return text.replace(self._prefix, "").replace(self._place, "")
+        return text.replace(self._prefix, "").replace(self._scope, "")
 
     def connect(self, protocol: int = 2, host: int = 0, name: str | None = None) -> Client:
         """`host` counts those of the URL. Raises Unreachable."""
@@ -222,15 +222,15 @@ class Server:
 
 def connect(address: Address, ends_at: float, host: int = 0) -> Client:
     """Logged in. Raises Unreachable."""
-    place, port = address.hosts[host]
+    name, port = address.hosts[host]
     try:
         with ExitStack() as on_failure:
-            client = Client(on_failure.enter_context(closing(Wire(port, place, address.tls, CONNECT_S))), ends_at)
+            client = Client(on_failure.enter_context(closing(Wire(port, name, address.tls, CONNECT_S))), ends_at)
             if address.password is not None:
                 client("AUTH", *([] if address.user is None else [address.user]), address.password)
             on_failure.pop_all()
     except (OSError, Refused) as error:
-        raise Unreachable(f"{place}:{port}: {error}") from None
+        raise Unreachable(f"{name}:{port}: {error}") from None
     return client
 
 

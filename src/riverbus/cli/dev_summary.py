@@ -1,4 +1,4 @@
-"""Prints what `riverbus dev` says once its cluster runs: a page on a terminal, plain lines in a pipe.
+"""Prints what `riverbus dev` says once its cluster runs: a table on a terminal, plain lines in a pipe.
 
 A reader can copy each suggested command into any terminal as it is.
 """
@@ -34,7 +34,7 @@ class Row(NamedTuple):
 class EdgeRow(NamedTuple):
     id: int
     redis: str  # URL
-    pages: str  # URL
+    http: str  # URL
     metrics: str  # URL
     process: int
     log: Path
@@ -78,7 +78,7 @@ def show(rows: list[Row], edges: list[EdgeRow], admin: str, revive_s: float, cha
             )
         for edge in edges:
             output.say(
-                f"edge {edge.id}: {edge.redis}  {edge.pages}  {edge.metrics}  process {edge.process}  log {edge.log}"
+                f"edge {edge.id}: {edge.redis}  {edge.http}  {edge.metrics}  process {edge.process}  log {edge.log}"
             )
         if chat:
             output.say(f"chat  {chat}  open it twice")
@@ -123,5 +123,5 @@ def _edge_table(edges: list[EdgeRow]) -> Table:
     for heading in ("edge", "for Redis clients", "for browsers", "process"):
         table.add_column(heading, no_wrap=True)
     for edge in edges:
-        table.add_row(f"e{edge.id}", Text(edge.redis, "bold"), edge.pages, str(edge.process))
+        table.add_row(f"e{edge.id}", Text(edge.redis, "bold"), edge.http, str(edge.process))
     return table

@@ -7,7 +7,7 @@ use pyo3::types::{PyBytes, PyTuple, PyType};
 /// ms, seq
 pub type Id = (u64, u64);
 
-pub fn noun<'py>(class: &Bound<'py, PyType>, fields: impl IntoPyObject<'py>) -> PyResult<Bound<'py, PyAny>> {
+pub fn named_tuple<'py>(class: &Bound<'py, PyType>, fields: impl IntoPyObject<'py>) -> PyResult<Bound<'py, PyAny>> {
     static NEW: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let py = class.py();
     let new = NEW.get_or_try_init(py, || py.get_type::<PyTuple>().getattr("__new__").map(Bound::unbind))?;
@@ -16,7 +16,7 @@ pub fn noun<'py>(class: &Bound<'py, PyType>, fields: impl IntoPyObject<'py>) -> 
 
 pub fn message_id(py: Python<'_>, id: Id) -> PyResult<Bound<'_, PyAny>> {
     static CLASS: PyOnceLock<Py<PyType>> = PyOnceLock::new();
-    noun(CLASS.import(py, "riverbus.messages", "MessageId")?, id)
+    named_tuple(CLASS.import(py, "riverbus.messages", "MessageId")?, id)
 }
 
 /// `ms-seq`
