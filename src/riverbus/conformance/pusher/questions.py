@@ -197,7 +197,7 @@ async def wrong_requests(site: Site, backend: Backend) -> Answers:
     """Each differs from a good one in one thing."""
     client, path, body = backend.client, f"/apps/{site.app.id}/events", json.dumps(event(site)).encode()
     old = {"auth_timestamp": f"{time.time() - 3600:.0f}"}
-    guess = await Backend(http, site.with_secret("?").app).post("/events", event(site))
+    guess = await Backend(client, site.with_secret("?").app).post("/events", event(site))
     return {
         "a wrong secret": summary(guess),
         "the HTTP status of a refusal": f"{guess.status_code}",
