@@ -11,7 +11,7 @@ from tests.core.fakes import FakeNode
 
 def told(node: FakeNode, topic: str, kind: Any = Any, /, **given: str) -> Any:
     """Raises ValueError if the node refuses the question."""
-    steps = node.registry.reports.tell(1, topic, given)
+    steps = node.registry.reports.make(1, topic, given)
     while True:
         try:
             next(steps)

@@ -18,7 +18,7 @@ SEED = 20_261_121
 # What shows that the inputs reach what they are meant to reach.
 REACHED = {
     "resp": {"Publish", "XRange", "XRead", "BusSubscribe", "Exec", "Hello", "refused: invalid bulk length"},
-    "peer": {"open in DONE: , heard", "open in PROOF: ", "refused: a frame of kind  has no place here", "BulkChunk"},
+    "peer": {"open in DONE: , heard", "open in PROOF: ", "refused: a frame of kind  is not allowed here", "BulkChunk"},
     "http": {"answered 200, 1", "refused: 400", "refused: 401", "refused: 404", "refused: 405"},
     "page": {"pusher_internal:subscription_succeeded", "client-a", "message", "published: 3 pages"},
     "api": {"answered 200", "answered 101", "refused: 400", "refused: 401", "refused: 404", "refused: 413"},

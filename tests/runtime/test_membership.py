@@ -177,7 +177,7 @@ async def test_founders_that_wait_for_each_other_ask_around_and_nobody_calls_tha
         assert [found.trouble for found in places.values()] == [None, None]
         assert not cluster.said("refused a node")
         assert not cluster.said("not let into")
-        assert cluster[1].links.visitors.tell() == []
+        assert cluster[1].links.visitors.report() == []
         await cluster.start(2)
         await asyncio.wait_for(asyncio.gather(*taking), WAIT_S)
         assert {node.identity.cluster_id for node in cluster.nodes.values()} == {cluster[1].identity.cluster_id}

@@ -1,4 +1,4 @@
-"""The frozen nouns that every part speaks: messages, their ids, and the errors a bus can answer.
+"""The immutable types that all parts share: messages, their ids, and the errors a bus can answer.
 
 Imports nothing of Riverbus. What a client may ask (`Publish`, `Subscribe`, ...) is in `commands/`; what it gets
 back is a reply tree made of the types at the end of this file, which each protocol in `wire/` encodes its own way.
@@ -13,7 +13,7 @@ from typing import Annotated, NamedTuple, TypeAlias
 from msgspec import Meta
 
 _U64 = Annotated[int, Meta(ge=0)]  # msgspec checks it where it decodes
-_new = tuple.__new__  # makes a noun in half the time
+_new = tuple.__new__  # makes a NamedTuple in half the time
 
 
 class MessageId(NamedTuple):
@@ -29,7 +29,7 @@ class MessageId(NamedTuple):
         return b"%d-%d" % self
 
     def plus(self, count: int) -> MessageId:
-        """The id `count` places later in a run, whose messages share their milliseconds."""
+        """The id `count` messages later in a run, whose messages share their milliseconds."""
         return _new(MessageId, (self.ms, self.seq + count))
 
     def next(self) -> MessageId:

@@ -1,4 +1,4 @@
-"""What a gateway and its home tell each other. A frame is a msgpack array of these records, and is handled as a whole.
+"""The records between a gateway and its home. A frame is a msgpack array of records, and is handled as a whole.
 
 The order of records matters: a reply shows the state at the feed's position, which earlier records have brought.
 A field at a record's end is ignored by a side that does not know it. A new record goes only to gateways that know its
@@ -63,7 +63,7 @@ class ClientState(Struct, array_like=True):
 
 
 class Attach(Record, tag=10):
-    """The first record of a link. `origin` names this life of the gateway, as in the log."""
+    """The first record of a link. `origin` names this boot of the gateway, as in the log."""
 
     version: int
     origin: Number = 0
@@ -77,7 +77,7 @@ class Interest(Record, tag=11):
 
 
 class Resume(Record, tag=12):
-    """All interests are told: feed from these positions on. A new gateway has none."""
+    """All interests have been sent: feed from these positions on. A new gateway has none."""
 
     positions: list[Position]
 
@@ -101,7 +101,7 @@ class Sync(Request, tag=14):
 
 
 class ReadHistory(Request, tag=15):
-    """The answer has the channel's last id and end, a page from `after` on, and the `newest` messages.
+    """The answer has the channel's last id and end, some messages from `after` on, and the `newest` messages.
 
     Of those only the first has its body.
     """
@@ -290,7 +290,7 @@ class Ephemeral(Record, tag=46):
 
 
 class PresenceUpdated(Record, tag=47):
-    """What an `PresenceUpdate` has done in the channels whose members the gateway follows."""
+    """What a `PresenceUpdate` has done in the channels whose members the gateway follows."""
 
     shard: Number
     command: PresenceUpdate

@@ -1,4 +1,4 @@
-"""What nodes say to each other: one noun a frame. `wire/peers/frames.py` makes bytes of them, the engine handles them.
+"""The messages between nodes, one in each frame. `wire/peers/frames.py` encodes them, and the engine handles them.
 
 All travel in order over the one link of a pair of nodes, but for a snapshot's bulk, which has a connection of its own.
 Imports nothing of the package.
@@ -84,17 +84,17 @@ class StateCopy(NamedTuple):
 
 
 class Stage(IntEnum):
-    """A stage of a node's life. Nobody hands leadership to a node that does not serve."""
+    """Whether a node starts, serves or drains. Nobody hands leadership to a node that does not serve."""
 
     SERVES = 0
     STARTS = 1  # it is not ready yet
-    LEAVES = 2  # it was told to stop
+    LEAVES = 2  # it was asked to stop, and drains
 
 
 class Health(NamedTuple):
     """A node sends this once a second. A node that is not writable (its disk is full) hands leadership to one that is.
 
-    `origin` names this life of the node, as in the log. `linked` are the peers, rising, that it has had in reach for
+    `origin` names this boot of the node, as in the log. `linked` are the peers, rising, that it has had in reach for
     some seconds. It is empty if there are none, and below the level that has it.
     """
 
@@ -119,7 +119,7 @@ class Received(NamedTuple):
 
 
 class Held(NamedTuple):
-    """The leader tells the nodes that forwarded to it that a majority has its log in memory up to here."""
+    """The leader notifies the nodes that forwarded to it that a majority has its log in memory up to here."""
 
     shard: int
     term: int

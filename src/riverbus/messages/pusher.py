@@ -1,4 +1,4 @@
-"""What pages and their backends say, and what they are told: the nouns of the Pusher protocol.
+"""The types of the Pusher protocol: what web clients and their backends send, and what they receive.
 
 An *app* has a key, a secret and channels of its own. An *event* is a name and data; on the bus it is a JSON object, in
 a message of the app's channel.
@@ -24,7 +24,7 @@ from riverbus.messages import MessageId
 
 RESERVED_EVENTS = ("pusher:", "pusher_internal:")  # names that begin like this belong to the server
 CHANNEL_NAME = re.compile(rf"[A-Za-z0-9_\-=@,.;]{{1,{WEB_CHANNEL_LENGTH_MAX}}}")
-SOCKET_ID = re.compile(r"[0-9]{1,20}\.[0-9]{1,20}")  # the id of a page's connection
+SOCKET_ID = re.compile(r"[0-9]{1,20}\.[0-9]{1,20}")  # the id of a web client's connection
 TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 USER_CHANNEL = "#server-to-user-"  # the user's id follows: the channel has the events of one user
 
@@ -33,7 +33,7 @@ Decoded = TypeVar("Decoded")
 
 
 def is_target(name: str) -> bool:
-    """Can an event go to a channel of this name? Whatever id a page can sign in with, its backend can reach it."""
+    """Can an event go to a channel of this name? A backend can reach every user id that can sign in."""
     if name.startswith(USER_CHANNEL):
         return 0 < len(name) - len(USER_CHANNEL) <= WEB_USER_LENGTH_MAX
     return CHANNEL_NAME.fullmatch(name) is not None
@@ -81,28 +81,28 @@ class App(
     has_native_clients: bool = False
     has_client_events: bool = True
     is_enabled: bool = True
-    has_counts: bool = False  # are pages told how many subscribers a channel has?
+    has_counts: bool = False  # are web clients sent a channel's subscriber count?
     members_max: int = WEB_MEMBERS_MAX  # in one presence channel
     data_max: int = WEB_EVENT_BYTES_MAX  # the bytes of an event's data
-    client_events_per_second: int = WEB_EVENTS_PER_SECOND  # for each page
+    client_events_per_second: int = WEB_EVENTS_PER_SECOND  # for each web client
     # At each node; 0: no limit.
     web_clients_max: int = 0
-    web_clients_per_second: int = 0  # new pages from one address
+    web_clients_per_second: int = 0  # new web clients from one address
     events_per_second: int = 0  # for the app's backends
-    grace_s: float = WEB_GRACE_S  # for a member whose last page is gone
+    grace_s: float = WEB_GRACE_S  # for a member whose last web client is gone
     webhooks: tuple[Webhook, ...] = ()
-    is_local: bool = False  # the built-in one: only for pages and programs of this machine
+    is_local: bool = False  # the built-in one: only for web clients and programs of this machine
 
     @property
     def secrets(self) -> tuple[str, ...]:
         return (self.secret, self.old_secret) if self.old_secret else (self.secret,)
 
 
-# --- what pages send --------------------------------------------------------------------------------------------------
+# --- what web clients send --------------------------------------------------------------------------------------------
 
 
 class Join(msgspec.Struct, frozen=True):
-    """`pusher:subscribe`. `since` and `was` come from pages that resume.
+    """`pusher:subscribe`. `since` and `was` come from web clients that resume.
 
     The subscription begins behind the id `since`, or with so many of the newest events.
     """
@@ -111,7 +111,7 @@ class Join(msgspec.Struct, frozen=True):
     auth: str = ""
     channel_data: str | None = None
     since: MessageId | int | None = None
-    was: tuple[str, ...] = ()  # the page's earlier socket ids
+    was: tuple[str, ...] = ()  # the web client's earlier socket ids
 
 
 class Quit(msgspec.Struct, frozen=True):
@@ -128,7 +128,7 @@ class SignIn(msgspec.Struct, frozen=True):
 
 
 class ClientEvent(msgspec.Struct, frozen=True):
-    """An event whose name begins with `client-`: from one page to the others in the channel. `data` is JSON."""
+    """An event whose name begins with `client-`: from one web client to the others in the channel. `data` is JSON."""
 
     event: str
     channel: str
@@ -149,12 +149,12 @@ Said: TypeAlias = Join | Quit | SignIn | ClientEvent | Ping | Pong | Malformed
 
 
 class SparingFrames(bytes):
-    """Frames that are not all for every page. `spared` has a socket, and the range of bytes that it must not get."""
+    """Frames that some web clients get only in part. `spared` has socket ids, each with a byte range to leave out."""
 
     spared: Sequence[tuple[str, int, int]] = ()
 
     def without(self, sockets: Collection[str]) -> bytes:
-        """The bytes for a page that has, or had, these socket ids: the events that spare it are left out."""
+        """The bytes for a web client that has, or had, these socket ids, without the events that exclude it."""
         kept, at = [], 0
         for socket, start, end in self.spared:
             if socket in sockets:
@@ -163,11 +163,11 @@ class SparingFrames(bytes):
         return b"".join([*kept, self[at:]]) if at else bytes(self)
 
 
-# --- what they are told -----------------------------------------------------------------------------------------------
+# --- what web clients receive -----------------------------------------------------------------------------------------
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """A frame to one page. `data` is an object, which pages get as JSON text."""
+    """A frame to one web client. `data` is an object, which web clients get as JSON text."""
 
     event: str
     data: object
@@ -176,9 +176,9 @@ class Notice(msgspec.Struct, frozen=True):
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """`pusher:error`. Codes from 4000 to 4299 also close the connection and say when the page may come back.
+    """`pusher:error`. Codes from 4000 to 4299 also close the connection and say when the web client may come back.
 
-    With `stays` the connection stays open. `channel` is the channel of a refused event: pusher-js tells its listeners.
+    With `stays` the connection stays open. `channel` is the channel of a refused event: pusher-js calls its listeners.
     """
 
     code: int
@@ -192,7 +192,7 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An event as the bus has it. `socket` is the page that must not get it; `data` is JSON.
+    """An event as the bus has it. `socket` is the web client that must not get it; `data` is JSON.
 
     `traceparent` names what its backend was doing when it sent the event (https://www.w3.org/TR/trace-context/).
     """

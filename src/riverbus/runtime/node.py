@@ -556,7 +556,7 @@ class Node(Driver):
             trouble = f"it is fetching {self.links.bulk.progress}"
         elif failures and not engine.regrouping.is_caught_up:
             trouble = f"it can't get all shards: {failures[0]}"
-        return Seen([] if self.links is None else self.links.visitors.tell(), trouble)
+        return Seen([] if self.links is None else self.links.visitors.report(), trouble)
 
     async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
         engine = self._ready_engine()

@@ -13,7 +13,7 @@ from riverbus.limits import ANSWER_BYTES_MAX
 
 
 def told(reports: Reports, topic: str, given: Mapping[str, str]) -> NodeReport:
-    steps = reports.tell(7, topic, given)
+    steps = reports.make(7, topic, given)
     while True:
         try:
             next(steps)

@@ -19,7 +19,7 @@ def lost_after(server, seconds=MOVE_S + 0.2):
 def what_a_home_tells(origin):
     """The question by which another node tells of its edge `paris`."""
     other, told = Home(), []
-    other.engine.feeds.liveness._tell = told.append
+    other.engine.feeds.liveness._notify = told.append
     edge = other.add_gateway()
     edge.feed.name, edge.feed.origin = "paris", origin
     other.engine.feeds.liveness.on_tick()

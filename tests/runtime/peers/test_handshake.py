@@ -189,7 +189,9 @@ def test_while_the_first_level_is_in_force_members_say_nothing_that_the_first_re
     for dialer, acceptor in ((at_level(1, 1), at_level(2, 1)), (at_level(1, 1), identity_of(2, False))):
         said = converse(side(dialer, 2, 1, True), side(acceptor, 1, 2, False))
         hellos = [frame for frame in said if isinstance(frame, Hello)]
-        assert [(hello.oldest, hello.newest, hello.life, hello.membership) for hello in hellos] == [(1, 1, 0, 0)] * 2
+        assert [(hello.oldest, hello.newest, hello.disk_number, hello.membership) for hello in hellos] == [
+            (1, 1, 0, 0)
+        ] * 2
         assert any(isinstance(frame, Accepted) for frame in said)
 
 

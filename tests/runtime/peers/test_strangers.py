@@ -26,7 +26,7 @@ async def test_another_secret_is_refused_and_both_say_so(tmp_path: Path) -> None
         await cluster.start()
         await cluster.until(lambda: cluster.said("refused by a node it has another cluster secret"))
         await cluster.until(lambda: cluster.said("refused a node it has another cluster secret"))
-        [visitor] = cluster[2].links.visitors.tell()
+        [visitor] = cluster[2].links.visitors.report()
         assert (visitor["node"], visitor["host"]) == (1, "127.0.0.1")
         assert visitor["reason"] == "it has another cluster secret"
         assert cluster[1].links.refused_members() == ["node 2: it has another cluster secret"]
@@ -206,7 +206,7 @@ async def test_who_refuses_a_nodes_certificate_says_why_and_takes_a_new_one(
         cluster[2].certificates = certificates_of(authority)
         await cluster.start()
         await cluster.until(lambda: cluster.said("no handshake its certificate is refused"))
-        [visitor] = cluster[2].links.visitors.tell()
+        [visitor] = cluster[2].links.visitors.report()
         assert reason in str(visitor["reason"])
         assert reason in cluster[2].links.awaited()[0]
         assert cluster[2].links.refused_certificates()[0].startswith("127.0.0.1: ")

@@ -215,14 +215,14 @@ def test_a_large_frame_in_small_chunks_takes_linear_time() -> None:
 
 def test_before_the_handshake_only_small_handshake_frames_are_understood() -> None:
     for stream in (encode(RaftMessage(0, b"x")), encode(Ping(1)), encode(BulkRequest(0, 1))):
-        with pytest.raises(FrameError, match="no place here"):
+        with pytest.raises(FrameError, match="not allowed here"):
             decode(HANDSHAKE, stream, [])
     with pytest.raises(FrameError, match="is the most"):
         decode(HANDSHAKE, struct.pack("<IB", HANDSHAKE_FRAME_BYTES_MAX + 1, 1), [])
 
 
 def test_after_the_handshake_its_frames_have_no_place() -> None:
-    with pytest.raises(FrameError, match="no place here"):
+    with pytest.raises(FrameError, match="not allowed here"):
         decode(LINK, encode(Accepted()), [])
 
 

@@ -1,4 +1,4 @@
-"""Nodes tell each other how many subscribers each channel and pattern has, so that PUBLISH can count them all.
+"""Nodes exchange the subscriber count of each channel and pattern, so that PUBLISH can count them all.
 
 A node sends `WatchCounts` to each peer. From then on the peer pushes the counts that a turn has changed, before it
 confirms the subscriptions. It also answers each `WatchCounts` with the next piece of its full table, so the watcher
@@ -38,7 +38,7 @@ _decoder: msgspec.msgpack.Decoder[list[Count]] = msgspec.msgpack.Decoder(list[tu
 
 
 class CountSender:
-    """Tells the watchers about this node's subscribers."""
+    """Sends this node's subscriber counts to the peers that watch them."""
 
     def __init__(self, links: Links, fanout: Fanout) -> None:
         self._links = links
@@ -114,7 +114,7 @@ class CountWatcher:
         self._watched: dict[int, _Watched] = {}
 
     def poll(self) -> None:
-        """Call it at each tick, and when a link has come up or the roster has changed."""
+        """Call it at each tick, and when a link has come up or the membership has changed."""
         is_on = self.is_on and self._members.membership.level >= CLUSTER_COUNTS
         wanted = list(filter(self._links.is_up, self._members.peers)) if is_on else []
         for peer in [peer for peer in self._watched if peer not in wanted]:

@@ -1,10 +1,10 @@
-"""Questions that nodes ask each other: for PUBSUB, WAIT, EVALSHA and SCRIPT, and for operators (reports.py).
+"""Cluster queries: what nodes ask each other for PUBSUB, WAIT, EVALSHA and SCRIPT, and for operators (reports.py).
 
-This file has their form on the wire (msgpack), and makes a node's answer.
+This file defines their encoding (msgpack), and computes a node's answer.
 
-A question that can't be read (from a newer node) is answered by nothing, b""; an answer that can't be read is left out,
-as is that of a node out of reach. Answers have a size limit: a list that would pass it says that it is not complete.
-Whatever is long, to answer a question or to join the answers, is made in steps, so that nobody waits for it.
+A node answers b"" to a query that it can't decode, such as one from a newer node. The asker leaves out an answer that
+it can't decode, as it does for a node out of reach. Answers have a size limit, and a list that would exceed it is
+marked as incomplete. Long answers are computed and merged in steps, so that they delay no other work.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class ForgetScripts(msgspec.Struct, tag=True, frozen=True): ...
 
 
 class About(msgspec.Struct, tag=True, frozen=True, rename={"report_name": "topic"}):
-    """Asks a node about a topic: see reports.py."""
+    """Asks a node for a report: see reports.py."""
 
     report_name: str
     given: dict[str, str]
@@ -88,7 +88,7 @@ class Names(msgspec.Struct, frozen=True):
 
 
 class NameCounts(msgspec.Struct, frozen=True):
-    """`counts[i]` is the number of subscribers of the name at place `i`."""
+    """`counts[i]` is the number of subscribers of `names[i]`."""
 
     names: list[bytes]
     counts: list[int]
@@ -142,7 +142,7 @@ def answer(registry: Delivery, question: Question) -> Task[Names | Counts | Name
             registry.scripts.clear()
             return Counts([1])
         case About(report_name, given):
-            return (yield from registry.reports.tell(registry.backend.topology().node, report_name, given))
+            return (yield from registry.reports.make(registry.backend.topology().node, report_name, given))
         case Patterns():
             return _bounded(fanout.patterns())
         case Numsub(channels, shard):
@@ -183,13 +183,13 @@ def joined(answers: Sequence[Names]) -> Task[list[bytes] | None]:
     """All names, sorted, each once; None if some are missing."""
     if not all(answer.is_complete for answer in answers):
         return None
-    pages: list[list[bytes]] = []
+    runs: list[list[bytes]] = []
     for answer in answers:
         for some in slices(answer.names):
-            pages.append(sorted(some))
+            runs.append(sorted(some))
             yield len(some)
     names: list[bytes] = []
-    for some in slices(name for name, _ in groupby(merge(*pages))):
+    for some in slices(name for name, _ in groupby(merge(*runs))):
         names += some
         yield len(some)
     return names

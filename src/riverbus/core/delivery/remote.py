@@ -16,7 +16,7 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.glob import Glob
 
 NAME_COST = 128  # the bytes that a count takes, without its name
-PATTERN_COST = 1500  # the same for a pattern, with its place in the index
+PATTERN_COST = 1500  # the same for a pattern, with its entry in the index
 _PATTERN_US = 30
 
 Tables: TypeAlias = dict[str, dict[bytes, int]]  # subscribers by space and name; never 0
@@ -67,7 +67,7 @@ class RemoteCounts:
         return left_out
 
     def drop(self, peer: int) -> Task[None] | None:
-        """A peer's subscribers count no more. Returns the task that frees their memory, if there were any."""
+        """Stops counting a peer's subscribers. Returns the task that frees their memory, if there were any."""
         self.partial.discard(peer)
         tables = self.tables.pop(peer, {})
         return self._free(tables) if self._bytes.pop(peer, 0) else None

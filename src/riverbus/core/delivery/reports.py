@@ -1,9 +1,9 @@
-"""The nodes of a cluster report on themselves by topic, for `riverbus top`, `explain`, `doctor` and the console.
+"""Named reports that each node makes about itself, for `riverbus top`, `explain`, `doctor` and the console.
 
-A topic is a name and a function. The function gets what was asked, as text, and returns what JSON can have; a long one
-is a task of the run queue (core/loop/steps.py). It raises ValueError to refuse what was asked. Any part of a node adds
-topics (`Delivery.reports`), and `ask_all` gets the answers of all nodes in reach. A topic about clients asks
-the node's workers and edges, too (`ask_gateways`), and includes their answers in its own.
+A report is a name and a function. The function takes its arguments as text, and returns a value that JSON can encode.
+A slow one is a task of the run queue (core/loop/steps.py). It raises ValueError to refuse its arguments. Any part of a
+node can add reports (`Delivery.reports`), and `ask_all` collects one from all nodes in reach. A report about clients
+also asks the node's workers and edges (`ask_gateways`), and includes their answers.
 
 Names of channels and clients are bytes. In JSON they are text, in which `\\xff` stands for a byte that is not valid
 text.
@@ -50,7 +50,7 @@ class Inquiry(int):
     given: Given
     origins: Collection[int] | None  # of the gateways to ask; None: all
     wait_s: float
-    answers: list[tuple[int, str, NodeReport]]  # origin, name, and what it told
+    answers: list[tuple[int, str, NodeReport]]  # origin, name, and answer
 
 
 def ask_gateways(
@@ -62,41 +62,36 @@ def ask_gateways(
 ) -> Task[list[tuple[int, str, Found]]]:
     """The origin, name and answer of each gateway that has one in time."""
     inquiry = Inquiry()
-    inquiry.report_name, inquiry.given, inquiry.origins, inquiry.wait_s, inquiry.answers = (
-        report_name,
-        given,
-        origins,
-        wait_s,
-        [],
-    )
+    inquiry.report_name, inquiry.given = report_name, given
+    inquiry.origins, inquiry.wait_s, inquiry.answers = origins, wait_s, []
     yield inquiry
     found = []
-    for at, (origin, name, told) in enumerate(inquiry.answers):
-        if told.json:
+    for at, (origin, name, report) in enumerate(inquiry.answers):
+        if report.json:
             try:
-                found.append((origin, name, msgspec.json.decode(told.json, type=kind)))
+                found.append((origin, name, msgspec.json.decode(report.json, type=kind)))
             except msgspec.DecodeError as error:
                 inquiry.answers[at] = origin, name, NodeReport(0, refusal=f"its release answers otherwise: {error}")
-            yield len(told.json) // BYTES_PER_US
+            yield len(report.json) // BYTES_PER_US
     return found
 
 
 class Reports:
     def __init__(self, on_unreadable: Callable[[OSError], object] = lambda _: None) -> None:
         self._on_unreadable = on_unreadable
-        self._tells: dict[str, MakeReport] = {}
+        self._makers: dict[str, MakeReport] = {}
 
-    def add(self, report_name: str, tell: MakeReport) -> None:
-        assert report_name not in self._tells
-        self._tells[report_name] = tell
+    def add(self, report_name: str, maker: MakeReport) -> None:
+        assert report_name not in self._makers
+        self._makers[report_name] = maker
 
-    def tell(self, node: int, report_name: str, given: Given) -> Task[NodeReport]:
-        tell = self._tells.get(report_name)
-        if tell is None:
+    def make(self, node: int, report_name: str, given: Given) -> Task[NodeReport]:
+        maker = self._makers.get(report_name)
+        if maker is None:
             return NodeReport(node, refusal=f"this node's version knows nothing about {report_name}")
         inquiries: list[Inquiry] = []
         try:
-            found: Any = tell(given)
+            found: Any = maker(given)
             if isgenerator(found):
                 found = yield from _noting(found, inquiries)
             json = msgspec.json.encode(found)  # UnicodeEncodeError: a client's bytes were taken for text
@@ -110,7 +105,7 @@ class Reports:
             return NodeReport(node, refusal=f"a mistake in Riverbus: {error!r} at {at.name}:{at.lineno}")
         if len(json) > ANSWER_BYTES_MAX:
             return NodeReport(node, refusal="the answer is too long")
-        unheard = {name: told.refusal for each in inquiries for _, name, told in each.answers if told.refusal}
+        unheard = {name: report.refusal for each in inquiries for _, name, report in each.answers if report.refusal}
         return NodeReport(node, json, unheard=unheard)
 
 
@@ -125,13 +120,13 @@ def _noting(task: Iterator[Any], inquiries: list[Inquiry]) -> Task[object]:
         yield cost
 
 
-def joined(told: Sequence[NodeReport], nodes: Sequence[int]) -> dict[str, object]:
+def joined(reports: Sequence[NodeReport], nodes: Sequence[int]) -> dict[str, object]:
     """The answers by node, and the nodes that have none, with the reason. Raises ValueError: this node refused.
 
     `nodes` are the peer numbers of all members, with this node first. A gateway without an answer is among the
     silent ones, as in `1/worker-2`.
     """
-    by_node = {each.node: each for each in told}
+    by_node = {each.node: each for each in reports}
     if (own := by_node.get(nodes[0])) is not None and own.refusal:
         raise ValueError(own.refusal)
     answers = {name_of(node): msgspec.Raw(each.json) for node, each in sorted(by_node.items()) if each.json}
@@ -140,12 +135,12 @@ def joined(told: Sequence[NodeReport], nodes: Sequence[int]) -> dict[str, object
         for node in nodes
         if node not in by_node or by_node[node].refusal
     }
-    silent |= {f"{name_of(each.node)}/{name}": why for each in told for name, why in each.unheard.items()}
+    silent |= {f"{name_of(each.node)}/{name}": why for each in reports for name, why in each.unheard.items()}
     return {"nodes": answers, "silent": silent}
 
 
 def as_given(asked: msgspec.Struct) -> Given:
-    """For a question that only nodes ask, and that is more than some words."""
+    """Encodes structured arguments, for a report that only nodes ask for."""
     return {"asked": msgspec.json.encode(asked).decode()}
 
 
@@ -166,7 +161,7 @@ def limit_of(given: Given) -> int:
 
 
 def text_of(name: bytes) -> str:
-    """A name as JSON has it."""
+    """Escapes a name for JSON."""
     return name.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
 
 

@@ -1,4 +1,4 @@
-"""A gateway's place in the ring. It turns the entries behind that into records, as far as the link has room.
+"""A gateway's position in the ring. It turns the later entries into records, as far as the link has room.
 
 A shard whose entries the ring has dropped is skipped: the gateway learns which of its channels have changed, and its
 subscribers read them from history. That search takes many turns. It may name too many channels, which does no harm,
@@ -69,7 +69,7 @@ class FeedCursor:
         self.positions = positions or list(ring.ends)
         self.number = -1 if positions else ring.next  # of the next entry to read
         self._began = ring.next  # the last home has sent the ephemeral messages before this entry
-        self._moved = set() if positions else set(range(len(ring.ends)))  # shards whose position is not told yet
+        self._moved = set() if positions else set(range(len(ring.ends)))  # shards whose position is not sent yet
         self.lost: set[int] = set()  # shards that have to be skipped
         self.ahead = {each.shard for each in positions if each.index > ring.ends[each.shard].index}
 
@@ -208,10 +208,10 @@ class FeedCursor:
         start, forgotten_until = (0, b""), ID_MIN
         while watches.globs and start[0] < PARTITIONS:
             query = ChangedChannels(start, after, b"*", limits.SCAN_NAMES_PER_STEP)
-            page = yield from fetching(volume, partial(backend.query, shard, query), is_patient=True)
-            changed |= {name: last_id for name, last_id in page.last_ids if last_id > after and watches.has(name)}
-            start, forgotten_until = page.end, page.forgotten_until
-            yield page.scanned
+            found = yield from fetching(volume, partial(backend.query, shard, query), is_patient=True)
+            changed |= {name: last_id for name, last_id in found.last_ids if last_id > after and watches.has(name)}
+            start, forgotten_until = found.end, found.forgotten_until
+            yield found.scanned
         return changed, forgotten_until
 
 
@@ -226,7 +226,7 @@ def room_of(backend: Backend, channel: bytes) -> Room:
 
 
 def _results(batch: BatchResult, receivers: Callable[[bytes, int], int]) -> list[Any]:
-    """For `Outcome`. Only publishes and `WebClientOpen` have results that a gateway looks at."""
+    """For `Outcome`. Only publishes and `WebClientOpen` have results that a gateway uses."""
     appended = batch.appended
     if not any(batch.outcomes) and len(appended) == len(batch.ops):  # all are runs, and none is refused
         return [(first, receivers(channel, kind)) for channel, kind, first, _ in appended.select()]

@@ -1,8 +1,8 @@
 """One gateway's link at its home: it handles the gateway's records, and sends one frame a turn.
 
-Interests take time, so they wait in a line, and the requests behind them too. A request about the state is answered
-only while the feed is live. So each answer fits what the gateway has been fed. While the link is congested nothing is
-added to it but small answers, which the gateway has a bounded number of under way.
+Interests take time to apply, so they wait in a queue, and later requests wait behind them. A request about the state is
+answered only while the feed is live, so each answer matches what the gateway has been fed. A congested link gets only
+small answers, and the gateway limits how many of those are outstanding.
 """
 
 from __future__ import annotations
@@ -162,7 +162,7 @@ class Feed:
                 self._registry.spawn(task)
 
     def close(self, reason: str) -> None:
-        """Tells the gateway why, if the link still takes that."""
+        """Sends the reason to the gateway, if the link can still carry it."""
         if not self.is_closed:
             self.on_closed()
             self.frame.add(Dismissal(reason))
@@ -329,10 +329,10 @@ class Feed:
 
     def _history(self, request: ReadHistory) -> object:
         history, channel = self._backend.history, request.channel
-        page = request.after and history.read_after(channel, request.after, limits.BEHIND_READ_BYTES, request.kinds)
+        messages = request.after and history.read_after(channel, request.after, limits.BEHIND_READ_BYTES, request.kinds)
         newest = history.newest(channel, request.newest) if request.newest else []
         newest[1:] = [message._replace(body=b"") for message in newest[1:]]
-        return history.last_id(channel), history.end(channel), page, newest
+        return history.last_id(channel), history.end(channel), messages, newest
 
     def _read(self, request: Request, read: Callable[[], object]) -> None:
         """While it waits for the disk, entries are applied. The gateway must get those first."""

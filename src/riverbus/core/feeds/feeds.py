@@ -1,6 +1,6 @@
 """All gateways of a home. What the node applies and relays goes into the ring, and each feed reads it from there.
 
-The world calls `start` if the node takes gateways, `open` for each link, and `flush` as the last step of a turn.
+The driver calls `start` if the node takes gateways, `open` for each link, and `flush` as the last step of a turn.
 Until `start` it records nothing. A node without gateways of its own still takes their batches when it leads.
 """
 
@@ -99,7 +99,7 @@ class Feeds:
         self.linked: dict[int, Feed] = {}  # by origin
         self._open: dict[int, Feed] = {}  # by number, also those that have not attached yet
         self._numbers = count(1)
-        self.liveness = Liveness(node.registry, self.linked.keys(), self._tell_nodes)
+        self.liveness = Liveness(node.registry, self.linked.keys(), self._notify_nodes)
         self.views = Views(node.pusher)
         self._items: list[Item] | None = None  # of the entry that is being applied
         self._shard = 0  # of that entry
@@ -108,7 +108,7 @@ class Feeds:
         self.has_news = False  # gateways need a `Pulse`
         self.awake: dict[int, None] = {}
         self._ticks = 0
-        self._told = 0  # the ring's end when all feeds last had a turn
+        self._offered_until = 0  # the ring's end when all feeds last had a turn
         self._view: View | None = None
 
     def start(self, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder], cluster_id: str, keeps_s: float) -> None:
@@ -125,7 +125,7 @@ class Feeds:
         feed = self._open[number] = Feed(self, number, link, name, is_worker)
         return feed
 
-    # --- feeds tell (FeedHost) --------------------------------------------------------------------------------------
+    # --- called by feeds (FeedHost) ---------------------------------------------------------------------------------
 
     def attach(self, feed: Feed) -> None:
         if (former := self.linked.get(feed.origin)) is not None:
@@ -195,7 +195,7 @@ class Feeds:
         if (feed := self._open.get(feed_of(ticket))) is not None:
             feed.frame.add(Unproposed(shard, ticket & SEQ_MASK, code, reason))
 
-    def _tell_nodes(self, question: bytes) -> None:
+    def _notify_nodes(self, question: bytes) -> None:
         """A node that is being removed is no peer any more, and may still lead a shard."""
         leaders = {shard.replica.leader for shard in self._node.shards if not shard.replica.is_leader}
         nodes = sorted(leaders.union(self._node.peer_nodes()) - {0})
@@ -300,10 +300,10 @@ class Feeds:
 
     def end_turn(self) -> None:
         """Call it after the registry's, when the node's own subscribers have all that was applied."""
-        has_entries = self._told != self.ring.next
+        has_entries = self._offered_until != self.ring.next
         if not (has_entries or self.has_news or self.awake or self.registry.dirty):
             return  # the view changes only by an entry, by a command that is answered, or by a reload
-        unread = self._told = self.ring.next
+        unread = self._offered_until = self.ring.next
         view = self.views.current() if self.linked else None
         if has_entries or self.has_news or view is not self._view:
             self.awake.update(dict.fromkeys(self._open))

@@ -1,6 +1,6 @@
 """Knows which gateways are alive in the cluster, so that a leader ends only the presence of dead ones.
 
-A home tells the other nodes the origins of its gateways once a second, and the names of its edges.
+Once a second, a home sends the other nodes the origins of its gateways and the names of its edges.
 """
 
 from __future__ import annotations
@@ -16,34 +16,34 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
 
 _REPORT = "gateway origins"
-_TELL_S, _BELIEVED_S = 1.0, 2.5
+_NOTIFY_S, _BELIEVED_S = 1.0, 2.5
 
 
 class Liveness:
-    def __init__(self, node: Registry, own: Collection[int], tell: Callable[[bytes], None]) -> None:
-        """`own` are the origins of this node's gateways, at any time. `tell` asks the other nodes a question."""
-        self._tell = tell
+    def __init__(self, node: Registry, own: Collection[int], notify: Callable[[bytes], None]) -> None:
+        """`own` are the origins of this node's gateways, at any time. `notify` sends a query to all other nodes."""
+        self._notify = notify
         self._backend = node.backend
         self._gateways = node.gateways
         self._own = own
         self._heard: dict[int, float] = {}
-        self._tell_at = 0.0
-        node.reports.add(_REPORT, self._on_told)
+        self._notify_at = 0.0
+        node.reports.add(_REPORT, self._on_notified)
 
     def origins(self) -> set[int]:
         self._forget()
         return {*self._own, *self._heard}
 
     def on_tick(self) -> None:
-        if self._own and (now := self._backend.time()) >= self._tell_at:
-            self._tell_at = now + _TELL_S
+        if self._own and (now := self._backend.time()) >= self._notify_at:
+            self._notify_at = now + _NOTIFY_S
             given = {"origins": " ".join(map(str, self._own))}
             if self._backend.view.level >= LOST_EDGES:
                 feeds = [each.feed for each in self._gateways.linked.values()]
                 given["edges"] = "\n".join(f"{it.origin} {it.name}" for it in feeds if not it.is_worker)
-            self._tell(cluster_query.encode(cluster_query.About(_REPORT, given)))
+            self._notify(cluster_query.encode(cluster_query.About(_REPORT, given)))
 
-    def _on_told(self, given: Given) -> None:
+    def _on_notified(self, given: Given) -> None:
         self._forget()
         self._heard |= dict.fromkeys(map(int, given.get("origins", "").split()), self._backend.time())
         for line in given.get("edges", "").splitlines():

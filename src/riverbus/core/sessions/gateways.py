@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import FeedLink
 
 _ROUND_S = 1.0
-REPORT_NOW = "report"  # a topic of gateways: the answer follows a report
-_REFRESH_S = 0.25  # INFO and /metrics wait so long for fresh reports, and then do with the last ones
+REPORT_NOW = "report"  # asks a gateway for its figures: it sends `Reported`, and then answers
+_REFRESH_S = 0.25  # INFO and /metrics wait this long for fresh reports, and then use the last ones
 _ENDED_KEPT = 256  # for `riverbus explain` and the doctor
 
 Answered = Callable[[Mapping[int, bytes]], None]  # takes the answers by origin
@@ -116,9 +116,9 @@ class Gateways:
         self._round, self._round_at = 0, 0.0
         self._is_refreshing = False
         self._waiting: list[tuple[int, Callable[[], None]]] = []  # for the next round of reports
-        node.reports.add("refresh", self._tell_refreshed)
+        node.reports.add("refresh", self._report_when_refreshed)
 
-    # --- feeds tell ---------------------------------------------------------------------------------------------------
+    # --- called by feeds ----------------------------------------------------------------------------------------------
 
     def on_linked(self, feed: Fed) -> None:
         is_to_stay = self._backend.view.level >= LOST_EDGES
@@ -168,7 +168,7 @@ class Gateways:
             self.ask_for_reports()
 
     def ask_for_reports(self) -> None:
-        """Whoever takes samples of the status calls it each time, so that one round lies between any two."""
+        """Call it with each sample of the status, so that one round lies between any two samples."""
         self._round, self._round_at = self._round + 1, self._backend.time()
         if self.linked:
             question = cluster_query.encode(cluster_query.About(REPORT_NOW, {"round": str(self._round)}))
@@ -188,8 +188,8 @@ class Gateways:
 
         def on_answers(answers: Mapping[int, bytes]) -> None:
             for origin, title in titles.items():
-                told = cluster_query.decode_answers([answers.get(origin, b"")], NodeReport)
-                inquiry.answers.append((origin, title, told[0] if told else NodeReport(0, refusal=NO_ANSWER)))
+                reports = cluster_query.decode_answers([answers.get(origin, b"")], NodeReport)
+                inquiry.answers.append((origin, title, reports[0] if reports else NodeReport(0, refusal=NO_ANSWER)))
             done()
 
         question = cluster_query.encode(cluster_query.About(inquiry.report_name, dict(inquiry.given)))
@@ -215,8 +215,8 @@ class Gateways:
             question = cluster_query.encode(cluster_query.About(REPORT_NOW, {}))
             self.ask(question, heard, self._backend.time() + _REFRESH_S, lambda _: self._next_round(waiting))
 
-    def _tell_refreshed(self, _: object) -> Task[None]:
-        """The topic `refresh`: it is answered when the workers have reported."""
+    def _report_when_refreshed(self, _: object) -> Task[None]:
+        """The report `refresh`. It is complete when the workers have sent their figures."""
         yield from ask_gateways(REPORT_NOW, {}, object, self._origins(is_worker=True), _REFRESH_S)
 
     # --- figures ------------------------------------------------------------------------------------------------------

@@ -1,7 +1,7 @@
 """An edge's process: a gateway with ports of its own, a dialer that keeps it linked to some home, and an admin port.
 
 It writes no file. The admin port answers from the beginning, so that an edge without a home can say why. The ports for
-clients open once a home has told it the users and apps, and stay open while it changes homes.
+clients open once a home has sent it the users and apps, and stay open while it changes homes.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _POLL_S = 1.0
 
 
 def name_of(config: Config) -> str:
-    """What operators see of an edge: its machine, and the port for Redis clients, which tells neighbours apart."""
+    """What operators see of an edge: its machine, and the port for Redis clients, which differs between neighbours."""
     return f"{re.sub(r'[^!-~]', '?', socket.gethostname())}:{config.resp.listen.port}"[-NAME_LENGTH_MAX:]
 
 
@@ -61,9 +61,9 @@ class EdgeProcess(GatewayDriver):
         client_ports = ClientPorts(config.resp.listen, config.tls.asks_for_certificates, config.http.listen)
         self._dialer = Dialer(name_of(config), client_ports, self._tls_for, Random())
         self._finding: asyncio.Task[None] | None = None
-        self._leaving: asyncio.Task[None] | None = None
+        self._drain_task: asyncio.Task[None] | None = None
         self._takes_clients = False
-        self._look_at = 0.0
+        self._poll_at = 0.0
         self._said_home: Address | None = None
         self._stalls = StallWatch(self.loop)
         self._watch = Watch(lambda: 0)
@@ -99,11 +99,11 @@ class EdgeProcess(GatewayDriver):
     def leave(self) -> None:
         """Stop as soon as the clients have left for other edges. A second call stops at once."""
         self._take_while_running(self.gateway.reporter.on_stop)
-        if not self._takes_clients or self._leaving is not None:
+        if not self._takes_clients or self._drain_task is not None:
             self.stop()
         else:
-            self._leaving = self.loop.create_task(self._leave(), name="leaving")
-            self._leaving.add_done_callback(partial(report_failure, self.loop))
+            self._drain_task = self.loop.create_task(self._leave(), name="drain")
+            self._drain_task.add_done_callback(partial(report_failure, self.loop))
 
     async def _leave(self) -> None:
         try:
@@ -115,7 +115,7 @@ class EdgeProcess(GatewayDriver):
 
     async def close(self) -> None:
         self.stop()
-        for task in (self._finding, self._leaving):
+        for task in (self._finding, self._drain_task):
             if task is not None:
                 task.cancel()
         self._manager.stop()
@@ -181,8 +181,8 @@ class EdgeProcess(GatewayDriver):
         if self._said_home != self._dialer.home and not self.gateway.unready():
             self._said_home = self._dialer.home
             log.info("this edge has a home", home=str(self._said_home))
-        if self._takes_clients and (now := self.loop.time()) >= self._look_at:
-            self._look_at, registry = now + _POLL_S, self.gateway.registry
+        if self._takes_clients and (now := self.loop.time()) >= self._poll_at:
+            self._poll_at, registry = now + _POLL_S, self.gateway.registry
             self._watch.poll(self.status(), now, registry.users.log, registry.counters.last_dropped)
 
     # --- the admin endpoints ask --------------------------------------------------------------------------------------
@@ -196,7 +196,7 @@ class EdgeProcess(GatewayDriver):
         return status
 
     def unready(self) -> list[str]:
-        if self._leaving is not None or self.stopped.done():
+        if self._drain_task is not None or self.stopped.done():
             return ["this edge is stopping"]
         reasons = self.gateway.unready() or ([] if self._takes_clients else ["this edge is starting"])
         return [*reasons, *self._dialer.troubles()] if reasons and not self.gateway.home else reasons

@@ -3,7 +3,7 @@
 It implements `FeedLink` of core/ports/interfaces.py. Each frame follows its length, in four bytes with the highest
 first. The other end is trusted by now: whoever needs a handshake does it first, and then calls `take_over`.
 
-The owner is told of the end exactly once, never from within its own call of `send` or `close`, and of no frame after
+`on_lost` is called exactly once, and never from within `send` or `close`. No frame is delivered after
 `close`. A large frame may take seconds on a slow link. Meanwhile the owner gets empty frames, as signs of life.
 """
 
@@ -100,7 +100,7 @@ class Link(asyncio.Protocol):
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     def close(self, reason: str) -> None:
-        """Idempotent. The last frames, which may tell the reason, still arrive if the other end reads."""
+        """Idempotent. The last frames, which may give the reason, still arrive if the other end reads."""
         transport = self._transport
         self.reason = self.reason or reason
         if transport is None or transport.is_closing():

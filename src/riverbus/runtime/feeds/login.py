@@ -42,7 +42,7 @@ class ClientPorts(msgspec.Struct, frozen=True):
 
 
 class Hello(msgspec.Struct, tag=True, rename={"client_ports": "doors"}):
-    """A home tells a stranger only its version."""
+    """A home reveals only its version before the edge has authenticated."""
 
     version: int
     nonce: bytes
@@ -115,7 +115,7 @@ class Login(ABC):
         self._send(self._hellos[side])
 
     def receive(self, data: bytes) -> None:
-        """Raises LoginError. The other side has been told the reason by then."""
+        """Raises LoginError. The reason has been sent to the other side by then."""
         self.rest += data
         try:
             while not self.is_done and (frame := self._next()) is not None:

@@ -1,7 +1,7 @@
 """One connection between two nodes, over TCP or TLS. It turns bytes into frames, and begins with the handshake.
 
-Its owner is told once when the handshake is done, then of frames, and once when the connection is lost. A link and a
-snapshot transfer have different owners, so the owner may change after the handshake.
+Its owner is notified once when the handshake is done, then of frames, and once when the connection is lost. A link and
+a snapshot transfer have different owners, so the owner may change after the handshake.
 
 Before the end of the handshake the connection accepts no other frames. If the handshake takes too long, the connection
 is dropped. `lost` is set exactly once.

@@ -200,7 +200,7 @@ def hello_of(identity: Identity, role: Role, to: int, process: str, nonce: bytes
         known=tuple(identity.incarnations.items()),
         oldest=levels.low,
         newest=levels.high,
-        life=identity.life,
+        disk_number=identity.life,
         membership=0 if identity.membership is None else identity.membership.version,
     )
 
@@ -232,7 +232,7 @@ def judge(
             Refusal.WRONG_NODE, f"node {called} was called and node {answered} answered: check the addresses"
         )
     if theirs.shards != identity.shards:
-        # A new node learns the cluster's number when it knocks, or is refused there.
+        # A new node learns the cluster's number from its join request, or is refused there.
         code = Refusal.SHARDS if theirs.is_bootstrapped == identity.is_bootstrapped else Refusal.NOT_READY
         return Refused(code, f"node {node} has {theirs.shards} shards, node {here} has {identity.shards}")
     if theirs.role == Role.BULK and not (identity.is_bootstrapped and theirs.is_bootstrapped):
@@ -252,7 +252,7 @@ def _level_fault(level: int, theirs: Hello) -> str | None:
 
 
 def _judge_joiner(identity: Identity, theirs: Hello) -> Refused | None:
-    """The other node has proved that it knows the secret. The roster says whether it is invited."""
+    """The other node has proved that it knows the secret. The membership says whether it is invited."""
     if not identity.is_bootstrapped:
         return Refused(Refusal.NOT_READY, f"node {identity.node_id} does not belong to a cluster yet")
     if theirs.shards != identity.shards:
@@ -268,7 +268,7 @@ def _judge_member(identity: Identity, membership: Membership, theirs: Hello) -> 
     name = name_of(theirs.peer)
     member = next((member for member in membership.listed if member.peer == theirs.peer), None)
     if member is None or not member.incarnation:
-        # It may know of changes that have not come here: then it will tell them.
+        # It may know of changes that have not arrived here yet. If so, it will send them.
         if theirs.cluster_id == identity.cluster_id and theirs.membership > membership.version:
             return None
         nodes = ", ".join(name_of(each.peer) for each in membership.members)
@@ -282,7 +282,7 @@ def _judge_member(identity: Identity, membership: Membership, theirs: Hello) -> 
 def _judge_new(identity: Identity, membership: Membership, theirs: Hello) -> Refused | None:
     """The other node's directory knows no cluster.
 
-    A founder may have missed the founding; anybody else has to knock.
+    A founder may have missed the founding; anybody else has to send a join request.
     """
     node = theirs.node_id
     member = membership.member_of(node)
@@ -291,7 +291,7 @@ def _judge_new(identity: Identity, membership: Membership, theirs: Hello) -> Ref
     if member.incarnation not in ("", theirs.incarnation):
         return _wiped(member, theirs)
     if not member.incarnation or member.peer != theirs.peer:
-        return Refused(Refusal.NOT_READY, f"node {name_of(member.peer)} has not knocked yet")
+        return Refused(Refusal.NOT_READY, f"node {name_of(member.peer)} has sent no join request yet")
     if node == min(identity.incarnations):
         # The founder writes its directory's record first. If it has none, somebody restored an old copy.
         reason = f"node {node} founded this cluster and does not know it: its data directory is an old copy"
@@ -314,7 +314,7 @@ def _was_removed(identity: Identity, theirs: Hello) -> bool:
 
 
 def _removed(identity: Identity, theirs: Hello) -> Refused:
-    """The refusal of a removed node. Perhaps another disk has taken its place."""
+    """The refusal of a removed node. Another disk may have replaced it."""
     node, name = theirs.node_id, name_of(theirs.peer)
     successor = None if identity.membership is None else identity.membership.member_of(node)
     if successor is None:

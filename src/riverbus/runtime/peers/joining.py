@@ -1,11 +1,11 @@
-"""How a node gets into a running cluster, and how one that has moved is found again: it knocks at the members it knows.
+"""Join requests: how a node enters a running cluster, and how a node that has moved is found again.
 
-    the node                     a member
-    HELLO of role JOINER, PROOF   the secret proves that it belongs to these people
-    JOINER addresses  --------->  enters them into the roster, if the node is invited
-                     <---------  KNOWN roster, or WAITS reason: then it tries again, and the next member
+    the node                     a member that it knows
+    HELLO of role JOINER, PROOF   the proof shows that the node knows the cluster's secret
+    JOINER addresses  --------->  adds them to the membership, if the node is invited
+                     <---------  KNOWN membership, or WAITS reason: then the node tries the next member, and again later
 
-The member's part is `JoinReceiver`. What it enters, core/cluster/changes.py carries out.
+`Joiner` is the node's side, and `JoinReceiver` the member's. core/cluster/changes.py carries out the change.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ log = structlog.get_logger("riverbus.members")
 
 
 class JoinReceiver:
-    """A member's end of a connection that knocks (`Owner`)."""
+    """A member's end of a connection for a join request (`Owner`)."""
 
     def __init__(self, handler: PeerHandler, theirs: Hello) -> None:
         self._handler = handler
@@ -42,12 +42,12 @@ class JoinReceiver:
 
     def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
         if len(frames) != 1 or not isinstance(frames[0], JoinRequest):
-            connection.drop("it knocked, and said something else")
+            connection.drop("it came to join, and sent no join request")
             return
 
         def answer(frame: Known | Waits) -> None:
             connection.send(frame)
-            connection.close("its knocking was answered")
+            connection.close("its join request was answered")
 
         self._handler.on_join_request(self._theirs, frames[0], answer)
 
@@ -81,7 +81,7 @@ class Removed(Exception):
 
 
 class _Trouble(NamedTuple):
-    """Why a visit was in vain. Of several, the one with the highest rank says most."""
+    """Why a join request failed. Of several, the one with the highest rank is the most informative."""
 
     rank: int
     text: str
@@ -116,7 +116,7 @@ class Joiner:
         self.trouble: str | None = None if founds else "no member has answered yet"
 
     async def run(self) -> Membership:
-        """Returns the roster that has this node, with these addresses. Raises Removed."""
+        """Returns the membership that has this node, with these addresses. Raises Removed."""
         while True:
             troubles = []
             for address in self._members():
@@ -125,10 +125,10 @@ class Joiner:
                     return outcome
                 troubles.append(outcome)
             if troubles:
-                self._tell(max(troubles))
+                self._report(max(troubles))
             await asyncio.sleep(limits.JOIN_RETRY_S)
 
-    def _tell(self, worst: _Trouble) -> None:
+    def _report(self, worst: _Trouble) -> None:
         if self._founds and worst.rank < _REFUSAL:
             return
         self.trouble = worst.text
@@ -145,13 +145,13 @@ class Joiner:
             return _Trouble(_NOBODY, f"cannot reach {address}: {self._links.reason_of(error)}")
         try:
             await asyncio.wait([connection.lost], timeout=limits.CHANGE_DEADLINE_S + limits.HANDSHAKE_DEADLINE_S)
-        finally:  # also if the cluster was founded meanwhile: its founders must not knock
+        finally:  # also if the cluster was founded meanwhile: its founders must not ask to join
             connection.drop("it does not answer")
         if isinstance(visit.answer, Known):
             try:
                 return from_bytes(visit.answer.table)
             except ValueError as error:
-                return _Trouble(_REFUSAL, f"{address} answered with a roster that is none: {error}")
+                return _Trouble(_REFUSAL, f"{address} answered with an invalid membership: {error}")
         verdict = connection.handshake.verdict
         if visit.answer is not None:
             return _Trouble(_ANSWER, f"{address} answers: {visit.answer.reason}")

@@ -59,9 +59,11 @@ class Link:
         self.process = theirs.process
         self.incarnation = theirs.incarnation
         self.newest_level = theirs.newest
-        self.level = MEMBERSHIP if theirs.membership > 0 else 1  # the level of its cluster, until it tells more
+        self.level = (
+            MEMBERSHIP if theirs.membership > 0 else 1
+        )  # the level of its cluster, until it sends its membership
         self.has_record = theirs.is_bootstrapped
-        self.is_up = False  # the handler was told `on_up`
+        self.is_up = False  # the handler's `on_up` was called
         self.takes_messages = False  # it is up, and will not be dropped
         self.outbox: list[bytes] = []
         self.outbox_bytes = 0

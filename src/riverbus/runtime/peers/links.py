@@ -3,7 +3,7 @@
 Of two nodes, the one with the lower id dials. Messages to a peer are written once a turn. Without a link they are
 dropped. A lost link is made again after a short pause. A link that is silent for PEER_SILENCE_S is dropped.
 
-Before the cluster is founded, links serve only to found it (identity.py has the rule). The handler is told `on_up` when
+Before the cluster is founded, links serve only to found it (identity.py has the rule). The handler gets `on_up` when
 both ends know the cluster. `on_up` and `on_down` of a peer alternate, and `on_bootstrapped` comes once, before them.
 """
 
@@ -130,7 +130,7 @@ class PeerLinks:
             for link in dirty:
                 link.flush()
 
-    # --- life ---------------------------------------------------------------------------------------------------------
+    # --- start and end ------------------------------------------------------------------------------------------------
 
     async def start(self, founds: bool = True) -> None:
         """Listen, dial, and found the cluster, if it is not to be joined. Raises OSError for a bad address."""
@@ -158,7 +158,7 @@ class PeerLinks:
                 self._dialing[peer] = task
 
     def follow(self, membership: Membership, departing: Collection[int] | None = None) -> None:
-        """Follows a roster: writes it down, links up with new members, and leaves those that are gone.
+        """Stores a membership, dials its new members, and closes the links to those that are gone.
 
         Those that are `departing` belong to a shard's group still, and keep their links. None: this is not known yet.
         """
@@ -209,7 +209,7 @@ class PeerLinks:
     def refused_certificates(self) -> list[str]:
         """The certificates that this node refuses, and why: of members that it dials, and of hosts that dial it."""
         dialed = [(f"node {name_of(peer)}", self.trouble_with(peer)) for peer in self.identity.others]
-        came = [(str(each["host"]), str(each["reason"])) for each in self.visitors.tell()]
+        came = [(str(each["host"]), str(each["reason"])) for each in self.visitors.report()]
         return [f"{who}: {text.partition(REFUSED)[2]}" for who, text in (*dialed, *came) if REFUSED in text]
 
     def refused_members(self) -> list[str]:
@@ -221,7 +221,7 @@ class PeerLinks:
         return [f"node {name_of(missing[node])}: {reason}" for node, reason in found.items()]
 
     def close(self) -> None:
-        """Write what was sent, and end all links. The handler is not told. Idempotent."""
+        """Write what was sent, and end all links. The handler is not notified. Idempotent."""
         if self._is_closed:
             return
         self.flush()
@@ -274,7 +274,7 @@ class PeerLinks:
             self.visitors.refuse(0, address, reason)
 
     async def connect(self, peer: int, role: Role, owner: Owner) -> PeerConnection:
-        """Dial a peer. The owner is told when the handshake is done. Raises OSError.
+        """Dial a peer. The owner is notified when the handshake is done. Raises OSError.
 
         If the peer isn't there, the next try goes to its other address.
         """
@@ -359,7 +359,7 @@ class PeerLinks:
             await asyncio.sleep(pause * (0.5 + self._random.random() / 2))
             pause = min(2 * pause, limits.PEER_RECONNECT_MAX_S)
 
-    # --- connections tell (Owner) -------------------------------------------------------------------------------------
+    # --- called by connections (Owner) --------------------------------------------------------------------------------
 
     def on_handshake(self, connection: PeerConnection) -> None:
         theirs = connection.handshake.theirs
@@ -444,7 +444,7 @@ class PeerLinks:
             try:
                 membership = from_bytes(frame.table)
             except ValueError as error:
-                link.connection.drop(f"it sent a roster that is none: {error}")
+                link.connection.drop(f"it sent an invalid membership: {error}")
                 return
             if (fault := fault_of(membership)) is not None:
                 link.connection.drop(fault)
@@ -503,7 +503,7 @@ class PeerLinks:
         try:
             if cluster_id_of(known) != founded.cluster_id:
                 raise IdentityError("the cluster's id is not its members'")
-            # A founder that knows rosters has links only to nodes that do. What else is in the roster follows.
+            # A founder at the level MEMBERSHIP links only to nodes at that level. The full membership comes later.
             is_founder = link.peer == self.identity.founder and link.newest_level >= MEMBERSHIP
             self.identity.bootstrap(known, max(link.level, MEMBERSHIP if is_founder else 1))
         except IdentityError as error:
@@ -513,7 +513,7 @@ class PeerLinks:
         self._announce()
 
     def _announce(self) -> None:
-        """This node's directory knows the cluster now: tell the handler, and the peers that have a link."""
+        """This node's directory knows the cluster now. Notifies the handler, and the peers that have a link."""
         self._handler.on_bootstrapped()
         self._bootstrapped.set()
         for link in list(self._links.values()):

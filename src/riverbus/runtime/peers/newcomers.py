@@ -1,7 +1,7 @@
 """Limits connections that have not authenticated yet, so that strangers can't keep others out.
 
-When there is one too many, the address with the most of them loses its oldest. So a new connection always gets a place,
-and keeps it long enough to authenticate.
+When there is one too many, the address with the most of them loses its oldest. So a new connection is always accepted,
+and stays long enough to authenticate.
 """
 
 from __future__ import annotations

@@ -68,18 +68,18 @@ class FullDiskError(HopelessError):
 
 
 class _Progress:
-    """Tells how far a long fetch is. Sizes are those on the serving node's disk."""
+    """Logs the progress of a long fetch. Sizes are those on the serving node's disk."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, shard: int, total: int) -> None:
         self.left = self._total = total  # `left` includes all of the part that is arriving
         self._loop = loop
         self._shard = shard
         self.text = ""
-        self._told_at = loop.time()
+        self._logged_at = loop.time()
 
-    def tell(self, of_part: int) -> None:
-        if self._loop.time() - self._told_at >= _PROGRESS_S:
-            self._told_at, done = self._loop.time(), self._total - self.left + of_part
+    def report(self, of_part: int) -> None:
+        if self._loop.time() - self._logged_at >= _PROGRESS_S:
+            self._logged_at, done = self._loop.time(), self._total - self.left + of_part
             log.info("fetching a snapshot", shard=self._shard, bytes=done, total_bytes=self._total)
             self.text = f"shard {self._shard}: {done // limits.MIB} of {self._total // limits.MIB} MiB"
 
@@ -223,7 +223,7 @@ class Bulk:
             nonlocal at
             block = await self._next_chunk(talk, at)
             at += len(block)
-            progress.tell(min(at, tree.size))
+            progress.report(min(at, tree.size))
             return block
 
         await intake.take(tree, next_block)
@@ -239,7 +239,7 @@ class Bulk:
                 raise BulkError(f"a chunk was damaged on its way, at {at}")
             file.write(data)
             at += len(data)
-            progress.tell(at - start)
+            progress.report(at - start)
             if file.backlog_bytes > limits.SNAPSHOT_BACKLOG_BYTES_MAX:
                 await self._store.writer.run(lambda: None)  # wait until all queued data is written
             if file.failure is not None:

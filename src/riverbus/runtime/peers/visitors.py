@@ -1,4 +1,4 @@
-"""The nodes that wanted in at this node and were refused, and why. An operator sees them in `riverbus member list`.
+"""The nodes that this node has refused, and why. An operator sees them in `riverbus member list`.
 
 Anybody who reaches the port can get into this list. So it is short, and a line stays for VISITOR_S.
 """
@@ -16,7 +16,7 @@ class Visitor(NamedTuple):
     node: int  # the number that it gives itself; 0 if it gave none
     host: str
     reason: str
-    version: int | None = None  # the version of the roster that does not have the node; a later one may
+    version: int | None = None  # the version of the membership that does not have the node; a later one may
 
 
 class Visitors:
@@ -39,5 +39,5 @@ class Visitors:
         since = self._time() - VISITOR_S
         return [visitor for at, visitor in self._refused.values() if at > since]
 
-    def tell(self) -> list[dict[str, object]]:
+    def report(self) -> list[dict[str, object]]:
         return [visitor._asdict() for visitor in self.present()]

@@ -37,7 +37,7 @@ _CATEGORIES = categories_of(ROWS)
 class Accounts:
     """Implements `Access` of core/ports/interfaces.py.
 
-    It calls `enter` before it tells the result of a slow password check.
+    It calls `enter` before it reports the result of a slow password check.
     """
 
     def __init__(self, config: Config, enter: Callable[[], None]) -> None:

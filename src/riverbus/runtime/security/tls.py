@@ -1,7 +1,7 @@
 """TLS for accepted connections, and certificates that change while the node runs.
 
 When the handshake is done, the connection's protocol gets its connection. Until then the connection has one of
-TLS_HANDSHAKES_MAX places, for TLS_HANDSHAKE_S at most. A new certificate holds for new connections, and open ones stay.
+TLS_HANDSHAKES_MAX slots, for TLS_HANDSHAKE_S at most. A new certificate holds for new connections, and open ones stay.
 If the new files can't be used, the log says why, and the node keeps the old certificate.
 """
 
@@ -34,7 +34,7 @@ _PLAIN = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNSUPPORTED_PROTOCOL_NAME", "
 _CONNECT = {
     "tls": "a client of this port connects with rediss:// (--tls)",
     "admin.tls": "a client of this port connects with https:// (--tls-ca of riverbus' commands)",
-    "http.tls": "a page of this port connects with https:// or wss://",
+    "http.tls": "a web client of this port connects with https:// or wss://",
     "peer.tls": "is peer.tls set on both nodes?",
     "gateway.tls": "is gateway.tls set at the node, and gateway.tls.ca (--homes-ca) at the edge?",
 }
@@ -47,7 +47,7 @@ class Certificates:
         """TLS must be on. `name` is that of the configuration's section. Raises ConfigError."""
         self.name = name
         self._tls = tls
-        self._seen = self._look_at_files()
+        self._seen = self._stamps()
         self.context, self.dialing = self._read()
 
     def _read(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
@@ -55,7 +55,7 @@ class Certificates:
 
     def poll(self, is_forced: bool = False) -> bool:
         """True if there are new contexts."""
-        seen = self._look_at_files()
+        seen = self._stamps()
         if seen == self._seen and not is_forced:
             return False
         self._seen = seen
@@ -67,7 +67,7 @@ class Certificates:
         log.info("the certificate was read again", tls=self.name, cert=str(self._tls.cert))
         return True
 
-    def _look_at_files(self) -> list[tuple[int, int, int] | None]:
+    def _stamps(self) -> list[tuple[int, int, int] | None]:
         return [_stamp(path) for path in (self._tls.cert, self._tls.key, self._tls.ca) if path is not None]
 
 
@@ -89,7 +89,7 @@ def _stamp(path: Path) -> tuple[int, int, int] | None:
 
 
 class NodeCertificates:
-    """A node's certificates, by their section of the configuration. A timer looks for new files."""
+    """A node's certificates, by their section of the configuration. A timer checks for new files."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -104,7 +104,7 @@ class NodeCertificates:
         self._timer = self._loop.call_later(limits.CERTIFICATES_POLL_S, self._on_timer)
 
     def add(self, certificates: Certificates) -> None:
-        """Look after these, too. Call it after `open`."""
+        """Poll these, too. Call it after `open`."""
         self._opened[certificates.name] = certificates
 
     def get(self, name: str) -> Certificates | None:
@@ -152,7 +152,7 @@ class FailureLog:
 class Gate:
     """Accepts TLS connections. `on_failure` gets the address of each one whose handshake fails, and the reason.
 
-    By default, the log is told.
+    By default, failures are logged.
     """
 
     def __init__(self, certificates: Certificates, on_failure: Callable[[str, str], None] | None = None) -> None:

@@ -1,7 +1,7 @@
 """The frames between nodes, except for the messages of messages/peer.py.
 
 There are three groups: the handshake (who is it?), the link (is it alive?) and the transfer of snapshots. frames.py
-turns these nouns into bytes. Incarnations and ids of clusters are 32 hex digits.
+encodes them. Incarnations and ids of clusters are 32 hex digits.
 """
 
 from __future__ import annotations
@@ -48,21 +48,21 @@ class Hello(NamedTuple):
     to: int  # the node that the dialer means to reach, or that the acceptor answers
     shards: int
     incarnation: str
-    process: str  # 16 hex digits, drawn at each start: tells a reconnect from a second process of the same identity
+    process: str  # 16 hex digits, new at each start, so a reconnect differs from a second process with this identity
     nonce: bytes  # 32 bytes
     cluster_id: str  # empty until bootstrapped
-    members: tuple[int, ...]  # of its configuration, rising, itself included; only itself if it knocks to join
+    members: tuple[int, ...]  # of its configuration, rising, itself included; only itself in a join request
     known: tuple[tuple[int, str], ...]  # incarnations of the founders, rising; empty until bootstrapped
     oldest: int = 1  # the lowest level that the node can work at (core/model/levels.py)
     newest: int = 1  # the highest level that it can work at
-    life: int = 0  # of the node id: see core/model/membership.py
-    membership: int = 0  # the version of the roster that the node knows
+    disk_number: int = 0  # how often the node's disk was replaced: see core/model/membership.py
+    membership: int = 0  # the version of the membership that the node knows
     rest: bytes = b""  # the fields that a later version adds
 
     @property
     def peer(self) -> int:
         """The id that Raft knows the node by."""
-        return self.life << 32 | self.node_id
+        return self.disk_number << 32 | self.node_id
 
     @property
     def is_bootstrapped(self) -> bool:
@@ -106,7 +106,7 @@ class Founded(NamedTuple):
 
 
 class JoinRequest(NamedTuple):
-    """Where a node that knocks can be reached, by other nodes and by clients. HOST:PORT, or empty."""
+    """Where a node that asks to join can be reached, by other nodes and by clients. HOST:PORT, or empty."""
 
     address: str
     client_address: str
@@ -114,13 +114,16 @@ class JoinRequest(NamedTuple):
 
 
 class Known(NamedTuple):
-    """The members as the sender knows them. It goes to a node that knows less, and to a member that has knocked."""
+    """The members as the sender knows them.
+
+    It goes to a node that knows less, and to a member that has asked to join.
+    """
 
     table: bytes
 
 
 class Waits(NamedTuple):
-    """Why a node that knocked does not belong to the cluster yet. It may knock again."""
+    """Why a node that asked to join does not belong to the cluster yet. It may ask again."""
 
     reason: str
 

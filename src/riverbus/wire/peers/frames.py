@@ -108,7 +108,7 @@ def _pack_hello(hello: Hello) -> tuple[bytes, bytes]:
     incarnation, process, cluster_id = map(bytes.fromhex, (hello.incarnation, hello.process, hello.cluster_id))
     tail = _HELLO.pack(hello.role, hello.node_id, hello.to, hello.shards, incarnation, process, hello.nonce, cluster_id)
     tail += bytes([len(hello.members)]) + b"".join(map(_NODE.pack, hello.members)) + _pack_known(hello.known)
-    end = (hello.oldest, hello.newest, hello.life, hello.membership)
+    end = (hello.oldest, hello.newest, hello.disk_number, hello.membership)
     if end != _HELLO_DEFAULTS or hello.rest:
         tail += _HELLO_END.pack(*end) + hello.rest
     return MAGIC, bytes([PROTOCOL_VERSION]) + tail
@@ -298,7 +298,7 @@ class FrameDecoder:
         while at + _HEAD_BYTES <= size and not (only_one and frames):
             length, kind = _HEAD.unpack_from(data, at)
             if (layout := _BY_KIND.get(kind)) is None or layout.phase is not phase:
-                raise FrameError(f"a frame of kind {kind} has no place here")
+                raise FrameError(f"a frame of kind {kind} is not allowed here")
             if not 1 <= length <= phase.bytes_max:
                 raise FrameError(f"a frame of {length} bytes; {phase.bytes_max} is the most")
             if (end := at + 4 + length) > size:
