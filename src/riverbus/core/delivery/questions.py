@@ -1,72 +1,98 @@
-"""Asks all other nodes about what only they know (their sessions), and gathers the answers until a deadline.
+"""Asks several processes one question, and gathers their answers until a deadline.
 
-An unreachable node is not waited for; a node that does not answer in time is left out. So is a node whose link is
-nearly full: many long questions or answers would break the link, which Raft needs.
+`OpenQuestions` tracks who has yet to answer, for other nodes and for gateways (core/feeds/feeds.py) alike.
+`Questions` asks the other nodes about what only they know, such as their sessions.
+
+A node that is out of reach, or does not answer in time, is left out. So is a node whose link is nearly full: many long
+questions or answers would break the link, which Raft needs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from itertools import count
+from typing import NamedTuple
 
-from riverbus.core.loop.timers import Timer, Timers
+from riverbus.core.loop.timers import Timers
 from riverbus.core.ports.interfaces import Links
 from riverbus.limits import ASK_BACKLOG_BYTES_MAX
 from riverbus.messages.peer import Answer, Ask
 
+Answered = Callable[[Mapping[int, bytes]], None]  # takes the answers by process, in order of arrival
 
-class _Asked:
-    __slots__ = ("answers", "done", "timer", "waiting")
 
-    def __init__(self, done: Callable[[list[bytes]], None], waiting: set[int]) -> None:
-        self.done = done
-        self.waiting = waiting
-        self.answers: list[bytes] = []
-        self.timer: Timer | None = None
+class _Asked(NamedTuple):
+    waiting: set[int]
+    answers: dict[int, bytes]
+    done: Answered
+
+
+class OpenQuestions:
+    """Questions by their number. A process is a peer or a gateway's origin. Each `done` is called once."""
+
+    def __init__(self) -> None:
+        self._asked: dict[int, _Asked] = {}
+
+    def add(self, number: int, processes: Iterable[int], done: Answered) -> None:
+        """The caller sends the question, and calls `finish` at its deadline."""
+        self._asked[number] = _Asked(set(processes), {}, done)
+
+    def awaits(self, number: int, process: int) -> bool:
+        return number in self._asked and process in self._asked[number].waiting
+
+    def on_answer(self, number: int, process: int, answer: bytes) -> None:
+        if self.awaits(number, process):
+            self._asked[number].answers[process] = answer
+            self._stop_waiting(number, process)
+
+    def on_lost(self, process: int) -> None:
+        for number in list(self._asked):
+            if self.awaits(number, process):
+                self._stop_waiting(number, process)
+
+    def finish(self, number: int) -> None:
+        if (asked := self._asked.pop(number, None)) is not None:
+            asked.done(asked.answers)
+
+    def _stop_waiting(self, number: int, process: int) -> None:
+        waiting = self._asked[number].waiting
+        waiting.remove(process)
+        if not waiting:
+            self.finish(number)
 
 
 class Questions:
     def __init__(self, links: Links, timers: Timers) -> None:
         self._links = links
         self._timers = timers
-        self._asked: dict[int, _Asked] = {}
-        self._last_id = 0
+        self._open = OpenQuestions()
+        self._numbers = count(1)
 
     def ask(self, peers: Iterable[int], question: bytes, deadline: float, done: Callable[[list[bytes]], None]) -> None:
         reachable = [peer for peer in peers if self._links.is_up(peer) and self._has_room(peer)]
         if not reachable:
             done([])
             return
-        self._last_id += 1
-        asked_id = self._last_id
-        asked = self._asked[asked_id] = _Asked(done, set(reachable))
-        asked.timer = self._timers.schedule(deadline, lambda: self._finish(asked_id))
-        for peer in reachable:
-            self._links.send(peer, Ask(asked_id, question))
+        number = next(self._numbers)
+        timer = self._timers.schedule(deadline, partial(self._open.finish, number))
 
-    def answer(self, peer: int, asked_id: int, answer: bytes) -> None:
-        self._links.send(peer, Answer(asked_id, answer if self._has_room(peer) else b""))
+        def on_answers(answers: Mapping[int, bytes]) -> None:
+            timer.cancel()
+            done(list(answers.values()))
+
+        self._open.add(number, reachable, on_answers)
+        for peer in reachable:
+            self._links.send(peer, Ask(number, question))
+
+    def answer(self, peer: int, number: int, answer: bytes) -> None:
+        self._links.send(peer, Answer(number, answer if self._has_room(peer) else b""))
+
+    def on_answer(self, peer: int, answer: Answer) -> None:
+        self._open.on_answer(answer.id, peer, answer.answer)
+
+    def on_peer_down(self, peer: int) -> None:
+        self._open.on_lost(peer)
 
     def _has_room(self, peer: int) -> bool:
         return self._links.backlog_bytes(peer) < ASK_BACKLOG_BYTES_MAX
-
-    def on_answer(self, peer: int, answer: Answer) -> None:
-        asked = self._asked.get(answer.id)
-        if asked is not None and peer in asked.waiting:
-            asked.waiting.discard(peer)
-            asked.answers.append(answer.answer)
-            if not asked.waiting:
-                self._finish(answer.id)
-
-    def on_peer_down(self, peer: int) -> None:
-        for asked_id, asked in list(self._asked.items()):
-            if peer in asked.waiting:
-                asked.waiting.discard(peer)
-                if not asked.waiting:
-                    self._finish(asked_id)
-
-    def _finish(self, asked_id: int) -> None:
-        asked = self._asked.pop(asked_id, None)
-        if asked is not None:
-            if asked.timer is not None:
-                asked.timer.cancel()
-            asked.done(asked.answers)

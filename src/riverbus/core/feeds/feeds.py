@@ -19,6 +19,7 @@ from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.consensus.intake import Intake, header_of
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, for_level, ticket_of
+from riverbus.core.delivery.questions import Answered, OpenQuestions, Questions
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.liveness import Liveness
 from riverbus.core.feeds.proxies import Parse, Proxies
@@ -26,7 +27,6 @@ from riverbus.core.feeds.ring import Item, Ring
 from riverbus.core.feeds.views import Views, change_of
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import ERASED
-from riverbus.core.sessions.gateways import Answered
 from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
 from riverbus.messages import BusError
 from riverbus.messages.feed import (
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
     from riverbus.core.consensus.replica import Replica
     from riverbus.core.consensus.reservations import Reservations
     from riverbus.core.consensus.shard import Shard
-    from riverbus.core.delivery.questions import Questions
     from riverbus.core.ports.interfaces import FeedLink, Links, ReplyEncoder
     from riverbus.core.ports.results import AppliedEntry
     from riverbus.core.pusher.service import PusherService
@@ -79,12 +78,6 @@ class HomeNode(Protocol):
     def peer_nodes(self) -> Sequence[int]: ...
 
 
-class _Question(msgspec.Struct):
-    waiting: set[Feed]
-    done: Answered
-    answers: dict[int, bytes] = {}  # by origin
-
-
 class Feeds:
     ring: Ring
 
@@ -104,7 +97,7 @@ class Feeds:
         self._items: list[Item] | None = None  # of the entry that is being applied
         self._shard = 0  # of that entry
         self._items_bytes = 0  # what its items hold beside the entry's bytes
-        self._questions: dict[int, _Question] = {}
+        self._questions = OpenQuestions()
         self.has_news = False  # gateways need a `Pulse`
         self.awake: dict[int, None] = {}
         self._ticks = 0
@@ -142,10 +135,7 @@ class Feeds:
         self.registry.gateways.on_ended(feed)
         if self.linked.get(feed.origin) is feed:
             del self.linked[feed.origin]
-        for number, question in list(self._questions.items()):
-            question.waiting.discard(feed)
-            if not question.waiting:
-                self._finish(number)
+        self._questions.on_lost(feed.origin)
 
     def submit(self, feed: Feed, submit: Submit) -> None:
         origin, seq = header_of(submit.batch)
@@ -216,21 +206,14 @@ class Feeds:
             done({})
             return
         number = next(self._numbers)
-        self._questions[number] = _Question(set(feeds), done)
+        self._questions.add(number, [feed.origin for feed in feeds], done)
         for feed in feeds:
             feed.frame.add(Ask(number, question))
-        self._backend.schedule(deadline, partial(self._finish, number))
+        self._backend.schedule(deadline, partial(self._questions.finish, number))
 
     def on_answer(self, feed: Feed, answer: Answer) -> None:
-        if (question := self._questions.get(answer.number)) is not None and feed in question.waiting:
-            question.answers[feed.origin] = msgspec.msgpack.decode(answer.value, type=bytes)
-            question.waiting.remove(feed)
-            if not question.waiting:
-                self._finish(answer.number)
-
-    def _finish(self, number: int) -> None:
-        if (question := self._questions.pop(number, None)) is not None:
-            question.done(question.answers)
+        if self._questions.awaits(answer.number, feed.origin):
+            self._questions.on_answer(answer.number, feed.origin, msgspec.msgpack.decode(answer.value, type=bytes))
 
     # --- what the node applies and delivers -------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 import msgspec
 
 from riverbus.core.delivery import cluster_query
+from riverbus.core.delivery.questions import Answered
 from riverbus.core.delivery.reports import NO_ANSWER, Inquiry, NodeReport, ask_gateways
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import Counters, LostHistory, Totals
@@ -34,7 +35,6 @@ REPORT_NOW = "report"  # asks a gateway for its figures: it sends `Reported`, an
 _REFRESH_S = 0.25  # INFO and /metrics wait this long for fresh reports, and then use the last ones
 _ENDED_KEPT = 256  # for `riverbus explain` and the doctor
 
-Answered = Callable[[Mapping[int, bytes]], None]  # takes the answers by origin
 Ask = Callable[[bytes, Collection[int], float, Answered], None]  # takes a question, origins and a deadline
 
 
