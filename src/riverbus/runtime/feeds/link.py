@@ -12,13 +12,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from struct import Struct
-from typing import cast
 
 from riverbus import limits
+from riverbus.runtime.peers.transport import FramedConnection
 
 _LENGTH = Struct(">I")
 NO_RECORDS = b"\x90"  # an empty array in msgpack
-_JOIN_BYTES_MAX = 64 * limits.KIB  # joining small pieces is cheaper than writing them as a vector
 
 
 def _nothing(*_: object) -> None:
@@ -66,16 +65,15 @@ class Frames:
             at = after
 
 
-class Link(asyncio.Protocol):
+class Link(FramedConnection):
     """Set the three callbacks before the event loop goes on, or before `take_over`."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.on_frame: Callable[[bytes], None] = _nothing
         self.on_lost: Callable[[str], None] = _nothing  # with the reason
         self.on_writable: Callable[[], None] = _nothing  # a backlog has drained
-        self.reason = ""  # why it has ended
         self.is_lost_by_peer = False  # it has ended without `close`
-        self._transport: asyncio.Transport | None = None
         self._frames = Frames()
 
     def take_over(self, transport: asyncio.Transport, received: bytes = b"") -> None:
@@ -88,16 +86,7 @@ class Link(asyncio.Protocol):
     # --- the core's side (FeedLink) -----------------------------------------------------------------------------------
 
     def send(self, frame: bytes) -> None:
-        transport = self._transport
-        if transport is None or transport.is_closing():
-            return
-        if len(frame) <= _JOIN_BYTES_MAX:
-            transport.write(framed(frame))
-        else:
-            transport.writelines((_LENGTH.pack(len(frame)), frame))
-
-    def backlog_bytes(self) -> int:
-        return 0 if self._transport is None else self._transport.get_write_buffer_size()
+        self.write((_LENGTH.pack(len(frame)), frame), _LENGTH.size + len(frame))
 
     def close(self, reason: str) -> None:
         """Idempotent. The last frames, which may give the reason, still arrive if the other end reads."""
@@ -112,11 +101,6 @@ class Link(asyncio.Protocol):
             asyncio.get_running_loop().call_later(limits.CLOSE_LINGER_S, transport.abort)  # TLS waits for an answer
 
     # --- the transport's side -----------------------------------------------------------------------------------------
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        if self.reason:
-            self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
         try:

@@ -9,21 +9,23 @@
 
 Either side may send REFUSED instead. A frame is a line: MAGIC and JSON, which a port of another kind rejects at once.
 Proofs are made as between nodes (peers/handshake.py). A later version may change all but REFUSED and HELLO's version.
+`Login` does no I/O. `Greeting` runs it on a new connection, until a `Link` takes the connection over.
 """
 
 from __future__ import annotations
 
-import hmac
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Annotated
+from typing import Annotated, cast
 
 import msgspec
 
+from riverbus import limits
 from riverbus.messages.feed import VERSION
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.peers.connection import TLS_RECORD
-from riverbus.runtime.peers.handshake import digest_of
+from riverbus.runtime.peers.handshake import Transcript
+from riverbus.runtime.peers.transport import TLS_RECORD, disable_nagle
 
 MAGIC = b"RIVERBUS-FEED "
 LINE_BYTES_MAX = 4096  # all that a stranger can make the other side hold
@@ -82,6 +84,10 @@ class LoginError(Exception):
     def __init__(self, reason: str, is_theirs: bool = False) -> None:
         super().__init__("".join(each if each.isprintable() else "?" for each in reason[:_REASON_LENGTH_MAX]))
         self.is_theirs = is_theirs
+
+
+class Unfinished(LoginError):
+    """The other side closed the connection silently: a health check, or an edge that has found another home."""
 
 
 def encode(frame: Frame) -> bytes:
@@ -159,8 +165,8 @@ class Login(ABC):
             raise LoginError(f"the {self.other} sent a bad frame: {error}") from None
         return frame
 
-    def _digest(self, secret: bytes, side: bytes) -> bytes:
-        return digest_of(secret, side, self._hellos["edge"], self._hellos["home"])
+    def _transcript(self) -> Transcript:
+        return Transcript(self._hellos["edge"], self._hellos["home"])
 
 
 class EdgeLogin(Login):
@@ -178,10 +184,10 @@ class EdgeLogin(Login):
 
     def _on_frame(self, frame: Frame) -> type[Frame] | None:
         if isinstance(frame, Hello):
-            self._send(encode(Proof(self._digest(self._secret, _EDGE))))
+            self._send(encode(Proof(self._transcript().proof(_EDGE, self._secret))))
             return Proof
         if isinstance(frame, Proof):
-            if not hmac.compare_digest(frame.digest, self._digest(self._secret, _HOME)):
+            if self._transcript().proven_secret(_HOME, frame.digest, [self._secret]) is None:
                 raise LoginError("the home does not know the edge's secret")
             return Welcome
         assert isinstance(frame, Welcome)
@@ -218,10 +224,9 @@ class HomeLogin(Login):
         return None
 
     def _on_proof(self, digest: bytes) -> None:
-        fitting = [secret for secret in self._secrets if hmac.compare_digest(digest, self._digest(secret, _EDGE))]
-        if not fitting:
+        if (secret := self._transcript().proven_secret(_EDGE, digest, self._secrets)) is None:
             raise LoginError("the edge's secret is not in the home's gateway.secret_file")
-        self.secret, theirs = fitting[0], self.theirs
+        self.secret, theirs = secret, self.theirs
         if theirs.cluster_id not in ("", self._cluster_id):
             raise LoginError(
                 f"the edge serves another cluster, {theirs.cluster_id}, and the home belongs to {self._cluster_id}: "
@@ -231,4 +236,60 @@ class HomeLogin(Login):
             raise LoginError("the edge sent a bad frame: its HELLO lacks its name or its ports")
         if reason := self._judge(theirs.client_ports):
             raise LoginError(reason)
-        self._send(encode(Proof(self._digest(self.secret, _HOME))) + encode(Welcome(self._cluster_id)))
+        self._send(encode(Proof(self._transcript().proof(_HOME, self.secret))) + encode(Welcome(self._cluster_id)))
+
+
+class Greeting(asyncio.Protocol):
+    """`on_end` is called once: without an error when the login is done, and the connection is then the owner's."""
+
+    def __init__(
+        self,
+        new_login: Callable[[Callable[[bytes], None]], Login],
+        on_end: Callable[[Greeting, LoginError | None], None],
+        on_made: Callable[[Greeting], None] = lambda _: None,
+    ) -> None:
+        self.address = "?"
+        self.transport: asyncio.Transport
+        self.login: Login
+        self._new_login = new_login
+        self._on_end = on_end
+        self._on_made = on_made
+        self._deadline: asyncio.TimerHandle | None = None  # while the login goes on
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        if isinstance(peer := transport.get_extra_info("peername"), tuple):
+            self.address = str(Address(*peer[:2]))
+        disable_nagle(transport)
+        late = f"no login within {limits.HANDSHAKE_DEADLINE_S:g} s"
+        self._deadline = asyncio.get_running_loop().call_later(limits.HANDSHAKE_DEADLINE_S, self.drop, late)
+        self.login = self._new_login(self.transport.write)
+        self._on_made(self)
+        self.login.start()
+
+    def data_received(self, data: bytes) -> None:
+        if self._deadline is None:
+            self.transport.abort()  # the other side has to wait for its turn, or was refused
+            return
+        try:
+            self.login.receive(data)
+        except LoginError as error:
+            self.transport.close()  # behind the refusal
+            asyncio.get_running_loop().call_later(limits.CLOSE_LINGER_S, self.transport.abort)
+            self._end(error.with_traceback(None))
+            return
+        if self.login.is_done:
+            self._end(None)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._end(Unfinished(f"the {self.login.other} has closed the connection" + (f": {error}" if error else "")))
+
+    def drop(self, reason: str) -> None:
+        self.transport.abort()
+        self._end(LoginError(reason))
+
+    def _end(self, error: LoginError | None) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+            self._deadline = None
+            self._on_end(self, error)

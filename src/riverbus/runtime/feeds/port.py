@@ -22,9 +22,8 @@ from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import cannot_listen
 from riverbus.runtime.descriptors import newcomers_max
 from riverbus.runtime.driver import Driver
-from riverbus.runtime.feeds.greeting import Greeting, Unfinished
 from riverbus.runtime.feeds.link import Link
-from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, HomeLogin, LoginError
+from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, Greeting, HomeLogin, LoginError, Unfinished
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.accounts import read_edge_secrets
 from riverbus.runtime.security.tls import WENT_AWAY, Certificates, Gate
@@ -139,9 +138,8 @@ class FeedPort:
                 self._say_refused(greeting.address, login.theirs.name, str(error))
             return
         assert login.theirs.client_ports is not None
-        if self._node.engine is None or self._danger(
-            login.theirs.client_ports
-        ):  # things may have changed since the proof
+        # The node or its configuration may have changed since the proof.
+        if self._node.engine is None or self._danger(login.theirs.client_ports):
             greeting.transport.abort()
             return
         edge = _Linked(login.theirs.name, greeting.address, login.secret, login.theirs.client_ports)

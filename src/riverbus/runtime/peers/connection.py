@@ -10,19 +10,13 @@ is dropped. `lost` is set exactly once.
 from __future__ import annotations
 
 import asyncio
-import re
-import socket
-from collections.abc import Sequence
-from contextlib import suppress
-from typing import Protocol, cast
+from typing import Protocol
 
-from riverbus.limits import HANDSHAKE_DEADLINE_S, KIB
+from riverbus.limits import HANDSHAKE_DEADLINE_S
 from riverbus.runtime.peers.handshake import Handshake, State
+from riverbus.runtime.peers.transport import TLS_RECORD, FramedConnection, disable_nagle
 from riverbus.wire.peers.frame_types import Frame, Role
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode_into
-
-TLS_RECORD = re.compile(rb"[\x15\x16]\x03[\x01-\x04]")  # the first bytes of TLS, which no frame has
-_JOIN_BYTES_MAX = 64 * KIB  # joining small pieces is cheaper than writing them as a vector
 
 
 def report_failure(loop: asyncio.AbstractEventLoop, task: asyncio.Task[None]) -> None:
@@ -41,56 +35,31 @@ class Owner(Protocol):
     def on_lost(self, connection: PeerConnection) -> None: ...
 
 
-class PeerConnection(asyncio.Protocol):
+class PeerConnection(FramedConnection):
     """`registry` contains every open connection, so that links.py can count and close them."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, handshake: Handshake, owner: Owner, registry: dict[PeerConnection, None]
     ) -> None:
+        super().__init__()
         self.handshake = handshake
         self.owner = owner
         self.address = "an unknown address"
-        self.reason = ""  # why it was lost
         self.bytes_in = 0
-        self.bytes_out = 0
         self.heard_at = loop.time()
         self.lost: asyncio.Future[None] = loop.create_future()
         self._loop = loop
         self._registry = registry
         self._decoder = FrameDecoder(HANDSHAKE)
-        self._transport: asyncio.Transport | None = None
         self._deadline: asyncio.TimerHandle | None = None
         self._is_paused = False
         self._writable: list[asyncio.Future[None]] = []
-
-    @property
-    def is_open(self) -> bool:
-        return self._transport is not None and not self.reason and not self._transport.is_closing()
-
-    @property
-    def unsent_bytes(self) -> int:
-        return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     # --- called by its owner ------------------------------------------------------------------------------------------
 
     def send(self, frame: Frame) -> None:
         parts: list[bytes] = []
         self.write(parts, encode_into(parts, frame))
-
-    def write(self, parts: Sequence[bytes], size: int) -> int:
-        """Write encoded frames, which have `size` bytes together, and return `unsent_bytes`.
-
-        A closing connection drops them.
-        """
-        transport = self._transport
-        if transport is None or self.reason or transport.is_closing():
-            return self.unsent_bytes
-        self.bytes_out += size
-        if size <= _JOIN_BYTES_MAX:
-            transport.write(b"".join(parts))
-        else:
-            transport.writelines(parts)
-        return transport.get_write_buffer_size()
 
     async def wait_writable(self) -> None:
         """Returns when the transport's buffer is low, or the connection is lost."""
@@ -107,12 +76,6 @@ class PeerConnection(asyncio.Protocol):
         if self.is_open and self._transport is not None:
             self._transport.resume_reading()
 
-    def drop(self, reason: str) -> None:
-        """End the connection now. Unsent data is lost. `on_lost` follows in a later turn."""
-        self.reason = self.reason or reason
-        if self._transport is not None:
-            self._transport.abort()
-
     def close(self, reason: str) -> None:
         """End the connection when all written data is sent, or after HANDSHAKE_DEADLINE_S."""
         self.reason = self.reason or reason
@@ -124,17 +87,12 @@ class PeerConnection(asyncio.Protocol):
     # --- called by the transport --------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
         self._registry[self] = None
-        peer = transport.get_extra_info("peername")
-        if isinstance(peer, tuple):
+        if isinstance(peer := transport.get_extra_info("peername"), tuple):
             self.address = f"{peer[0]}:{peer[1]}"
-        raw = transport.get_extra_info("socket")
-        if raw is not None and raw.family in (socket.AF_INET, socket.AF_INET6):
-            with suppress(OSError):  # macOS refuses options once the peer has reset the connection
-                raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        disable_nagle(transport)
+        super().connection_made(transport)
         if self.reason:
-            self._transport.abort()  # `drop` was called before the connection was made
             return
         self._deadline = self._loop.call_later(HANDSHAKE_DEADLINE_S, self._on_deadline)
         for frame in self.handshake.start():

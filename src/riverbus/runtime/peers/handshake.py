@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -48,6 +48,23 @@ class Verdict(NamedTuple):
     reason: str
     by_us: bool
     is_proven: bool
+
+
+class Transcript(NamedTuple):
+    """The two HELLOs of a connection, as they were sent. It makes and checks the proofs of nodes and of edges.
+
+    `side` names the protocol and who proves, so that no proof can be sent back.
+    """
+
+    dialers_hello: bytes
+    acceptors_hello: bytes
+
+    def proof(self, side: bytes, secret: bytes) -> bytes:
+        return hmac.digest(secret, side + self.dialers_hello + self.acceptors_hello, hashlib.sha256)
+
+    def proven_secret(self, side: bytes, proof: bytes, secrets: Iterable[bytes]) -> bytes | None:
+        """The first of the secrets that gives this proof."""
+        return next((secret for secret in secrets if hmac.compare_digest(proof, self.proof(side, secret))), None)
 
 
 Judge = Callable[[Hello], Refused | None]
@@ -115,10 +132,8 @@ class Handshake:
     def _on_proof(self, frame: Frame) -> list[Frame]:
         assert isinstance(frame, Proof)
         assert self.theirs is not None
-        for form in forms_of(self._secret):
-            if hmac.compare_digest(frame.digest, self._proof(by_dialer=not self.dials, form=form).digest):
-                break
-        else:
+        forms = [form or self._secret for form in forms_of(self._secret)]
+        if (form := self._transcript().proven_secret(_SIDES[not self.dials], frame.digest, forms)) is None:
             return self._refuse(Refused(Refusal.SECRET, "it has another cluster secret"))
         self.state = State.VERDICT
         if self.dials:
@@ -151,18 +166,16 @@ class Handshake:
         return [refused]
 
     def _proof(self, by_dialer: bool, form: bytes = b"") -> Proof:
+        return Proof(self._transcript().proof(_SIDES[by_dialer], form or self._secret))
+
+    def _transcript(self) -> Transcript:
         assert self.theirs is not None
         dialer, acceptor = (self.mine, self.theirs) if self.dials else (self.theirs, self.mine)
-        part = b"riverbus peer: dialer\n" if by_dialer else b"riverbus peer: acceptor\n"
-        return Proof(digest_of(form or self._secret, part, encode(dialer), encode(acceptor)))
-
-
-def digest_of(secret: bytes, side: bytes, dialers_hello: bytes, acceptors_hello: bytes) -> bytes:
-    """The content of a proof. `side` names the protocol and who proves, so that no proof can be sent back."""
-    return hmac.digest(secret, side + dialers_hello + acceptors_hello, hashlib.sha256)
+        return Transcript(encode(dialer), encode(acceptor))
 
 
 _DIALER, _ACCEPTOR = True, False
+_SIDES = {_DIALER: b"riverbus peer: dialer\n", _ACCEPTOR: b"riverbus peer: acceptor\n"}
 _TRANSITIONS: dict[tuple[State, bool, type[Frame]], Callable[[Handshake, Frame], list[Frame]]] = {
     (State.HELLO, _DIALER, Hello): Handshake._on_hello,
     (State.HELLO, _ACCEPTOR, Hello): Handshake._on_hello,

@@ -72,7 +72,7 @@ class Link:
     @property
     def backlog_bytes(self) -> int:
         if self.unsent_bytes:
-            self.unsent_bytes = self.connection.unsent_bytes
+            self.unsent_bytes = self.connection.backlog_bytes()
         return self.outbox_bytes + self.unsent_bytes
 
     def flush(self) -> None:

@@ -473,7 +473,7 @@ class PeerLinks:
                 self._leave(link, f"silent for {limits.PEER_SILENCE_S:g} s")
             else:
                 link.connection.send(Ping(time.monotonic_ns() // 1000))
-                link.unsent_bytes = link.connection.unsent_bytes
+                link.unsent_bytes = link.connection.backlog_bytes()
 
     def falling_silent(self) -> list[int]:
         """The peers whose links were made and fell silent again and again in the last minute."""

@@ -326,12 +326,12 @@ class Bulk:
     async def _wait_taken(self, connection: PeerConnection) -> None:
         """Wait until the socket has taken the written data. Raises BulkError if it takes nothing for too long."""
         while True:
-            unsent = connection.unsent_bytes
+            unsent = connection.backlog_bytes()
             try:
                 async with asyncio.timeout(limits.SNAPSHOT_FETCH_STALL_S):
                     await connection.wait_writable()
             except TimeoutError:
-                if connection.unsent_bytes < unsent:
+                if connection.backlog_bytes() < unsent:
                     continue
                 raise BulkError("the other end reads nothing") from None
             if not connection.is_open:
