@@ -184,7 +184,7 @@ async def read_a_channel(tab: Tab, bus: riverbus.Bus) -> None:
     await search(tab, "$.live = true", 1)
     await tab.run(PEERS_LATE)
     await tab.run(click("live", ".messages"))
-    await tab.until(shows("subscriber", ".life"))
+    await tab.until(shows("subscriber", ".timeline"))
     await keep(tab, "message")
     await tab.run("location.hash = '#/channel?channel=orders.eu'")
     await tab.until(shows(HOSTILE, ".messages"))

@@ -233,7 +233,7 @@ def test_how_many_more_may_fail_is_said() -> None:
 def test_salvage_is_named_only_where_too_few_nodes_answer_and_never_without_a_warning() -> None:
     """A node that is cut off sees the same as one whose neighbours have burnt down."""
     [alone] = examine(apart("23", "13", "12", silent="23"))
-    assert "a cut network look the same from here" in alone.cure
+    assert "a cut network seem the same from here" in alone.cure
     assert alone.cure.endswith("Only if you know that their disks are lost for ever: riverbus salvage")
     for facts in (apart("23", "1", "1"), apart("23", "13", "12", silent="3"), apart("23", "13", "12")):
         assert examine(facts)

@@ -27,14 +27,14 @@ def test_each_second_has_its_messages_and_how_long_they_took() -> None:
     poll(pulse, node, {"syncs": 5, "sync_ns_total": 10_000_000})
     node.advance(1)
     poll(pulse, node, {"syncs": 5, "sync_ns_total": 10_000_000})
-    told = pulse.tell({})
+    told = pulse.report({})
     assert told == [
         Second(node.wall_ms() - 1000, 2.0, 2.0, 0.0, 500.0, 1.5),
         Second(node.wall_ms(), 0.0, 0.0, 0.0, None, None),
     ]
-    assert pulse.tell({"seconds": "1"}) == told[1:]
+    assert pulse.report({"seconds": "1"}) == told[1:]
     with pytest.raises(ValueError, match="seconds is a number"):
-        pulse.tell({"seconds": "x"})
+        pulse.report({"seconds": "x"})
 
 
 def test_the_time_until_an_error_is_not_the_time_of_a_publish() -> None:
@@ -44,4 +44,4 @@ def test_the_time_until_an_error_is_not_the_time_of_a_publish() -> None:
         node.connect().do(publish(b"c", b"1"))
         node.advance(1)
         poll(pulse, node, {})
-    assert [second.publish_ms for second in pulse.tell({})] == [None, 0.0]
+    assert [second.publish_ms for second in pulse.report({})] == [None, 0.0]

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from riverbus.console import pages
+from riverbus.console import static_files
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.operating import BODY_BYTES_MAX
 from riverbus.runtime.asgi import asgi_server
@@ -40,7 +40,7 @@ class ConsoleServer:
         self._places = places
         self._last = ""  # the node that answered last: it is asked first
         routes = [
-            *pages.routes(),
+            *static_files.routes(),
             Route("/api/rights", self._rights),
             *more,
             Route("/api/{path:path}", self._pass_on, methods=["GET", "POST"]),

@@ -283,7 +283,12 @@ def _node(machine: Machine) -> Iterator[Text | str]:
     yield Text(f"{now.processors:.0%}", "bold yellow" if now.loop >= _FULL else "")
     yield Text(f"{now.lag_ms:.0f} ms", "bold yellow" if now.lag_ms >= _SLOW_LAG_MS else "")
     yield Text(f"{now.flush_ms:.1f} ms", "bold yellow" if now.flush_ms >= _SLOW_FLUSH_MS else "")
-    yield from (short(now.published), short(now.delivered), str(machine.clients + machine.pages), str(machine.leads))
+    yield from (
+        short(now.published),
+        short(now.delivered),
+        str(machine.clients + machine.web_clients),
+        str(machine.leads),
+    )
     yield span(machine.up_s)
 
 

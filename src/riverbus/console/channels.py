@@ -1,6 +1,6 @@
-"""What the nodes tell of channels: the topics `channels` (a search), `channel` (one of them) and `history`.
+"""The reports about channels: `channels` searches for them, and `channel` describes one.
 
-Names are text as in core/delivery/reports.py. What clients said is only data here: whoever shows it has to take care.
+Names are text as in core/delivery/reports.py. They come from clients, so whoever shows them must escape them.
 """
 
 from __future__ import annotations

@@ -98,7 +98,7 @@ TROUBLES = (
         signs.no_majority,
         "node {missing} can't be reached from node {asked}, and without them there is no majority",
         "writes fail on node {asked}; if the others reach each other, they go on",
-        "{admit}look at their machines, because dead nodes and a cut network look the same from here: start what is "
+        "{admit}check their machines, because dead nodes and a cut network seem the same from here: start what is "
         "down, and let all nodes reach each other's peer ports{last}",
         severity="broken",
     ),
@@ -107,8 +107,8 @@ TROUBLES = (
         signs.cut_off,
         "node {node} runs, but is cut off from the majority: it has no link to node {others}",
         "the others go on; node {node} takes no writes",
-        "{admit}let it and the others reach each other's peer ports in both directions: look at the network, at "
-        "firewalls, and at the address that it gives the others (peer.advertise)",
+        "{admit}let it and the others reach each other's peer ports in both directions: check the network, "
+        "firewalls, and the address that it gives the others (peer.advertise)",
         severity="broken",
     ),
     Trouble(
@@ -158,7 +158,7 @@ TROUBLES = (
         signs.each(signs.flush_stalled),
         "the disk of node {node} has not finished a flush for {time}",
         "publishes wait for the disks of the other nodes; if those are no majority, publishes fail",
-        "look at the disk (dmesg, iostat -x 1); until it is well: riverbus drain {number}",
+        "check the disk (dmesg, iostat -x 1); until it is well: riverbus drain {number}",
         severity="broken",
     ),
     Trouble(
@@ -174,7 +174,7 @@ TROUBLES = (
         signs.each(signs.history_damaged),
         "the history of node {node} is damaged: {damage}",
         "commands that need that part fail at this node",
-        "look at the disk (dmesg), and keep a copy of the data directory. The node repairs itself from the others. If "
+        "check the disk (dmesg), and keep a copy of the data directory. The node repairs itself from the others. If "
         "that fails, and only while all other nodes run and are undamaged: riverbus member replace {number}. Without "
         "other nodes: put the file back, or see docs/operate/backup.md",
         severity="broken",
@@ -244,7 +244,7 @@ TROUBLES = (
         signs.gateways_behind,
         "{gateway} of node {node} is {time} behind",
         "its clients ({clients}) get their messages that late, and lose those that leave the history meanwhile",
-        "look at its processor time, and for an edge at its network; if it is busy, add workers or edges",
+        "check its processor time, and for an edge its network; if it is busy, add workers or edges",
     ),
     Trouble(
         "gateway_files",
@@ -257,14 +257,14 @@ TROUBLES = (
         "late_subscriber",
         signs.late_subscribers,
         "the subscriber {who} on node {node} is {late} behind in {channel}",
-        "{loses}, and is told of the gap",
+        "{loses}, and is notified of the gap",
         "make it faster, or raise the limits of the channel's present rule (BUS.RULE LIST), and keep its other fields",
     ),
     Trouble(
         "short_history",
         signs.gaps,
         "subscribers of {channel} came too late for its history ({times} in the last hour, the last one {client})",
-        "they missed messages, and were told of the gap",
+        "they missed messages, and were notified of the gap",
         "{cure}",
     ),
     Trouble(
@@ -321,7 +321,7 @@ TROUBLES = (
         signs.behind,
         "node {node} is {time} behind its leader",
         "its subscribers get their messages that late, and it can't take over from a node that fails",
-        "look at its processor time, disk and network in `riverbus top`",
+        "check its processor time, disk and network in `riverbus top`",
     ),
     Trouble(
         "group_unread",
@@ -340,7 +340,7 @@ TROUBLES = (
     Trouble(
         "loop_held",
         signs.each(signs.loop_held),
-        "something held the event loop of node {node} {times} times in ten minutes, up to {ms} ms, in {place}",
+        "something held the event loop of node {node} {times} times in ten minutes, up to {ms} ms, in {location}",
         "all clients of the node wait meanwhile",
         "its log has the whole stack (`the event loop was held`): report it, with what clients did then",
     ),

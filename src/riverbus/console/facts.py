@@ -1,7 +1,7 @@
-"""What whoever looks after a cluster is told of it: the facts that `riverbus doctor` judges and `riverbus top` shows.
+"""The facts about a cluster that `riverbus doctor` judges and `riverbus top` shows.
 
-Each node tells its own part, by topics (core/delivery/reports.py). Topics that are not here stand beside what they
-tell: `clients`, `busiest` and `gaps` in core/sessions/clients.py, `groups` in core/local/groups.py.
+Each node supplies its own part, as reports (core/delivery/reports.py). The other reports are defined beside their
+subjects: `clients`, `busiest` and `gaps` in core/sessions/clients.py, `groups` in core/local/groups.py.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ class Held(msgspec.Struct, frozen=True):
 
     ago_s: float
     ms: int
-    place: str
+    location: str = msgspec.field(name="place")  # the innermost line of Python that ran
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """The topic `machine`: a node's process, and the machine under it."""
+    """The report `machine`: a node's process, and the machine under it."""
 
     node: str
     release: str = ""
@@ -71,7 +71,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     behind_s: dict[str, float] = {}  # by follower: for how long it has lacked something that this node's shards have
     is_to_lead: bool = True  # it has a vote and is not drained
     clients: int = 0
-    pages: int = 0  # of browsers
+    web_clients: int = msgspec.field(default=0, name="pages")
     dropped: dict[str, int] = {}  # by reason, since the start: messages and connections that were given up
     leads: int = 0  # shards
     leads_least: int = 0  # ... in the last minute

@@ -1,4 +1,4 @@
-"""One consumer group in the console: the topic `group`, and claims. core/local/groups.py lists all groups."""
+"""One consumer group in the console: the report `group`, and claims. core/local/groups.py lists all groups."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def describe(registry: Registry, given: Given) -> Task[object]:
     )
     if isinstance(consumers, ErrorReply):
         raise ValueError(consumers.text.partition(" ")[2])
-    noun = XPending(name, group, ID_MIN, ID_MAX, PENDING_SHOWN_MAX)
-    pending: Any = yield from machine_of(registry, name).query_in_steps(noun, backend.time_ms(shard))
+    command = XPending(name, group, ID_MIN, ID_MAX, PENDING_SHOWN_MAX)
+    pending: Any = yield from machine_of(registry, name).query_in_steps(command, backend.time_ms(shard))
     return {
         "consumers": [worded(consumer) for consumer in consumers],
         "pending": [

@@ -1,4 +1,4 @@
-"""A page of a channel's history, the newest message first: the topic `history`. A text may be searched in it.
+"""A page of a channel's history, the newest message first: the report `history`. A text may be searched in it.
 
 The node that is asked answers from its own replica, which may be some milliseconds behind the others.
 """
@@ -42,7 +42,7 @@ def read(registry: Registry, given: Given) -> Task[object]:
     """`channel`; `before` and `after`: ids, neither of them included; `text`: only messages that have it; `limit`.
 
     `next`: there may be more `before` this id. `slots`: also how many messages came when, in so many equal times.
-    A text without capitals finds capitals, too. A text such as `$.order.id = 7` names a place in JSON, or a field of
+    A text without capitals finds capitals, too. A text such as `$.order.id = 7` names a path in JSON, or a field of
     XADD, and the value that it must have. Without `=` any value will do.
     """
     name, text = name_of_text(given.get("channel", "")), given.get("text", "")
@@ -53,12 +53,12 @@ def read(registry: Registry, given: Given) -> Task[object]:
     first = id_of(given["after"]).next() if "after" in given else ID_MIN
     found: list[Message] = []
     slots, most = number_of(given, "slots", 0, _SLOTS_MAX), HISTORY_EXAMINED_MAX if text else limit + 1
-    view, looked = (yield from fetching(volume, partial(_frozen_view, registry, name))), 0
+    view, examined = (yield from fetching(volume, partial(_frozen_view, registry, name))), 0
     for page in () if view is None else view.pages(volume, first, last, most, reverse=True):
         if isinstance(page, int):
             yield page
         elif page:
-            looked, last = looked + len(page), page[-1].id
+            examined, last = examined + len(page), page[-1].id
             found += filter(is_wanted, page)
             if len(found) > limit:  # one too many: so there are more
                 break
@@ -66,12 +66,12 @@ def read(registry: Registry, given: Given) -> Task[object]:
     if len(found) > limit:
         following: MessageId | None = found[limit - 1].id if limit else None
     else:
-        following = last if looked == most else None
+        following = last if examined == most else None
     return {
         "channel": text_of(name),
         "messages": [_shown(each, TEXT_WHOLE_BYTES if limit == 1 else TEXT_SHOWN_BYTES) for each in found[:limit]],
         "next": None if following is None else str(following),
-        "looked_at": looked,
+        "looked_at": examined,
         "added": 0 if view is None else view.channel.added,
         "times": (yield from _times(registry, view, slots)) if slots and view is not None else None,
     }
@@ -102,7 +102,7 @@ def _matcher(text: str) -> Callable[[Message], bool]:
 
 
 def _has_at(message: Message, steps: list[str], value: str | None) -> bool:
-    """JSON in a text is entered, too: events for pages have their data so, and so do many fields of XADD."""
+    """JSON in a text is entered, too: events for web clients have their data so, and so do many fields of XADD."""
     found: Any = message.body
     if message.kind == Kind.XADD:
         parts = [part.decode(errors="replace") for part in decode_fields(message.body)]

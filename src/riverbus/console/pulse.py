@@ -1,4 +1,4 @@
-"""What a node did in each of the last seconds, so that a chart begins with the past: the topic `pulse`."""
+"""What a node did in each of the last seconds, so that a chart begins with the past: the report `pulse`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Pulse:
             self._seconds.append(between(self._before[1], status, passed, wall_ms))
         self._before = now, status
 
-    def tell(self, given: Given) -> list[Second]:
+    def report(self, given: Given) -> list[Second]:
         """A list of `Second`, the oldest first. `seconds`: only the newest so many."""
         count = number_of(given, "seconds", PULSE_SECONDS, PULSE_SECONDS)
         return list(self._seconds)[max(0, len(self._seconds) - count) :]

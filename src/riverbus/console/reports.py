@@ -1,4 +1,4 @@
-"""What the console asks the nodes, beside what others ask, too."""
+"""Registers the reports that only the console asks for."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from riverbus.core.sessions.registry import Registry
 
 
 def add_reports(registry: Registry) -> None:
-    """Each function's docstring says what may be asked, and what is told."""
-    tells = {
+    """Each function's docstring says what may be asked, and what the answer has."""
+    reports = {
         "channels": channels.find,
         "channel": channels.describe,
         "history": history.read,
         "group": groups.describe,
     }
-    for report_name, tell in tells.items():
-        registry.reports.add(report_name, partial(tell, registry))
+    for report_name, report in reports.items():
+        registry.reports.add(report_name, partial(report, registry))

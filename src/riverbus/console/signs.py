@@ -23,13 +23,13 @@ MEMORY_NEARLY = 0.9
 CERTIFICATE_S = 30 * 24 * 3600.0
 BEHIND_S = 10.0
 LEAVES_WINDOW_S = 60.0
-GAP_S = 3600.0  # a gap is told of for so long
+GAP_S = 3600.0  # a gap is reported for so long
 UNREAD_S, PENDING_S = 600.0, 1800.0
 STOLEN, CROWDED_IDLE, CROWDED_LAG_MS = 0.1, 0.02, 100.0
 HELD_MS, HELD_TIMES = 250, 10  # in ten minutes: one so long, or so many
 CHANNEL_SHARE, LOOP_FULL = 0.5, 0.85
 GATEWAY_BEHIND_S, WORKER_ENDS = 3.0, 3  # the second in ten minutes
-EDGE_BACK_S = 600.0  # an edge that was lost and runs again is told of for so long
+EDGE_BACK_S = 600.0  # an edge that was lost and runs again is reported for so long
 MINUTE_S = 55.0  # rates of a shorter time say nothing
 
 Fields = Mapping[str, object]
@@ -192,7 +192,7 @@ def clocks(facts: Facts) -> Iterator[Fields]:
 
 def configurations(facts: Facts) -> Iterator[Fields]:
     """Of two nodes that differ, each names the other. The odd one is named by most."""
-    named = {subject: told for subject, told in _warnings(facts).items() if subject.startswith(CONFIGURATION)}
+    named = {subject: found for subject, found in _warnings(facts).items() if subject.startswith(CONFIGURATION)}
     most = max((len(nodes) for _, nodes in named.values()), default=0)
     odd = [(text, nodes) for text, nodes in named.values() if len(nodes) == most]
     for text, nodes in odd[:1] if most == 1 else odd:
@@ -292,7 +292,7 @@ def loop_held(machine: Machine) -> Fields | None:
     if not machine.held or (len(machine.held) < HELD_TIMES and max(held.ms for held in machine.held) < HELD_MS):
         return None
     worst = max(machine.held, key=lambda held: held.ms)
-    return {"times": len(machine.held), "ms": worst.ms, "place": worst.place}
+    return {"times": len(machine.held), "ms": worst.ms, "location": worst.location}
 
 
 def stolen(machine: Machine) -> Fields | None:
@@ -413,7 +413,7 @@ def pending(facts: Facts) -> Iterator[Fields]:
 def busy_channel(facts: Facts) -> Iterator[Fields]:
     """It matters when a node has no time left, as one node has to order all messages of a channel."""
     full = [machine for machine in facts.machines.values() if machine.minute.loop >= LOOP_FULL]
-    busiest = max(facts.busiest.values(), key=lambda told: told.messages, default=None)
+    busiest = max(facts.busiest.values(), key=lambda report: report.messages, default=None)
     if not full or busiest is None or not busiest.channels:
         return
     first = busiest.channels[0]

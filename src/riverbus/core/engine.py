@@ -151,7 +151,7 @@ class Engine:
             self.members, self.shards[MEMBERSHIP_SHARD], self.maintenance.agreement, self.change_members
         )
         self._journal.open(settings.journal_bytes, {shard: log.last_index(shard) for shard in range(settings.shards)})
-        self.registry.reports.add("explain", Explain(self.registry, self.shards, self.clocks, log).tell)
+        self.registry.reports.add("explain", Explain(self.registry, self.shards, self.clocks, log).report)
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
         self._cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
 

@@ -534,7 +534,7 @@ class Node(Driver):
         registry = engine.registry
         registry.reports.add("status", lambda _: self.status())
         registry.reports.add("members", lambda _: self._seen())
-        registry.reports.add("pulse", self._pulse.tell)
+        registry.reports.add("pulse", self._pulse.report)
         registry.reports.add(
             "replicas", lambda _: replicas_of(engine, 0 if links.bulk is None else links.bulk.bytes_in)
         )
@@ -543,7 +543,7 @@ class Node(Driver):
         for step, tell in (("begin", tracing.begin), ("part", tracing.part), ("end", tracing.end)):
             registry.reports.add(f"trace {step}", tell)
         registry.reports.add(
-            "machine", lambda _: self._machine.tell(self._engine_status(engine), engine, self.config, links)
+            "machine", lambda _: self._machine.report(self._engine_status(engine), engine, self.config, links)
         )
         add_reports(registry)
 

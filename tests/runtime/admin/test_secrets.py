@@ -198,5 +198,5 @@ async def test_the_page_runs_nothing_but_its_own_files(tmp_path: Path) -> None:
             assert not re.search(
                 r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|https?://(?!www\.w3\.org)", answer.text
             )
-        for other in ("..%2fpages.py", "nosuch.js", "__init__.py"):
+        for other in ("..%2fstatic_files.py", "nosuch.js", "__init__.py"):
             assert (await client.get(f"/console/{other}")).status_code == 404

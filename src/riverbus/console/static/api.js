@@ -1,6 +1,6 @@
 // Asks the node. docs/reference/admin-api.md has the paths.
 //
-// The token stays in this tab. It is sent as a header and never as a cookie, so no other page can use it.
+// The token stays in this tab. It is sent as a header and never as a cookie, so no other site can use it.
 
 let token = sessionStorage.getItem('riverbus-token')
 
@@ -33,7 +33,7 @@ export class Refused extends Error {
 
 export const ask = (path, given = {}, signal = null) => send('GET', `${path}?${new URLSearchParams(given)}`, undefined, signal)
 
-export const tell = (path, given, signal = null) => send('POST', path, JSON.stringify(given), signal)
+export const post = (path, given, signal = null) => send('POST', path, JSON.stringify(given), signal)
 
 async function send(method, path, body, signal) {
   const late = AbortSignal.timeout(8000)

@@ -1,6 +1,6 @@
 // The console: its frame, its addresses, and what all views share.
 //
-// A view is a function that gets a `page` and draws into it. It lives until another one is opened.
+// A view is a function that gets a `page` and draws into it. It runs until another one is opened.
 
 import { ask, hasToken, takeToken, useToken } from './api.js'
 import { channel } from './channel.js'
@@ -66,9 +66,9 @@ document.addEventListener('keydown', (event) => {
 
 /** Up and down, from the search field into the list and through it. */
 function moveAmongRows(event) {
-  const places = [$('search'), ...document.querySelectorAll('a.row')].filter(Boolean)
-  const at = places.indexOf(document.activeElement)
-  const next = places[at + { ArrowDown: 1, ArrowUp: -1 }[event.key]]
+  const stops = [$('search'), ...document.querySelectorAll('a.row')].filter(Boolean)
+  const at = stops.indexOf(document.activeElement)
+  const next = stops[at + { ArrowDown: 1, ArrowUp: -1 }[event.key]]
   if (at < 0 || !next) return
   event.preventDefault()
   next.focus()
@@ -121,7 +121,7 @@ function open() {
     page.draw(locked(rights.may_read))
     return
   }
-  page.every(1000, () => pulse.look(page.signal))
+  page.every(1000, () => pulse.poll(page.signal))
   VIEWS[view](page)
 }
 

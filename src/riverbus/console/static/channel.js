@@ -1,6 +1,6 @@
 // One channel: its history, whoever listens to it, and the rule that it follows. A message can be published by hand.
 
-import { ask, tell } from './api.js'
+import { ask, post } from './api.js'
 import { bars } from './charts.js'
 import { h } from './dom.js'
 import { after, bytes, count, duration, many, rate, time, timeOf } from './figures.js'
@@ -68,7 +68,7 @@ export function channel(page) {
   async function publish(event) {
     event.preventDefault()
     const { text } = event.target.elements
-    const done = await page.attempt(() => tell('api/publish', { channel: name, text: text.value }, page.signal))
+    const done = await page.attempt(() => post('api/publish', { channel: name, text: text.value }, page.signal))
     if (!done) return
     say(done.id === '0-0' ? 'Published. Such messages are not kept, and have no ids.' : `Published. Its id is ${done.id}.`)
     text.value = ''
@@ -77,12 +77,12 @@ export function channel(page) {
   }
 
   function draw() {
-    const told = Object.values(view.nodes)
-    const one = told.reduce((best, node) => (node.added >= (best?.added ?? 0) ? node : best), null)
+    const reports = Object.values(view.nodes)
+    const one = reports.reduce((best, node) => (node.added >= (best?.added ?? 0) ? node : best), null)
     page.draw(
       h('p', { class: 'path' }, h('a', { href: link('channels') }, 'Channels')),
       h('h1', { class: 'name' }, name),
-      one && h('p', { class: 'soft' }, facts(one, told)),
+      one && h('p', { class: 'soft' }, facts(one, reports)),
       h('div', { class: 'sides' },
         h('section', { class: 'history' },
           h('div', { class: 'head' }, h('h2', {}, 'History'),
@@ -93,8 +93,8 @@ export function channel(page) {
           view.times && scrubber(view.times, jump),
           view.skipped > 0 && h('p', { class: 'soft' }, `Too many to read: ${count(view.skipped)} more came meanwhile.`),
           h('div', { class: 'rows messages' }, view.messages.map((message) => line(name, message))),
-          !view.messages.length && h('p', { class: 'soft' }, view.isSearching ? 'Looking …' : view.text ? view.next ? 'None of the messages that were searched fits.' : 'No message fits.' : view.isLive ? 'It keeps no messages.' : 'There is none before.'),
-          view.next && h('button', { type: 'button', class: 'plain', onclick: () => page.attempt(() => read(view.next, true)) }, view.text ? 'Look further back' : 'Older messages')),
+          !view.messages.length && h('p', { class: 'soft' }, view.isSearching ? 'Searching …' : view.text ? view.next ? 'None of the messages that were searched fits.' : 'No message fits.' : view.isLive ? 'It keeps no messages.' : 'There is none before.'),
+          view.next && h('button', { type: 'button', class: 'plain', onclick: () => page.attempt(() => read(view.next, true)) }, view.text ? 'Search further back' : 'Older messages')),
         h('aside', {},
           h('form', { class: 'publish', onsubmit: publish },
             h('label', {}, h('h2', {}, 'Publish'), h('textarea', { name: 'text', rows: 3, required: true, placeholder: 'A message', spellcheck: 'false',
@@ -116,11 +116,11 @@ export function channel(page) {
   })
 }
 
-function facts(one, told) {
-  const listening = told.reduce((sum, node) => sum + node.listeners, 0)
+function facts(one, reports) {
+  const listening = reports.reduce((sum, node) => sum + node.listeners, 0)
   return [
     one.messages ? `It keeps ${many(one.messages, 'message')} of ${bytes(one.bytes)}, and gets ${rate(one.rate)} a second. ` : 'It keeps no messages now. ',
-    listening ? `${many(listening, 'subscription')} on ${many(told.filter((node) => node.listeners).length, 'node')}.` : 'Nobody is subscribed.',
+    listening ? `${many(listening, 'subscription')} on ${many(reports.filter((node) => node.listeners).length, 'node')}.` : 'Nobody is subscribed.',
   ]
 }
 
@@ -152,7 +152,7 @@ function line(channelName, message) {
 }
 
 function listeners(nodes) {
-  const found = Object.entries(nodes).flatMap(([node, told]) => told.subscribers.map((each) => ({ ...each, node })))
+  const found = Object.entries(nodes).flatMap(([node, report]) => report.subscribers.map((each) => ({ ...each, node })))
   return found.length > 0 && [h('h2', {}, 'Subscribers'), h('ul', { class: 'plainly' }, found.slice(0, 50).map((each) =>
     h('li', { key: `${each.node} ${each.id} ${each.pattern}` },
       h('a', { href: link('clients', { match: each.address }) }, each.name || each.address),

@@ -1,4 +1,4 @@
-// Finds channels. The node looks through all of them, so it is asked only when somebody has stopped typing.
+// Finds channels. The node searches all of them, so it is asked only when somebody has stopped typing.
 
 import { ask } from './api.js'
 import { h } from './dom.js'
@@ -13,7 +13,7 @@ export function channels(page) {
   let found = null
   let typing
 
-  const look = async () => {
+  const poll = async () => {
     const asked = { match, order, limit: 100 }
     const answer = await ask('api/channels', asked, page.signal)
     if (asked.match === match && asked.order === order) found = answer
@@ -22,7 +22,7 @@ export function channels(page) {
   const change = (wait) => {
     page.remember({ match, order })
     clearTimeout(typing)
-    typing = setTimeout(() => page.attempt(look), wait)
+    typing = setTimeout(() => page.attempt(poll), wait)
   }
 
   function draw() {
@@ -46,7 +46,7 @@ export function channels(page) {
 
   draw()
   document.getElementById('search').focus({ preventScroll: true })
-  page.every(3000, () => found?.reads_disk || look(), 150) // a search of the disk is not repeated unasked
+  page.every(3000, () => found?.reads_disk || poll(), 150) // a search of the disk is not repeated unasked
 }
 
 function summary({ count: all, channels: shown }, match) {

@@ -7,7 +7,7 @@ import { count, duration, rate } from './figures.js'
 const TONES = 8
 export const tone = (node) => `n${(nodes.get(node)?.at ?? 0) % TONES}`
 
-const LATE_S = 1.5 // the charts' right end is so long ago: by then all nodes have told
+const LATE_S = 1.5 // the charts' right end is so long ago: by then all nodes have reported
 
 /** The charts show so many seconds: two minutes, or less of a cluster that has just started. */
 export function shown() {

@@ -1,6 +1,6 @@
 // Who is connected to which node, what each is subscribed to, and how far behind it is.
 
-import { ask, tell } from './api.js'
+import { ask, post } from './api.js'
 import { tone } from './charts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, rate } from './figures.js'
@@ -13,27 +13,27 @@ export function clients(page) {
   let found = null
   let typing
 
-  async function look() {
+  async function poll() {
     const asked = { ...(match && { match }), ...(sort === 'late' ? { late: 1 } : { sort }), limit: 100 }
     const { nodes, silent } = await ask('api/clients', asked, page.signal)
-    const all = Object.entries(nodes).flatMap(([node, told]) => told.clients.map((client) => ({ ...client, node })))
+    const all = Object.entries(nodes).flatMap(([node, report]) => report.clients.map((client) => ({ ...client, node })))
     const weight = sort === 'late' ? (client) => -(client.late?.left_s ?? Infinity) : (client) => client[sort]
-    found = { silent, clients: all.sort((a, b) => weight(b) - weight(a)), count: Object.values(nodes).reduce((sum, told) => sum + told.count, 0) }
+    found = { silent, clients: all.sort((a, b) => weight(b) - weight(a)), count: Object.values(nodes).reduce((sum, report) => sum + report.count, 0) }
     draw()
   }
   function change(wait) {
     page.remember({ ...(match && { match }), sort })
     clearTimeout(typing)
-    typing = setTimeout(() => page.attempt(look), wait)
+    typing = setTimeout(() => page.attempt(poll), wait)
   }
 
   async function disconnect(client) {
     const who = client.name || client.address
     if (!confirm(`Disconnect ${who}? Most clients come back at once.`)) return
-    const done = await page.attempt(() => tell('api/disconnect', { node: client.node, id: client.id }, page.signal))
+    const done = await page.attempt(() => post('api/disconnect', { node: client.node, id: client.id }, page.signal))
     if (done?.silent[client.node]) say(`Node ${client.node} has not answered: ${who} may still be connected.`)
     else if (done) say(Object.values(done.nodes).includes(true) ? `${who} is disconnected.` : `${who} had gone already.`)
-    await page.attempt(look)
+    await page.attempt(poll)
   }
 
   function draw() {
@@ -50,7 +50,7 @@ export function clients(page) {
   }
 
   draw()
-  page.every(2000, look)
+  page.every(2000, poll)
 }
 
 function summary({ clients: shown, count: all }, match, sort) {

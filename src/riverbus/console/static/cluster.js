@@ -1,6 +1,6 @@
 // The cluster: how it is, what flows through it, and who leads what. In `riverbus dev` nodes can be taken away here.
 
-import { ask, tell } from './api.js'
+import { ask, post } from './api.js'
 import { River, shown, spark, tone } from './charts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, rate } from './figures.js'
@@ -17,7 +17,7 @@ export function cluster(page) {
   const isDev = page.rights.is_dev && page.rights.may_operate
 
   const change = (what, node) => page.attempt(async () => {
-    seen.dev = await tell(`api/dev/${what}`, { node })
+    seen.dev = await post(`api/dev/${what}`, { node })
     draw()
   })
 
@@ -58,7 +58,7 @@ function takesMessages(status) {
 /** One sentence that says how the cluster is. */
 function headline({ status, dev }) {
   const all = [...nodes.values()]
-  if (!all.length) return 'Looking for the nodes …'
+  if (!all.length) return 'Waiting for the nodes …'
   if (isBlind()) return 'No answer. The state of the cluster is not known.'
   const away = all.filter((node) => node.isSilent).map((node) => node.name)
   const isPaused = away.length === 1 && dev?.nodes[away[0]]?.state === 'paused'
@@ -90,16 +90,16 @@ const choice = (river, draw) => h('span', { class: 'choice', role: 'group', 'ari
   h('button', { type: 'button', 'aria-pressed': String(river.figure === name), onclick: () => { river.chosen = name; river.draw(); draw() } }, name)))
 
 function row(node, { status, dev }, change) {
-  const told = node.isSilent ? null : status.nodes[node.name]
+  const report = node.isSilent ? null : status.nodes[node.name]
   const process = dev?.nodes[node.name]
-  const state = process && process.state !== 'running' ? process.state : isBlind() ? 'not known' : node.isSilent ? 'away' : told && !told.ready ? 'not ready' : ''
+  const state = process && process.state !== 'running' ? process.state : isBlind() ? 'not known' : node.isSilent ? 'away' : report && !report.ready ? 'not ready' : ''
   const newest = (name) => figure(node, name, now() - 1.5)
   const measure = (label, name) => h('div', { class: 'measure' }, h('span', {}, label), spark(node, name),
     h('b', {}, node.isSilent || newest(name) === null ? '–' : duration(newest(name))))
   return h('li', { key: node.name, class: `${tone(node.name)} ${state ? 'off' : ''}` },
     h('div', { class: 'who' }, h('i', { class: 'swatch' }), h('b', {}, `Node ${node.name}`),
-      h('span', { class: state ? 'state bad' : 'state' }, state || (told ? served(told) : ''))),
-    h('div', { class: 'shards' }, (told?.shards ?? []).map((shard) => dot(shard, status, told.shards.length === 1))),
+      h('span', { class: state ? 'state bad' : 'state' }, state || (report ? served(report) : ''))),
+    h('div', { class: 'shards' }, (report?.shards ?? []).map((shard) => dot(shard, status, report.shards.length === 1))),
     measure('publish', 'publish_ms'),
     measure('disk', 'flush_ms'),
     process && change && h('div', { class: 'actions' }, actions(process.state).map(([what, name]) =>
@@ -126,7 +126,7 @@ function dot(shard, status, isOnly) {
   const applied = Object.values(status.nodes).map((node) => node.shards?.[shard.shard]?.applied ?? 0)
   const missing = Math.max(...applied) - shard.applied
   const kind = shard.role === 'leader' ? 'leader' : missing > BEHIND_ENTRIES ? 'behind' : shard.role === 'follower' ? 'follower' : 'voting'
-  const said = { leader: 'leads', follower: 'follows', behind: `is ${count(missing)} entries behind`, voting: 'looks for a leader' }[kind]
+  const said = { leader: 'leads', follower: 'follows', behind: `is ${count(missing)} entries behind`, voting: 'waits for a leader' }[kind]
   if (isOnly) return [h('i', { class: `shard ${kind}` }), said]
   return h('i', { class: `shard ${kind}`, role: 'img', title: `shard ${shard.shard}: ${said}`, 'aria-label': `shard ${shard.shard} ${said}` })
 }

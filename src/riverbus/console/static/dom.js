@@ -1,5 +1,5 @@
 // Elements from plain objects. `render` changes what is there in place, so that a page that is drawn anew each second
-// keeps its focus, its scroll places and what somebody has selected.
+// keeps its focus, its scroll positions and what somebody has selected.
 //
 // Whatever a client has said reaches the page as text: nothing here, or anywhere in the console, reads HTML.
 
@@ -8,7 +8,7 @@ const DRAWN = new Set(['svg', 'g', 'path', 'line', 'circle', 'rect', 'text'])
 const LIVE = new Set(['value', 'checked', 'disabled', 'hidden', 'open']) // what a user may have changed since
 const given = new WeakMap() // an element -> the properties that it was drawn with
 
-/** One element. `key` tells it from its sisters when their order changes; properties that begin with `on` are functions. */
+/** One element. `key` identifies it among its siblings when their order changes; properties that begin with `on` are functions. */
 export function h(tag, properties, ...children) {
   return { tag, properties: properties ?? {}, children: whole(children) }
 }

@@ -6,8 +6,8 @@ import { count, duration, many } from './figures.js'
 import { link, unheard } from './page.js'
 
 const REASONS = {
-  window_passed: ['Subscribers came too late', 'The channel’s history had passed them, and they were told of the gap. A longer history helps, unless the messages were trimmed or erased.'],
-  restore_gap: ['Subscribers read past a restore', 'What came after the backup is lost, and they were told of the gap. No history is too short.'],
+  window_passed: ['Subscribers came too late', 'The channel’s history had passed them, and they were notified of the gap. A longer history helps, unless the messages were trimmed or erased.'],
+  restore_gap: ['Subscribers read past a restore', 'What came after the backup is lost, and they were notified of the gap. No history is too short.'],
   unsubscribed_behind: ['Subscribers left a channel that they had not read to its end', 'They asked for it.'],
   too_many_cursors: ['Slow subscribers were behind in too many channels', 'They were disconnected. Narrower patterns help.'],
   replies_unread: ['Clients did not read their replies', 'They were disconnected.'],
@@ -19,7 +19,7 @@ const REASONS = {
   events_unread: ['Keyspace events did not reach a slow subscriber', 'They are in no history.'],
   relay_dropped: ['Messages of durability none did not reach another node', 'It was away, or did not keep up.'],
   fleeting_unread: ['Messages of durability none did not reach a slow subscriber', 'They are in no history.'],
-  cursors_unsaved: ['The last places of durable subscribers were not saved', 'They get some messages twice.'],
+  cursors_unsaved: ['The last offsets of durable subscribers were not saved', 'They get some messages twice.'],
   durable_unavailable: ['Durable subscribers found no leader', 'They were disconnected, to try another node.'],
   home_lost: ['An edge lost its home node', 'Clients with a command under way there, a transaction or a durable name were disconnected.'],
   pop_undelivered: ['Popped elements may be lost', 'Their clients had left, and putting them back failed.'],
@@ -44,9 +44,9 @@ export function drops(page) {
     const gaps = page.rights.may_operate ? Object.values((await ask('api/gaps', {}, page.signal)).nodes).flat() : []
     const found = {}
     for (const [node, status] of Object.entries(nodes)) {
-      for (const [place, sessions] of [[`node ${node}`, status.sessions], [`edges of node ${node}`, status.gateways?.at_edges]]) {
+      for (const [where, sessions] of [[`node ${node}`, status.sessions], [`edges of node ${node}`, status.gateways?.at_edges]]) {
         for (const [reason, number] of Object.entries(sessions?.dropped ?? {})) {
-          if (number) (found[reason] ??= []).push([place, number])
+          if (number) (found[reason] ??= []).push([where, number])
         }
       }
     }
@@ -57,7 +57,7 @@ export function drops(page) {
       h('h1', {}, reasons.length ? 'What was given up' : 'Nothing was given up'),
       unheard(silent),
       h('p', { class: 'soft' }, reasons.length
-        ? 'Since each node started. Whoever missed something was told, or disconnected.'
+        ? 'Since each node started. Whoever missed something was notified, or disconnected.'
         : 'No node that answers, and none of its edges, has dropped a message or a connection since it started.'),
       h('div', { class: 'rows drops' }, reasons.map((reason) => {
         const [title, text] = REASONS[reason] ?? [reason, '']
@@ -65,8 +65,8 @@ export function drops(page) {
         return h('div', { class: 'row', key: reason },
           h('span', { class: 'number' }, count(sums[reason])),
           h('span', {}, h('b', {}, title), h('small', {}, text)),
-          h('span', { class: 'minor' }, found[reason].map(([place, number]) => `${place}: ${count(number)}`).join(', ')),
-          h('span', { class: 'when' }, more > 0 && h('b', { class: 'bad' }, `${many(more, 'more', 'more')} since you look`)))
+          h('span', { class: 'minor' }, found[reason].map(([where, number]) => `${where}: ${count(number)}`).join(', ')),
+          h('span', { class: 'when' }, more > 0 && h('b', { class: 'bad' }, `${many(more, 'more', 'more')} since you opened this`)))
       })),
       gaps.length > 0 && [h('h2', {}, 'Who came too late'), h('div', { class: 'rows groups gaps' }, gaps.sort((a, b) => a.ago_s - b.ago_s).slice(0, 50).map(gap))])
   })

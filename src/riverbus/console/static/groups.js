@@ -1,6 +1,6 @@
 // Consumer groups: what waits for them, and who holds what.
 
-import { ask, tell } from './api.js'
+import { ask, post } from './api.js'
 import { h } from './dom.js'
 import { count, duration, many } from './figures.js'
 import { link, say, unheard } from './page.js'
@@ -38,11 +38,11 @@ function one(page) {
   async function claim({ id, consumer: holder }, consumers) {
     const consumer = prompt(`Which consumer gets ${id}?`, consumers.find((each) => each.name !== holder)?.name)
     if (!consumer) return
-    if (await page.attempt(() => tell('api/claim', { stream, database, group, id, consumer }, page.signal))) say(`${consumer} has ${id} now.`)
-    await page.attempt(look)
+    if (await page.attempt(() => post('api/claim', { stream, database, group, id, consumer }, page.signal))) say(`${consumer} has ${id} now.`)
+    await page.attempt(poll)
   }
 
-  async function look() {
+  async function poll() {
     const { consumers, pending } = await ask('api/group', { stream, database, group }, page.signal)
     page.draw(
       h('p', { class: 'path' }, h('a', { href: link('groups') }, 'Consumer groups')),
@@ -65,5 +65,5 @@ function one(page) {
           h('button', { type: 'button', class: 'plain', 'aria-label': `Give ${each.id} to another consumer`, onclick: () => claim(each, consumers) }, 'Give to …'))))])
   }
 
-  page.every(2000, look)
+  page.every(2000, poll)
 }

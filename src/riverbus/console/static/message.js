@@ -3,13 +3,13 @@
 import { ask } from './api.js'
 import { h } from './dom.js'
 import { after, bytes, time, timeOf } from './figures.js'
-import { life } from './life.js'
+import { timeline } from './timeline.js'
 import { link, say } from './page.js'
 
 export function message(page) {
   const { channel, id } = page.given
   if (!channel || !/^\d+-\d+$/.test(id ?? '')) return page.draw(h('p', {}, 'This address names no message.'))
-  const view = { message: undefined, life: null }
+  const view = { message: undefined, timeline: null }
 
   function draw() {
     const { message: found } = view
@@ -24,7 +24,7 @@ export function message(page) {
           ? h('dl', { class: 'fields' }, found.fields.map(([name, value]) => [h('dt', {}, name), h('dd', {}, payload(value))]))
           : payload(found.text),
         found.is_cut && h('p', { class: 'soft' }, 'This is its beginning.')),
-      view.life && h('section', {}, h('h2', {}, 'Its life'), life(view.life)))
+      view.timeline && h('section', {}, h('h2', {}, 'Its timeline'), timeline(view.timeline)))
   }
 
   page.every(2000, async () => { // until the node has answered: it can't during an election
@@ -34,8 +34,8 @@ export function message(page) {
     draw()
   })
   page.every(2000, async () => { // a node may be late, and a subscriber may be slow
-    if (view.life?.is_settled) return
-    view.life = await ask('api/explain', { channel, id }, page.signal)
+    if (view.timeline?.is_settled) return
+    view.timeline = await ask('api/explain', { channel, id }, page.signal)
     draw()
   }, 3)
   draw()

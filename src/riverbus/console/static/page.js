@@ -1,4 +1,4 @@
-// What all views share: their addresses, how they ask again and again, and what is told at the foot of the page.
+// What all views share: their addresses, how they ask again and again, and the notice at the foot of the page.
 
 import { Refused, ask, isAnswering } from './api.js'
 import { h, render } from './dom.js'
@@ -53,7 +53,7 @@ export class Page {
     }
   }
 
-  /** What `act` returns. If the node refuses it, its reason is told, and nothing is returned. */
+  /** What `act` returns. If the node refuses it, its reason is shown, and nothing is returned. */
   async attempt(act) {
     try {
       const result = await act()
@@ -63,13 +63,13 @@ export class Page {
       if (this.signal.aborted) return undefined
       if (!(error instanceof Refused)) throw error
       if (error.status === 0) lose(true)
-      else if (error.status === 401 || error.status === 403) await this.#look(error)
+      else if (error.status === 401 || error.status === 403) await this.#checkRights(error)
       else say(error.message)
       return undefined
     }
   }
 
-  async #look(error) {
+  async #checkRights(error) {
     const rights = await ask('api/rights').catch(() => this.rights)
     if (JSON.stringify(rights) === JSON.stringify(this.rights)) say(error.message)
     else this.#again()

@@ -14,7 +14,7 @@ export const isBlind = () => [...nodes.values()].every((node) => node.isSilent)
 
 let lookedAt = -KEPT_S
 
-export async function look(signal) {
+export async function poll(signal) {
   const began = now()
   const answer = await ask('api/pulse', { seconds: Math.ceil(began - lookedAt) + 2 }, signal).catch((error) => {
     if (!signal.aborted) for (const node of nodes.values()) node.isSilent = true

@@ -1,7 +1,7 @@
 // `riverbus dev` only: a stream of numbered messages, to watch while nodes are taken away. Each is sent until a node says
-// that it is safe, and looked for in the channel's history: so the console knows whether one was lost or came twice.
+// that it is safe, and searched for in the channel's history: so the console knows whether one was lost or came twice.
 
-import { Refused, ask, tell } from './api.js'
+import { Refused, ask, post } from './api.js'
 import { bars } from './charts.js'
 import { h } from './dom.js'
 import { count, duration } from './figures.js'
@@ -24,7 +24,7 @@ let longest = 0
 let last = null // the id up to which the history was read
 let readAt = 0 // when the last complete read of the history began
 let sending = null // timers: they go on when another view is opened
-let looking = null
+let polling = null
 
 const lost = () => [...missing.values()].filter((since) => readAt - since > LOST_MS).length
 const unchecked = () => sent - refused - found.size - lost()
@@ -36,7 +36,7 @@ async function send() {
   if (newest.length > SHOWN) newest.shift()
   while (message.took === null) {
     try {
-      await tell('api/publish', { channel: CHANNEL, text: `${run} ${number}`, key: `${run}-${number}` })
+      await post('api/publish', { channel: CHANNEL, text: `${run} ${number}`, key: `${run}-${number}` })
       message.took = performance.now() - message.began
       longest = Math.max(longest, message.took)
       if (!found.has(number)) missing.set(number, performance.now())
@@ -53,7 +53,7 @@ async function send() {
 }
 
 /** Slow answers overlap, so a message may be read again. It has come twice only if it has another id. */
-async function look() {
+async function poll() {
   if (!sending && unchecked() <= 0) return
   const began = performance.now()
   const asked = { channel: CHANNEL, text: run, limit: 200, ...(last && { after: last }) }
@@ -81,7 +81,7 @@ function stop() {
 
 function start() {
   sending = setInterval(send, EVERY_MS)
-  looking ??= setInterval(look, 1000)
+  polling ??= setInterval(poll, 1000)
 }
 
 function bar({ began, took }) {
@@ -89,7 +89,7 @@ function bar({ began, took }) {
   return { value: Math.log10(1 + waited), kind: took === null ? 'waits' : waited > SLOW_MS ? 'slow' : '', label: took === null ? 'on its way' : duration(took) }
 }
 
-/** Only messages that were looked for in the history are counted. The newest ones are named apart. */
+/** Only messages that were searched for in the history are counted. The newest ones are named apart. */
 const result = () => h('p', {},
   h('b', {}, count(found.size)), ' of ', h('b', {}, count(found.size + lost())), ' messages are in the history of ',
   h('a', { href: link('channel', { channel: CHANNEL }) }, CHANNEL), ': ',

@@ -1,7 +1,7 @@
 """What a node remembers of the past, for `riverbus explain`: entries with their times, and what subscribers missed.
 
 It is written in entries and batches, never in messages or deliveries. Who got a message follows from when it was
-applied, and from when to when somebody was subscribed, unless a note says that it lagged. Both are told by moments:
+applied, and from when to when somebody was subscribed, unless a note says that it lagged. Both are measured in moments:
 numbers that rise with each entry, and with the node's monotonic clock (`ms_of`).
 
 It is in memory, bounded by `size`, and the oldest goes first. A node that starts begins anew.
@@ -34,7 +34,7 @@ _LEADERS_MAX = 4096
 _pack_entry, _pack_sent, _pack_mark = (Struct(f"{count}q").pack for count in (ENTRY, SENT, 3))
 _encode = msgspec.msgpack.Encoder().encode
 
-# Why a batch left its node late: `Route.why` is a place in this list.
+# Why a batch left its node late: `Route.why` is an index into this list.
 WAITS = (
     "it shared a round of consensus with others",
     "the shard had no leader in reach",
@@ -59,7 +59,7 @@ def moment_at(ms: int) -> int:
 
 
 class Journal:
-    """The engine tells it each turn's time, each entry, and each flush of the log. With a size of 0 it is off."""
+    """The engine gives it each turn's time, each entry, and each flush of the log. With a size of 0 it is off."""
 
     def __init__(self) -> None:
         self.is_on = False

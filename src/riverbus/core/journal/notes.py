@@ -1,6 +1,6 @@
-"""What the journal notes of subscribers. Nothing is noted of one that keeps up: it got all that came meanwhile.
+"""What the journal notes of subscribers. One that keeps up needs no note: it got every message.
 
-`CaughtUp` is of one that lagged, `GaveUp` of one that ended before it had caught up. Ended subscriptions and
+`CaughtUp` describes one that lagged, `GaveUp` one that ended before it had caught up. Ended subscriptions and
 connections are remembered for a while, and so are refusals.
 """
 
@@ -19,9 +19,9 @@ Key = tuple[str, bytes, bytes | None]  # of a subscription, as in core/delivery/
 
 
 class Party(msgspec.Struct, eq=False):
-    """A connection. `name`, `user` and `why` are as of its end; of one that lives, as when it was last noted."""
+    """A connection. `name`, `user` and `why` are those at its end or, while it is open, at its last note."""
 
-    id: int  # of the session; a page's are counted apart
+    id: int  # of the session; web clients are numbered separately
     is_web_client: bool
     address: str
     name: str = ""
@@ -34,7 +34,7 @@ class Party(msgspec.Struct, eq=False):
 
     @property
     def shown_id(self) -> str:
-        """By which an operator names it: that of CLIENT LIST, or a page's socket id."""
+        """The id that operators use: that of CLIENT LIST, or a web client's socket id."""
         return self.name if self.is_web_client else str(self.id)
 
 
@@ -51,7 +51,7 @@ class CaughtUp(msgspec.Struct, eq=False):
 
 
 class GaveUp(msgspec.Struct, eq=False):
-    """It had not read on from these places when it ended, or left the channels."""
+    """The subscriber had read only up to these offsets when it ended or unsubscribed."""
 
     party: Party
     cursors: dict[Key, MessageId]

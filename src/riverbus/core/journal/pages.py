@@ -1,4 +1,4 @@
-"""Some hundred entries of a shard, as a node's journal keeps them: packed, for a busy node applies thousands a second.
+"""A page of the journal: some hundred entries of a shard. It is packed, as a busy node applies thousands a second.
 
 An entry's moment is when it was applied here. `runs` has the messages: those of one channel that have consecutive ids
 are one run. A channel is known by the hash of its name, which is this process' own. For what this node's clients sent,
@@ -21,7 +21,7 @@ from riverbus.messages import MessageId
 RUN = Struct("<qQQIIB")  # the channel's hash, the first id, messages, bytes of their payloads, kind
 _HASH = Struct("<q")
 ENTRY = 4  # numbers of an entry in `entries`: moment, term (negative if applied early), time, runs before it
-SENT = 8  # ... of a batch in `sent`: its first run, a `SentBatch`, its wait, and its place and size in `parts`
+SENT = 8  # ... of a batch in `sent`: its first run, a `SentBatch`, its wait, and its offset and size in `parts`
 
 
 class RunOf(NamedTuple):
@@ -90,19 +90,19 @@ class EntryPage:
         return RunOf(number, MessageId(ms, seq), count, size, kind)
 
     def entry_of(self, run: int) -> EntryOf:
-        place = bisect_right(self.entries[ENTRY - 1 :: ENTRY], run) - 1
-        moment, term, time_ms, _ = self.entries[place * ENTRY : (place + 1) * ENTRY]
-        return EntryOf(self.first + place, moment, abs(term), time_ms, term < 0)
+        position = bisect_right(self.entries[ENTRY - 1 :: ENTRY], run) - 1
+        moment, term, time_ms, _ = self.entries[position * ENTRY : (position + 1) * ENTRY]
+        return EntryOf(self.first + position, moment, abs(term), time_ms, term < 0)
 
     def sent_of(self, run: RunOf, id_: MessageId) -> tuple[SentBatch, int, int] | None:
         """The batch with this message, who asked for it, and how many milliseconds it waited until it was sent.
 
         None: it came from another node.
         """
-        place = bisect_right(self.sent[::SENT], run.at) - 1
-        if place < 0:
+        position = bisect_right(self.sent[::SENT], run.at) - 1
+        if position < 0:
             return None
-        first, moment, leader, term, why, waited_ms, at, size = self.sent[place * SENT : (place + 1) * SENT]
+        first, moment, leader, term, why, waited_ms, at, size = self.sent[position * SENT : (position + 1) * SENT]
         before = sum(self._run(number).length for number in range(first, run.at)) + id_.seq - run.first.seq
         askers, counts, submitted = msgspec.msgpack.decode(self.parts[at : at + size])
         for part, count in enumerate(counts or [1] * len(askers)):

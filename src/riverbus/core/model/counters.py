@@ -1,6 +1,6 @@
 """The counters of a node's sessions, for /metrics, INFO and `riverbus status`. They are plain numbers.
 
-Every way in which a message or a connection is given up is in `dropped`, by reason (promise 8).
+Every way in which a message or a connection is given up is in `dropped`, by reason.
 A gateway reports the growth of its `totals`, and its home adds that to its own counters (core/sessions/gateways.py).
 """
 
@@ -19,7 +19,7 @@ WINDOW_PASSED = "window_passed"  # a slow subscriber was passed by its channel's
 RESTORE_GAP = "restore_gap"  # a subscriber read past the point where a backup was restored: it got a gap marker
 UNSUBSCRIBED_BEHIND = "unsubscribed_behind"  # a subscriber left a channel in which it still lagged
 TOO_MANY_CURSORS = "too_many_cursors"  # a slow subscriber lagged in too many channels of its patterns: disconnected
-HISTORY_UNREADABLE = "history_unreadable"  # a client needed history from a damaged file: told, and disconnected
+HISTORY_UNREADABLE = "history_unreadable"  # a client needed history from a damaged file: an error, then disconnected
 REPLIES_UNREAD = "replies_unread"  # a client didn't read its replies: disconnected
 CLIENTS_MEMORY = "clients_memory"  # clients held too much of the node's memory, and this one the most: disconnected
 USER_REVOKED = "user_revoked"  # its user was deleted, or lost the right to what it is subscribed to: disconnected
@@ -34,15 +34,15 @@ CURSORS_UNSAVED = "cursors_unsaved"  # the last saves of durable subscribers, wh
 DURABLE_UNAVAILABLE = "durable_unavailable"  # a durable SUBSCRIBE found no leader: disconnected, to try elsewhere
 MEMORY_UNCONFIRMED = "memory_unconfirmed"  # a message of durability memory, answered, then not seen committed in time
 POP_UNDELIVERED = "pop_undelivered"  # an element whose blocked client left during the pop: not confirmed as put back
-WEB_SILENT = "page_silent"  # a browser did not answer a ping: disconnected
-WEB_REFUSED = "page_refused"  # its app does not take this page, or the node has no majority: disconnected
-WEB_UNSIGNED = "page_unsigned"  # a page subscribed or signed in with a wrong signature: refused
-WEB_FULL = "pages_full"  # its app or this node has as many pages as it may: disconnected, to try elsewhere
-WEB_TOO_FAST = "pages_fast"  # too many pages of one address came in a second: disconnected, to try elsewhere
-MEMBERS_FULL = "members_full"  # a presence channel has as many members as it may, or a page as many channels: refused
-CLIENT_EVENTS_FAST = "client_events_fast"  # a page sent too many events in a second: refused
+WEB_SILENT = "page_silent"  # a web client did not answer a ping: disconnected
+WEB_REFUSED = "page_refused"  # its app does not take this web client, or the node has no majority: disconnected
+WEB_UNSIGNED = "page_unsigned"  # a web client subscribed or signed in with a wrong signature: refused
+WEB_FULL = "pages_full"  # its app or this node has too many web clients: disconnected, to try elsewhere
+WEB_TOO_FAST = "pages_fast"  # too many web clients of one address came in a second: disconnected, to try elsewhere
+MEMBERS_FULL = "members_full"  # a presence channel has too many members, or a web client too many channels: refused
+CLIENT_EVENTS_FAST = "client_events_fast"  # a web client sent too many events in a second: refused
 EVENTS_FAST = "events_fast"  # an app's backends published too many events in a second: refused
-EVENT_LARGE = "event_large"  # a page or a backend sent more data than an event may have: refused
+EVENT_LARGE = "event_large"  # a web client or a backend sent more data than an event may have: refused
 HOOK_REFUSED = "hook_refused"  # a webhook did not take a hook in the time that its app allows, or too many waited
 GAPS_KEPT = 64
 REASONS = (
@@ -79,7 +79,7 @@ REASONS = (
 
 
 class LostHistory(msgspec.Struct, frozen=True):
-    """A subscriber came too late for what it had not read yet: it was told of a gap."""
+    """A subscriber came too late for what it had not read yet: it was notified of a gap."""
 
     at: float  # monotonic seconds
     channel: bytes
@@ -182,7 +182,7 @@ class Counters:
         self.api_answers: defaultdict[str, int] = defaultdict(int)  # the answers of the HTTP API, by status
         self.connections_opened = 0
         self.expired_keys = 0
-        self.bytes_read = self.bytes_written = 0  # the traffic of clients and pages, since the reset
+        self.bytes_read = self.bytes_written = 0  # the traffic of clients and web clients, since the reset
         self.latencies: defaultdict[str, Latency] = defaultdict(Latency)  # by command, since the reset
         self.deliveries = Latency()  # a sample each turn: the first message that subscribers here got in it
         self.other_publishes = Latency()  # see `count_publishes`

@@ -31,7 +31,7 @@ def literal(text: bytes) -> bytes:
 
 
 class OneOf(NamedTuple):
-    """A place for one byte of these."""
+    """Matches one byte out of a set."""
 
     allowed: bytes
 

@@ -1,9 +1,9 @@
 """Patterns that a name can't tell apart by its text: a few are asked one by one, many all at once.
 
-Many are asked by one automaton. Each pattern has a bit for every place before, between and behind its bytes, and all of
-them are one large number. A byte of the name moves the bits of those patterns that take it there by one place, and
-leaves a bit at a star where it is. So 10,000 patterns cost four operations on large numbers for each byte of a name,
-instead of 10,000 calls: 0.1 ms instead of 10.
+Many are asked by one automaton. Each pattern has a bit for every position before, between and behind its bytes, and all
+of them are one large number. A byte of the name moves the bits of those patterns that take it there by one position,
+and leaves a bit at a star where it is. So 10,000 patterns cost four operations on large numbers for each byte of a
+name, instead of 10,000 calls: 0.1 ms instead of 10.
 
 For a long name the calls are cheaper. So patterns that only long names can match are in no automaton.
 """
@@ -24,11 +24,11 @@ class _Block:
 
     def __init__(self) -> None:
         self.globs: dict[int, Glob] = {}
-        self.added = 0  # it counts removed patterns too, because their places stay
+        self.added = 0  # it counts removed patterns too, because their positions stay
         self._size = 0
         self._starts = self._loops = self._ends = 0
-        self._takes: dict[bytes, int] = {}  # by the bytes that may stand there: places
-        self._masks: dict[int, int] = {}  # by one byte: the places that take it; made when it is first met
+        self._takes: dict[bytes, int] = {}  # by the bytes that may stand there: positions
+        self._masks: dict[int, int] = {}  # by one byte: the positions that take it; made when it is first met
 
     @property
     def is_full(self) -> bool:
@@ -61,15 +61,15 @@ class _Block:
         self._ends &= ~(1 << number)
 
     def matching(self, name: bytes) -> list[Glob]:
-        places, loops, masks = self._starts, self._loops, self._masks
+        positions, loops, masks = self._starts, self._loops, self._masks
         for byte in name:
             mask = masks.get(byte)
             if mask is None:
                 mask = masks[byte] = self._mask(byte)
-            places = (places & mask) << 1 | places & loops
-            if not places:
+            positions = (positions & mask) << 1 | positions & loops
+            if not positions:
                 return []
-        bits = bin(places & self._ends)
+        bits = bin(positions & self._ends)
         found: list[Glob] = []
         at = bits.find("1")
         while at >= 0:
@@ -79,9 +79,9 @@ class _Block:
 
     def _mask(self, byte: int) -> int:
         mask = 0
-        for allowed, places in self._takes.items():
+        for allowed, positions in self._takes.items():
             if byte in allowed:
-                mask |= places
+                mask |= positions
         return mask
 
 
@@ -93,7 +93,7 @@ class GlobGroup:
     def __init__(self) -> None:
         self.numbers: dict[Glob, int] = {}
         self._blocks: list[_Block] = []  # none, as long as there are few patterns
-        self._places: dict[Glob, tuple[_Block, int]] = {}
+        self._locations: dict[Glob, tuple[_Block, int]] = {}
 
     def __len__(self) -> int:
         return len(self.numbers)
@@ -103,29 +103,29 @@ class GlobGroup:
         if glob.least_bytes > SHORT_NAME_BYTES_MAX:
             return
         if self._blocks:
-            self._place(glob)
+            self._add_to_block(glob)
         elif len(self.numbers) > ONE_BY_ONE_MAX:
             for each in self.numbers:
                 if each.least_bytes <= SHORT_NAME_BYTES_MAX:
-                    self._place(each)
+                    self._add_to_block(each)
 
-    def _place(self, glob: Glob) -> None:
+    def _add_to_block(self, glob: Glob) -> None:
         if not self._blocks or self._blocks[-1].is_full:
             self._blocks.append(_Block())
         block = self._blocks[-1]
-        self._places[glob] = block, block.add(glob)
+        self._locations[glob] = block, block.add(glob)
         if block.is_wasteful:
             self._build_anew(block)
 
     def _build_anew(self, block: _Block) -> None:
         self._blocks.remove(block)
         for each in block.globs.values():
-            self._place(each)
+            self._add_to_block(each)
 
     def remove(self, glob: Glob) -> None:
         del self.numbers[glob]
-        if glob in self._places:
-            block, number = self._places.pop(glob)
+        if glob in self._locations:
+            block, number = self._locations.pop(glob)
             block.remove(number)
             if block.is_wasteful:
                 self._build_anew(block)

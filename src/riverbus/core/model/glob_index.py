@@ -17,8 +17,8 @@ from riverbus.core.model.glob import Glob
 from riverbus.core.model.glob_group import GlobGroup
 from riverbus.limits import SHORT_NAME_BYTES_MAX
 
-_WITHIN_BYTES_MAX = 8  # the length of a text that may stand anywhere: a name has one of each length at each place
-_WINDOWS_MAX = 64  # so many parts of a longer text are looked at to find the best one
+_WITHIN_BYTES_MAX = 8  # the length of a text that may stand anywhere: a name has one of each length at each position
+_WINDOWS_MAX = 64  # so many parts of a longer text are examined to find the best one
 
 
 class _Texts:
@@ -52,7 +52,7 @@ class GlobIndex:
 
     def __init__(self, globs: Iterable[Glob] = ()) -> None:
         self._starts, self._ends, self._within = _Texts(), _Texts(), _Texts()
-        self._places: dict[Glob, tuple[_Texts, bytes]] = {}
+        self._keys: dict[Glob, tuple[_Texts, bytes]] = {}
         self._last_number = 0
         self.asked = 0  # how many patterns were tried, for all names so far; a long name counts by its bytes
         for glob in globs:
@@ -60,11 +60,11 @@ class GlobIndex:
 
     def add(self, glob: Glob) -> None:
         self._last_number += 1
-        texts, text = self._places[glob] = self._best_place(glob)
+        texts, text = self._keys[glob] = self._best_key(glob)
         texts.add(text, glob, self._last_number)
 
     def remove(self, glob: Glob) -> None:
-        texts, text = self._places.pop(glob)
+        texts, text = self._keys.pop(glob)
         texts.remove(text, glob)
 
     def matching(self, name: bytes) -> list[Glob]:
@@ -81,9 +81,9 @@ class GlobIndex:
         found.sort()  # by number: no two have the same
         return [glob for _, glob in found]
 
-    def _best_place(self, glob: Glob) -> tuple[_Texts, bytes]:
+    def _best_key(self, glob: Glob) -> tuple[_Texts, bytes]:
         best, fewest = (self._starts, b""), -1
-        for texts, text in self._places_of(glob):
+        for texts, text in self._keys_of(glob):
             count = len(texts.members.get(text, ()))
             if fewest < 0 or count < fewest:
                 best, fewest = (texts, text), count
@@ -91,7 +91,7 @@ class GlobIndex:
                 break
         return best
 
-    def _places_of(self, glob: Glob) -> Iterator[tuple[_Texts, bytes]]:
+    def _keys_of(self, glob: Glob) -> Iterator[tuple[_Texts, bytes]]:
         """The texts under which a pattern may stand. Those that are cheapest to look up come first."""
         first, last = glob.segments[0], glob.segments[-1]
         if first and isinstance(first[0], bytes):
@@ -107,8 +107,8 @@ class GlobIndex:
 
     def invariants(self) -> None:
         every = (self._starts, self._ends, self._within)
-        assert sum(len(members) for texts in every for members in texts.members.values()) == len(self._places)
-        for glob, (texts, text) in self._places.items():
+        assert sum(len(members) for texts in every for members in texts.members.values()) == len(self._keys)
+        for glob, (texts, text) in self._keys.items():
             assert glob in texts.members[text].numbers
         for texts in every:
             assert texts.lengths == Counter(map(len, texts.members))

@@ -1,7 +1,7 @@
 """The scripts that a node knows by their digest, for EVALSHA.
 
-They are in memory only, as in Redis. A node that does not know a script asks the others, and SCRIPT LOAD tells them all
-(delivery/cluster_query.py): so a script is known as long as any node that has it lives.
+They are in memory only, as in Redis. A node that does not know a script asks the others, and SCRIPT LOAD sends it to
+all (delivery/cluster_query.py): so a script is known as long as any node that has it runs.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """One number, the level, stands for everything that two releases must agree on.
 
 It covers the log's operations and their fields, what applying an entry does, snapshots, the data directory, and frames
-between nodes. A release that changes one of these brings the next level, and can work at the one before it. The roster
-has the level in force, and the state of each shard follows it. Nothing that needs a higher level is written or sent. So
-until an operator raises the level (`riverbus upgrade finalize`), every node can go back to the release before.
+between nodes. A release that changes one of these brings the next level, and can work at the one before it. The
+membership has the level in force, and the state of each shard follows it. Nothing that needs a higher level is written
+or sent. So until an operator raises the level (`riverbus upgrade finalize`), every node can go back to the release
+before.
 
 Code that needs a new level checks first: `members.membership.level` for frames, `machine.level` for a shard's log.
 """
@@ -17,7 +18,7 @@ RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"
 RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
-MEMBERSHIP = 2  # from this level on, the members can change, and nodes say in which stage of their life they are
+MEMBERSHIP = 2  # from this level on, the members can change, and nodes say which stage they are in
 WEB_STATE = 2  # from this level on, the log has the members of channels, and hooks for webhooks
 AT_HOME = 3  # adds what Redis' applications need: databases, scripts, settings of the whole cluster
 LINKS = 3  # from this level on, nodes say which other nodes they are linked to
@@ -34,11 +35,11 @@ DISTINCT_SOCKETS = 7  # from this level on, a resume position lists each socket 
 COLLECTIONS = 8  # adds hashes, sets, sorted sets and lists
 STREAMS_OF_8_8 = 8  # from this level on, lag, ENTRIESREAD, trims with ACKED and a repeated XNACK follow Redis 8.8
 LONG_NAMES = 8  # from this level on, the log has names of more than SHORT_NAME_BYTES_MAX
-CLUSTER_COUNTS = 8  # from this level on, nodes tell each other their subscriber counts
+CLUSTER_COUNTS = 8  # from this level on, nodes exchange their subscriber counts
 STREAMS_APART = 8  # from this level on, a rule can keep a stream and the channel of its name apart
 ON_DISK = 9  # from this level on, streams and channels can keep their history on disk
 RESENDS = 9  # from this level on, every leader takes a batch only once, however often it is sent
-LOST_EDGES = 10  # from this level on, an edge says that it stops on purpose, and nodes tell each other their edges
+LOST_EDGES = 10  # from this level on, an edge says that it stops on purpose, and nodes exchange lists of their edges
 USER_VERSIONS = 10  # from this level on, a user has the index of its creation, and a count of its changes
 ORDERED_FEED = 10  # a gateway that knows this level is fed changes of users in order, and no erased messages
 CHECKED_WRITES = 10  # from this level on, a forwarded batch says which changes of users its sender knows

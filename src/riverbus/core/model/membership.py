@@ -1,12 +1,12 @@
-"""The roster: who belongs to the cluster, and what each node is meant to be. One value, in the state of shard 0.
+"""Who belongs to the cluster, and the target role of each node. It is one value, in the state of shard 0.
 
-The Raft group of each shard follows it. Until somebody changes the members there is no
-roster: the founders are the members. Every change is a function here, from one roster to the next. It raises `Refusal`
-where it can't be done. A command that is repeated changes nothing more.
+The Raft group of each shard follows it. Until somebody changes the members, none is stored: the founders are the
+members. Every change is a function from one membership to the next, which raises `Refusal` if it can't be made. A
+repeated command changes nothing more.
 
-- A **node** is the operator's number for a place. Its **life** says how many disks the place has had before this one.
-  Both together are a **peer**: the id that Raft knows, and that never comes twice.
-- A row without an incarnation is an invitation: no shard looks at it until a node with an empty disk has entered.
+- A **node** is a number that the operator chooses. Its **disk number** counts the disks that it had before this one.
+  Both together are a **peer**: the id that Raft knows, which is never reused.
+- A member without an incarnation is an invitation: shards ignore it until a node with an empty disk has joined.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from riverbus.core.model.levels import OURS, Levels
 from riverbus.limits import NODES_MAX
 
 NODE_BITS = 32
-FORMER_MAX = 1024  # the roster remembers so many lives of nodes that are gone, so that no peer comes twice
+FORMER_MAX = 1024  # so many removed members are remembered, so that no peer id is reused
 _TEXT_MAX = 300  # characters of an address or a release
 
 TargetRole = Literal["voter", "learner", "gone"]
@@ -32,13 +32,13 @@ class Refusal(Exception):
 
 
 class NodeFacts(msgspec.Struct, frozen=True, array_like=True):
-    """The facts that a node states about itself. Its row repeats them."""
+    """The facts that a node states about itself. Its `Member` repeats them."""
 
     address: str = ""  # for other nodes
     client_address: str = ""  # for clients that have to move there
     release: str = ""
     levels: Levels = OURS
-    sentinel_address: str = ""  # not in its row; older releases skip it
+    sentinel_address: str = ""  # not in `Member`; older releases skip it
 
     def for_member(self) -> dict[str, Any]:
         return {name: getattr(self, name) for name in self.__struct_fields__ if name in Member.__struct_fields__}
@@ -48,7 +48,7 @@ OLDER = NodeFacts(levels=Levels(1, 1))  # the facts of a node that says nothing:
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
-    """One life of a node."""
+    """A node with one particular disk."""
 
     peer: int
     role: TargetRole = "voter"
@@ -79,7 +79,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return next(member for member in self.listed if member.peer == peer)
 
     def member_of(self, node: int) -> Member | None:
-        """The node's present life, entered or invited."""
+        """The node's current member, joined or invited."""
         return next((member for member in self.listed if node_of(member.peer) == node and member.role != "gone"), None)
 
     @property
@@ -124,7 +124,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return self._change(member, role="gone")
 
     def replace(self, node: int) -> Membership:
-        """The node's disk is lost. A new life of it is invited, and takes the old one's place."""
+        """The node's disk is lost. It is invited again with the next disk number, and the old member is gone."""
         member = self.member_of(node)
         if member is None:
             raise Refusal(f"{self._unknown(node)}. `riverbus member add {node}` invites a new one")
@@ -180,7 +180,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return self._change(member, incarnation=incarnation, **facts.for_member())
 
     def correct(self, facts: Mapping[int, NodeFacts]) -> Membership:
-        """Corrects the rows by what the members say about themselves now. `facts` is by peer."""
+        """Updates each member's addresses, release and levels. `facts` is by peer."""
         listed = self._corrected(facts)
         return self if listed == self.listed else self._next(listed=listed)
 
@@ -254,8 +254,8 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return Refusal(f"there is no node {node}: the cluster has {nodes}")
 
     def _next_peer(self, node: int) -> int:
-        lives = [disk_number_of(member.peer) for member in self.listed if node_of(member.peer) == node]
-        return peer_of(node, max(lives) + 1 if lives else 0)
+        disks = [disk_number_of(member.peer) for member in self.listed if node_of(member.peer) == node]
+        return peer_of(node, max(disks) + 1 if disks else 0)
 
     def _keep_a_voter(self, member: Member) -> None:
         if self.voters == (member.peer,):
@@ -264,13 +264,16 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
 
 def founded(founders: Mapping[int, str], addresses: Mapping[int, str], level: int = 1) -> Membership:
-    """The roster of a cluster whose members nobody has changed yet. Its version is 0 if it began without a roster."""
+    """The membership of a cluster whose members nobody has changed yet.
+
+    Its version is 0 if it began without storing one.
+    """
     listed = tuple(Member(node, "voter", founders[node], addresses.get(node, "")) for node in sorted(founders))
     return Membership(int(level >= levels.MEMBERSHIP), dict(founders), listed, level=level)
 
 
 def _forgetting(listed: tuple[Member, ...]) -> tuple[Member, ...]:
-    """Drops the oldest rows of nodes that are gone, if there are too many."""
+    """Drops the oldest members that are gone, if there are too many."""
     gone = [member for member in listed if member.role == "gone"]
     dropped = gone[: max(len(gone) - FORMER_MAX, 0)]
     return tuple(member for member in listed if member not in dropped) if dropped else listed
@@ -296,8 +299,8 @@ def _check_node(node: int) -> None:
 # --- peers ------------------------------------------------------------------------------------------------------------
 
 
-def peer_of(node: int, life: int) -> int:
-    return life << NODE_BITS | node
+def peer_of(node: int, disk_number: int) -> int:
+    return disk_number << NODE_BITS | node
 
 
 def node_of(peer: int) -> int:
@@ -329,11 +332,11 @@ _decode = msgspec.msgpack.Decoder(Membership).decode
 
 
 def from_bytes(table: bytes) -> Membership:
-    """Reads a roster. Raises ValueError if the bytes are not a roster."""
+    """Reads a membership. Raises ValueError if the bytes are not a membership."""
     membership = _decode(table)
     peers = [member.peer for member in membership.listed]
     if len(set(peers)) < len(peers) or not all(node_of(peer) for peer in peers) or not membership.voters:
-        raise ValueError("a roster with a peer twice, with node 0, or without voters")
+        raise ValueError("a membership with a peer twice, with node 0, or without voters")
     for member in membership.listed:
         if member.incarnation and len(bytes.fromhex(member.incarnation)) != 16:
             raise ValueError(f"the incarnation {member.incarnation!r}")

@@ -1,4 +1,4 @@
-"""The values that the replicated state and the edge share: presence, and where clients resume."""
+"""The values that the replicated state and the Pusher protocol share: presence, and where clients resume."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ class MemberChange(NamedTuple):
 
 
 class WebOffset(msgspec.Struct, frozen=True, array_like=True):
-    """`sockets` are the ids of the page's connections, the newest last. `digests` stand for the channels that it had.
+    """`sockets` are the ids of the client's connections, the newest last. `digests` stand for the channels that it had.
 
-    `digests` is None if nobody knows the channels. `number` says in which order pages have connected, and `left_ms`
+    `digests` is None if nobody knows the channels. `number` says in which order clients have connected, and `left_ms`
     since when one is away.
     """
 
@@ -37,7 +37,7 @@ class WebOffset(msgspec.Struct, frozen=True, array_like=True):
     sockets: tuple[bytes, ...]
     digests: tuple[int, ...] | None
     number: int
-    origin: int  # the life of the node that has it, or 0
+    origin: int  # the boot id of the node that has it, or 0
     left_ms: int
 
 

@@ -37,7 +37,7 @@ def slots_of(shard: int, shards: int) -> tuple[int, int]:
 
 
 class ShardMap:
-    """Slots dealt to `shards` ranges of (nearly) equal length, for the life of the cluster."""
+    """Slots dealt to `shards` ranges of (nearly) equal length, for as long as the cluster exists."""
 
     def __init__(self, shards: int) -> None:
         self.shards = shards

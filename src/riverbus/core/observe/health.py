@@ -130,7 +130,7 @@ def gateways_status(registry: Registry) -> GatewaysStatus:
 
 
 def report_apps(pusher: PusherService, _: Given) -> Task[Totals]:
-    """The topic `apps`: the traffic of each app here, and at all gateways that are linked now."""
+    """The report `apps`: the traffic of each app here, and at all gateways that are linked now."""
     total = pusher.status()
     for _origin, _name, apps in (yield from ask_gateways("apps", {}, Totals)):
         total = {app: summed(traffic, apps.get(app, {})) for app, traffic in total.items()}

@@ -47,7 +47,7 @@ ALERTS = (
         1,
         "critical",
         "No node of {{ $labels.job }} answers Prometheus.",
-        "Start the nodes. If they run, look at the network, and at the token that Prometheus gives them.",
+        "Start the nodes. If they run, check the network, and the token that Prometheus gives them.",
     ),
     Alert(
         "RiverbusLinkBroken",
@@ -55,7 +55,7 @@ ALERTS = (
         2,
         "warning",
         "Some nodes reach node {{ $labels.peer }}, and others don't.",
-        "Look at the network between them: `riverbus status` on each node names the links that it lacks.",
+        "Check the network between them: `riverbus status` on each node names the links that it lacks.",
     ),
     Alert(
         "RiverbusDiskFull",
@@ -95,7 +95,7 @@ ALERTS = (
         10,
         "warning",
         "A flush to the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }}: publishes wait for it.",
-        "Look who else uses the disk, and for a disk that is failing (`dmesg`). Or move the data directory.",
+        "Check who else uses the disk, and whether it is failing (`dmesg`). Or move the data directory.",
     ),
     Alert(
         "RiverbusFollowerBehind",
@@ -120,7 +120,7 @@ ALERTS = (
         0,
         "warning",
         "Workers of {{ $labels.instance }} end again and again, and each time their clients are disconnected.",
-        "The node's log says how they ended. If they were killed, look for a lack of memory (`dmesg`).",
+        "The node's log says how they ended. If they were killed, check for a lack of memory (`dmesg`).",
     ),
     Alert(
         "RiverbusEdgeNotReady",
@@ -128,7 +128,7 @@ ALERTS = (
         2,
         "critical",
         "The edge {{ $labels.instance }} can't serve its clients.",
-        "GET /readyz on its admin port says why. Without a home, look at the network, and at its secret.",
+        "GET /readyz on its admin port says why. Without a home, check the network, and its secret.",
     ),
     Alert(
         "RiverbusEdgeLost",
@@ -136,7 +136,7 @@ ALERTS = (
         2,
         "warning",
         "An edge of {{ $labels.instance }} is gone, though nobody has stopped it.",
-        "`riverbus doctor` names it. See its log, look for a lack of memory (`dmesg`), and start it again.",
+        "`riverbus doctor` names it. See its log, check for a lack of memory (`dmesg`), and start it again.",
     ),
     Alert(
         "RiverbusLoopHeld",

@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class ByNode(TypedDict, Generic[T]):
-    """The answers about a topic by the names of nodes, and for each node without one the reason."""
+    """The answers of a cluster query by node name, and for each node without one the reason."""
 
     nodes: dict[str, T]
     silent: dict[str, str]

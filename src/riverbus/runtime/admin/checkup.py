@@ -21,7 +21,7 @@ class _Clients(msgspec.Struct):
     clients: list[ClientReport]
 
 
-class _Told(NamedTuple):
+class _Answers(NamedTuple):
     """The answers by node, and the nodes that gave none, with the reason."""
 
     answers: dict[str, Any]
@@ -56,19 +56,19 @@ async def facts_of(about: About, listed: int = 1) -> Facts:
         older=[node for node, reason in machines.silent.items() if reason != NO_ANSWER],
         machines=machines.answers,
         busiest=busiest.answers,
-        late={node: told.clients for node, told in late.answers.items()},
-        groups=[group for told in groups.answers.values() for group in told],
-        gaps=[gap for told in gaps.answers.values() for gap in told],
+        late={node: report.clients for node, report in late.answers.items()},
+        groups=[group for report in groups.answers.values() for group in report],
+        gaps=[gap for report in gaps.answers.values() for gap in report],
     )
 
 
-async def _ask(about: About, report_name: str, given: Mapping[str, str], kind: Any) -> _Told:
+async def _ask(about: About, report_name: str, given: Mapping[str, str], kind: Any) -> _Answers:
     """A node whose answer has another form is of another release."""
-    told = await about(report_name, given)
-    answers, silent = {}, dict(told["silent"])
-    for node, answer in told["nodes"].items():
+    gathered = await about(report_name, given)
+    answers, silent = {}, dict(gathered["silent"])
+    for node, answer in gathered["nodes"].items():
         try:
             answers[node] = msgspec.json.decode(msgspec.json.encode(answer), type=kind)
         except msgspec.ValidationError as error:
             silent[node] = str(error)
-    return _Told(answers, silent)
+    return _Answers(answers, silent)

@@ -1,6 +1,6 @@
 """A Grafana dashboard of /metrics, for `riverbus config dashboard`.
 
-Its first panels answer what one looks for first. Then each table of metrics.py is a closed row with a panel for every
+Its first panels answer the most urgent questions. Then each table of metrics.py is a closed row with a panel for every
 metric, so that a new metric needs nothing here.
 """
 
@@ -126,8 +126,8 @@ def dashboard() -> dict[str, Any]:
     top = -(-len(FIRST) // (_LINE // _WIDTH)) * _HEIGHT
     for title, rows in ROWS.items():
         inside = list(_laid_out([panel_of(row) for row in rows], top + 1))
-        place = {"x": 0, "y": top, "w": _LINE, "h": 1}
-        panels.append({"type": "row", "title": title, "collapsed": True, "gridPos": place, "panels": inside})
+        position = {"x": 0, "y": top, "w": _LINE, "h": 1}
+        panels.append({"type": "row", "title": title, "collapsed": True, "gridPos": position, "panels": inside})
         top += 1
     numbered = [panel for each in panels for panel in (each, *each.get("panels", ()))]
     for number, panel in enumerate(numbered, 1):

@@ -41,7 +41,7 @@ class Guard(NamedTuple):
         return answer if self.may_operate(request) else for_reader(answer)
 
     def rights(self, request: Request) -> dict[str, bool]:
-        """What this client may do, so that a page can ask for the right token."""
+        """What this client may do, so that the console can ask for the right token."""
         return {
             "may_read": self.may_read(request),
             "may_operate": self.may_operate(request),

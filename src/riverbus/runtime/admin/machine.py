@@ -1,7 +1,7 @@
-"""Looks after the process and the machine under a node, for the topic `machine` (console/facts.py).
+"""Measures a node's process and its machine, for the report `machine` (console/facts.py).
 
-`poll` takes a sample once a second, which costs some microseconds. Rates are differences of samples. What takes longer,
-as certificates and users do, is looked at when somebody asks, once in some seconds.
+`poll` takes a sample once a second, which costs some microseconds. Rates are differences of samples. Slower checks,
+such as those of certificates and users, run only when somebody asks, and at most once in some seconds.
 """
 
 from __future__ import annotations
@@ -85,10 +85,10 @@ class MachineWatch:
         if not self._free or now - self._free[-1][0] >= _DISK_EVERY_S:
             self._free.append((now, _free_bytes(self._data)))
 
-    def tell(self, status: Status, engine: Engine, config: Config, links: PeerLinks) -> Machine:
-        """The topic `machine`."""
+    def report(self, status: Status, engine: Engine, config: Config, links: PeerLinks) -> Machine:
+        """The report `machine`."""
         now, disk, member = time.monotonic(), os.statvfs(self._data), engine.members.membership[status.node]
-        slow = self._look_slowly(engine, config)
+        slow = self._slow_checks(engine, config)
         leads = [len(each.led_shards) for each in (status, *(sample.status for sample in self._samples))]
         sessions, ended = status.all_sessions, engine.registry.gateways.ended
         return Machine(
@@ -130,7 +130,7 @@ class MachineWatch:
             and not member.is_drained
             and member.peer not in engine.members.membership.away,
             clients=sessions.connected,
-            pages=sessions.browsers,
+            web_clients=sessions.browsers,
             dropped={reason: count for reason, count in sessions.dropped.items() if count},
             leads=leads[0],
             leads_least=min(leads),
@@ -189,7 +189,7 @@ class MachineWatch:
 
     # --- what takes longer --------------------------------------------------------------------------------------------
 
-    def _look_slowly(self, engine: Engine, config: Config) -> _Slow:
+    def _slow_checks(self, engine: Engine, config: Config) -> _Slow:
         if self._slow is None or time.monotonic() - self._slow.at >= _SLOW_EVERY_S:
             self._slow = _Slow(time.monotonic(), _certificates(config), _open_users(engine, config))
         return self._slow

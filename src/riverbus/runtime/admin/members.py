@@ -73,22 +73,22 @@ def _member_of(engine: Engine, member: Member, trouble: str) -> MemberAnswer:
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """What a node tells about `members`, for the others. A node of another release may know more fields, or fewer."""
+    """What a node reports about `members`, for the others. A node of another release may know more fields, or fewer."""
 
     visitors: list[dict[str, Any]] = []  # the nodes that it did not let in: runtime/peers/visitors.py
     trouble: str = ""  # its own trouble
 
 
-def with_seen(members: MembersAnswer, told: Mapping[str, Any]) -> MembersAnswer:
-    """The members, with who knocks and is not let in, and with the troubles that the nodes in reach tell."""
-    seen = {name: msgspec.json.decode(answer, type=Seen) for name, answer in told["nodes"].items()}
+def with_seen(members: MembersAnswer, reports: Mapping[str, Any]) -> MembersAnswer:
+    """The members, with the refused join requests and the troubles that the nodes in reach report."""
+    seen = {name: msgspec.json.decode(answer, type=Seen) for name, answer in reports["nodes"].items()}
     listed: list[MemberAnswer] = [
         {**member, "trouble": seen[member["name"]].trouble} if member["name"] in seen else member
         for member in members["members"]
     ]
     visitors = [visitor for each in seen.values() for visitor in each.visitors]
     found = {}
-    for visitor in sorted(visitors, key=lambda each: each["version"] or 0):  # the roster's reason names a command
+    for visitor in sorted(visitors, key=lambda each: each["version"] or 0):  # the membership's reason names a command
         if visitor["version"] in (None, members["version"]):
             node, host = visitor["node"], visitor["host"]
             found[node, host] = RefusedNode(node=node, host=host, reason=visitor["reason"])

@@ -3,7 +3,7 @@
 `OPERATIONS` has a row for each. Its function gets the node and what was asked: the fields of the request's JSON object,
 and the parts of the path that are named in braces. What it returns is answered as JSON. To refuse, it raises `Refusal`
 with the reason. Each request that needs an operator is a line in the log, whether it was refused or not; but those that
-only look at something (GET under /api/) are not, since a page sends them every second.
+only read (GET under /api/) are not, since the console sends them every second.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Operated(Protocol):
     def members(self) -> MembersAnswer: ...
 
     async def change_members(self, edit: Edit) -> None:
-        """Returns when it has happened. Raises core.roster.Refusal, BusError."""
+        """Returns when it has happened. Raises Refusal, BusError."""
         ...
 
     def upgrade(self) -> Upgrade: ...
@@ -73,7 +73,7 @@ class Operated(Protocol):
         ...
 
     async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
-        """Asks all nodes about a topic, or only this one: see core/delivery/reports.py. Raises ValueError, BusError."""
+        """Asks all nodes for a report, or only this one: see core/delivery/reports.py. Raises ValueError, BusError."""
         ...
 
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
@@ -166,7 +166,7 @@ async def _backup(node: Operated, given: Given) -> object:
         raise Refusal(no_majority(node.members()) or str(error), status=503) from None
 
 
-def told(
+def query(
     method: str,
     path: str,
     report_name: str,
@@ -176,7 +176,7 @@ def told(
     logged: Sequence[str] = (),
     takes: Sequence[str] = (),
 ) -> Operation:
-    """An operation that asks all nodes about a topic. The query says more.
+    """An operation that asks all nodes for a report. The query says more.
 
     Only an operator may see messages, or who reads them. `join` makes one answer of the nodes' answers. `is_alone`:
     only this node is asked, because the others know the same.
@@ -230,7 +230,7 @@ async def _claim(node: Operated, given: Given) -> object:
 
 
 async def _explain(node: Operated, given: Given) -> object:
-    """What became of a message (`channel`, `id`: a Life), or of all for one client (`subscriber`: a Following).
+    """What became of a message (`channel`, `id`: a Timeline), or of all for one client (`subscriber`: a Following).
 
     With a `channel` alone: each node's Newest messages. See core/observe/explain/.
     """
@@ -262,24 +262,24 @@ OPERATIONS = (
     Operation("POST", "/shards/{shard}/leader", _change_members, takes=("node",)),
     Operation("GET", "/upgrade", _upgrade, needs_operator=False),
     Operation("POST", "/upgrade", _finalize, takes=("without",)),
-    told("GET", "/api/status", "status", needs_operator=False),
-    told("GET", "/api/pulse", "pulse", needs_operator=False),
-    told("GET", "/api/channels", "channels", join=joined_channels),
-    told("GET", "/api/channel", "channel"),
-    told("GET", "/api/history", "history", join=_first, is_alone=True),
-    told("GET", "/api/group", "group", join=_first, is_alone=True),
-    told("POST", "/api/disconnect", "disconnect", logged=("node", "id"), takes=("node", "id")),
+    query("GET", "/api/status", "status", needs_operator=False),
+    query("GET", "/api/pulse", "pulse", needs_operator=False),
+    query("GET", "/api/channels", "channels", join=joined_channels),
+    query("GET", "/api/channel", "channel"),
+    query("GET", "/api/history", "history", join=_first, is_alone=True),
+    query("GET", "/api/group", "group", join=_first, is_alone=True),
+    query("POST", "/api/disconnect", "disconnect", logged=("node", "id"), takes=("node", "id")),
     Operation("POST", "/api/publish", _publish, logged=("channel",), takes=("channel", "text", "key")),
     Operation("POST", "/api/claim", _claim, logged=_CLAIM, takes=_CLAIM),
     Operation("GET", "/api/explain", _explain),
-    told("POST", "/api/trace", "trace begin", takes=("name", "seconds")),
-    told("GET", "/api/trace", "trace part"),
-    told("DELETE", "/api/trace", "trace end", takes=("name",)),
-    told("GET", "/api/machine", "machine", needs_operator=False),
-    told("GET", "/api/clients", "clients"),
-    told("GET", "/api/busiest", "busiest"),
-    told("GET", "/api/groups", "groups"),
-    told("GET", "/api/gaps", "gaps"),
+    query("POST", "/api/trace", "trace begin", takes=("name", "seconds")),
+    query("GET", "/api/trace", "trace part"),
+    query("DELETE", "/api/trace", "trace end", takes=("name",)),
+    query("GET", "/api/machine", "machine", needs_operator=False),
+    query("GET", "/api/clients", "clients"),
+    query("GET", "/api/busiest", "busiest"),
+    query("GET", "/api/groups", "groups"),
+    query("GET", "/api/gaps", "gaps"),
     Operation("GET", "/api/doctor", _doctor),
 )
 
@@ -296,9 +296,9 @@ async def answer(operation: Operation, node: Operated, request: Request, guard: 
         result = await operation.carry_out(node, given)
     except (Refusal, BusError) as error:
         refusal = error if isinstance(error, Refusal) else Refusal(str(error), status=503)
-        _tell(operation, request, given, refused=str(refusal))
+        _log_request(operation, request, given, refused=str(refusal))
         return _json(guard.shown(request, {"reasons": refusal.reasons}), refusal.status)
-    _tell(operation, request, given)
+    _log_request(operation, request, given)
     return result if isinstance(result, Response) else _json(guard.shown(request, result))
 
 
@@ -306,7 +306,7 @@ def _json(value: object, status: int = 200) -> Response:
     return Response(_encode(value), status, _HEADERS, "application/json")
 
 
-def _tell(operation: Operation, request: Request, given: Given, **more: str) -> None:
+def _log_request(operation: Operation, request: Request, given: Given, **more: str) -> None:
     if operation.needs_operator and (operation.method != "GET" or not operation.path.startswith("/api/")):
         client = "the node's socket" if request.client is None else request.client.host
         more |= {name: str(given[name]) for name in operation.logged if name in given}

@@ -1,6 +1,6 @@
 """Finds what no node can see alone, or only after a long time, and makes warnings of it (docs/reference/log-events.md).
 
-Twice a minute a node asks all nodes about the topic `replicas`. It warns of replicas whose hashes differ, of a change
+Twice a minute a node asks all nodes for the report `replicas`. It warns of replicas whose hashes differ, of a change
 of members that makes no progress, and of an upgrade that nobody finishes. Times count from this node's start at most.
 """
 
@@ -23,7 +23,7 @@ UNFINISHED_S = 7 * 86_400.0
 
 
 class Replicas(msgspec.Struct, frozen=True):
-    """The topic `replicas`."""
+    """The report `replicas`."""
 
     hashes: list[dict[int, bytes]] = []  # for each shard, by index: after some recent entries, and after the last one
     fetched_bytes: int = 0  # of snapshots, since the start
@@ -48,23 +48,23 @@ class Patrol:
             self._asked_at = self._time()
             engine.registry.ask_all("replicas", {}, partial(self.judge, engine))
 
-    def judge(self, engine: Engine, told: Sequence[NodeReport]) -> None:
+    def judge(self, engine: Engine, reports: Sequence[NodeReport]) -> None:
         answers = {}
-        for each in told:
+        for each in reports:
             with suppress(msgspec.DecodeError):  # a node of another release
                 answers[each.node] = msgspec.json.decode(each.json, type=Replicas)
-        if self._has_moved(answers) or len(answers) < len(told):  # an older node does not tell of its progress
+        if self._has_moved(answers) or len(answers) < len(reports):  # an older node does not report its progress
             self._moved_at = self._time()
         engine.noticed = differing(answers) | self._stalled(engine) | self._unfinished(engine)
 
     def _has_moved(self, answers: Mapping[int, Replicas]) -> bool:
         """Has a node fetched more of a snapshot, or come closer to the others than it was before?"""
-        applied = {peer: sum(max(each, default=0) for each in told.hashes) for peer, told in answers.items()}
+        applied = {peer: sum(max(each, default=0) for each in answer.hashes) for peer, answer in answers.items()}
         before = dict(self._best)
-        for peer, told in answers.items():
+        for peer, answer in answers.items():
             lag = max(applied.values()) - applied[peer]
             fetched, least = before.get(peer, (0, lag))
-            self._best[peer] = told.fetched_bytes, min(lag, least) if fetched == told.fetched_bytes else lag
+            self._best[peer] = answer.fetched_bytes, min(lag, least) if fetched == answer.fetched_bytes else lag
         return self._best != before
 
     def _stalled(self, engine: Engine) -> dict[str, str]:
@@ -101,8 +101,8 @@ class Patrol:
 def differing(answers: Mapping[int, Replicas]) -> dict[str, str]:
     """A warning about the first shard whose replicas differ. Hashes that have differed once never become equal."""
     found: dict[tuple[int, int], dict[bytes, list[int]]] = {}  # by shard and index: who has which hash
-    for peer, told in sorted(answers.items()):
-        for shard, hashes in enumerate(told.hashes):
+    for peer, answer in sorted(answers.items()):
+        for shard, hashes in enumerate(answer.hashes):
             for index, hash_ in hashes.items():
                 found.setdefault((shard, index), {}).setdefault(hash_, []).append(peer)
     cases = [(shard, sorted(by.values(), key=len, reverse=True)) for (shard, _), by in found.items() if len(by) > 1]

@@ -28,7 +28,7 @@ from riverbus.console.signs import (
 )
 from riverbus.core.state.streams.apart import MIXED
 
-WITHHELD = "`riverbus doctor` tells an operator more"
+WITHHELD = "`riverbus doctor` shows an operator more"
 _WITHOUT_NAMES = frozenset(
     (
         *(CHANGE, DAMAGED, DISK_BUDGET, REPLICAS, UPGRADE, *FILES),

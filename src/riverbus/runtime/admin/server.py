@@ -1,5 +1,5 @@
 """The HTTP server for operators and their tools: /livez, /readyz, /metrics, /status, the table in operating.py, and
-the console's page (console/).
+the console (console/).
 
 It answers on the admin port, and on a socket in the node's data directory. Tokens are bearer tokens
 (`Authorization: Bearer ...`); guards.py says who needs which. Health checks never need one, because load balancers make
@@ -26,7 +26,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import BaseRoute, Match, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from riverbus.console import pages
+from riverbus.console import static_files
 from riverbus.core.model.status import BasicStatus, Status
 from riverbus.core.observe.health import alarming
 from riverbus.messages import BusError
@@ -115,7 +115,7 @@ def application(source: StatusSource, render_metrics: Callable[[], bytes], guard
 
     routes = _monitoring(source, render_metrics, guard, refresh)
     routes += [*map(operation_route, OPERATIONS), _route("/api/rights", rights, guard)]
-    return _served(routes, pages.routes())
+    return _served(routes, static_files.routes())
 
 
 def _served(routes: list[Route], unlisted: Sequence[BaseRoute] = ()) -> Starlette:
@@ -148,7 +148,7 @@ class _InLine:
 
 
 class _Server:
-    """Serves an application at one place: a port or a socket."""
+    """Serves an application at one address: a port or a socket."""
 
     def __init__(self, served: Starlette) -> None:
         self._server = asgi_server(_InLine(served))
@@ -183,7 +183,7 @@ class AdminServer(_Server):
 
 
 class EdgeAdminServer(_Server):
-    """An edge has only health checks, /status and /metrics. All else about it is told by its home."""
+    """An edge has only health checks, /status and /metrics. All else about it is reported by its home."""
 
     def __init__(self, source: Checked, render_metrics: Callable[[], bytes], guard: Guard = EVERYBODY_READS) -> None:
         super().__init__(_served(_monitoring(source, render_metrics, guard)))

@@ -1,4 +1,4 @@
-"""Tells an operator about a rolling upgrade: each node's release, the level in force, and what to do next."""
+"""Reports the state of a rolling upgrade: each node's release, the level in force, and what to do next."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds rules that look meant for an app's channels, and miss them because those begin with the app's prefix.
+"""Finds rules that seem meant for an app's channels, and miss them because those begin with the app's prefix.
 
 In a configuration it can only go by a rule's pattern. A running node goes by the channels that get messages
 (runtime/admin/rule_watch.py), and so it also finds the rules of BUS.RULE.

@@ -113,7 +113,7 @@ class AppSection(Section):
     )
     native_clients: bool = Field(default=False, description="with origins, also admit clients that are not browsers")
     client_events: bool = Field(default=True, description="may clients send events to each other?")
-    subscription_count: bool = Field(default=False, description="tell clients how many subscribers a channel has")
+    subscription_count: bool = Field(default=False, description="notify clients of how many subscribers a channel has")
     members: int = Field(default=WEB_MEMBERS_MAX, ge=1, le=10_000, description="users in a presence channel")
     data: Data = Field(default=WEB_EVENT_BYTES_MAX, description="of an event")
     client_events_per_second: int = Field(default=WEB_EVENTS_PER_SECOND, ge=1, description="of each client")

@@ -1,4 +1,4 @@
-"""Checks a configuration as a whole: for values that contradict each other, and for doors that stand open."""
+"""Checks a configuration as a whole: for values that contradict each other, and for ports open to strangers."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ def contradictions(config: Config) -> list[str]:
         problems.append(
             f"peer.advertise: say where the others reach this node: {config.peer_listen} is no address for them"
         )
-    places: dict[Address, int] = {}
-    for member, place in node.cluster.items():
-        if place.port and (first := places.setdefault(place, member)) != member:
-            problems.append(f"node.cluster: nodes {first} and {member} have the same address, {place}")
+    addresses: dict[Address, int] = {}
+    for member, address in node.cluster.items():
+        if address.port and (first := addresses.setdefault(address, member)) != member:
+            problems.append(f"node.cluster: nodes {first} and {member} have the same address, {address}")
     problems += _incomplete_tls(config)
     if config.gateway.listen is not None and config.gateway.secret_file is None:
         problems.append("gateway.listen: needs gateway.secret_file, a secret for edges that is not the cluster's")

@@ -117,14 +117,14 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
     tree: dict[str, Any] = {}
     for variable in reversed(settings_in(environ, Config)):  # a value for a whole section comes last, and is refused
         words = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
-        place = tree
+        table = tree
         model: type[BaseModel] = Config
         section, _, rest = words.partition("_")
         while rest and (inner := _section_of(model, section)) is not None:
-            place = place.setdefault(section, {})
+            table = table.setdefault(section, {})
             model, words = inner, rest
             section, _, rest = words.partition("_")
-        place[words] = environ[variable]
+        table[words] = environ[variable]
     return tree
 
 

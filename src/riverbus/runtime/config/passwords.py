@@ -96,7 +96,10 @@ def read_slow(text: str) -> Slow:
 
 
 class Passwords:
-    """`slow` has the scrypt hashes by user. `enter` begins a turn of the loop, before a thread's result is told."""
+    """`slow` has the scrypt hashes by user.
+
+    `enter` begins a turn of the loop, before a thread's result is delivered.
+    """
 
     def __init__(self, slow: Mapping[str, Slow], enter: Callable[[], None]) -> None:
         self.slow = slow

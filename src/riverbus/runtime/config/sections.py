@@ -99,7 +99,7 @@ class Node(Section):
     )
     leave: Milliseconds = Field(
         default=limits.LEAVE_MS_DEFAULT,
-        description="how long a node that is told to stop may take to hand over its shards and clients",
+        description="how long a node that is asked to stop may take to hand over its shards and clients",
     )
     workers: Annotated[int | Literal["auto"], BeforeValidator(_workers)] = Field(
         default=0,
@@ -112,7 +112,7 @@ class Resp(Section):
     listen: Listen = Field(default=Address("127.0.0.1", 6380), description="HOST:PORT for Redis clients")
     advertise: Listen | None = Field(
         default=None,
-        description="HOST:PORT that the node tells clients of Sentinel and of a cluster; default: resp.listen, or its "
+        description="HOST:PORT announced to clients of Sentinel and of a cluster; default: resp.listen, or its "
         "port with the host of the peer address",
     )
     publish_count: Annotated[Literal["cluster", "local"], BeforeValidator(parse_choice)] = Field(
@@ -122,7 +122,7 @@ class Resp(Section):
 
 
 class Sentinel(Section):
-    """A port that only tells addresses, with its own login. It uses [tls]."""
+    """A port that only gives out addresses, with its own login. It uses [tls]."""
 
     listen: Listen | None = Field(default=None, description="HOST:PORT for clients of Sentinel; default: no such port")
     advertise: Listen | None = Field(
@@ -323,7 +323,7 @@ class Durable(Section):
     save: Milliseconds = Field(
         default=limits.DURABLE_SAVE_MS_DEFAULT,
         gt=0,
-        description="how often its place is saved; after a node's crash it gets the messages since then again",
+        description="how often its offset is saved; after a node's crash it gets the messages since then again",
     )
     gap_marker: str = Field(
         default="",

@@ -63,7 +63,7 @@ _TAIL = """\
 # data = "10KiB"         # the largest event
 # members = 1000         # users in a presence channel
 # grace = "3s"           # a user whose last connection is gone stays so long: it may reload
-# subscription_count = false  # clients are told how many subscribers a channel has
+# subscription_count = false  # notify clients of how many subscribers a channel has
 # enabled = true
 # [[app.webhooks]]       # docs/use/presence-and-webhooks.md
 # url = "https://example.com/hooks"

@@ -102,9 +102,9 @@ def add(directory: Path, layout: Layout, new: Sequence[Member], edges: Sequence[
         folders[member.folder] = folder | _admitting(member, folder, admitted)
     changed: dict[Path, bytes] = {}
     for member in old if edges else ():
-        place = directory / member.folder
-        folder = {"riverbus.toml": read_text(place / "riverbus.toml").encode()} | _read_texts(place, _EDGE_SECRETS)
-        changed |= {place / name: content for name, content in _admitting(member, folder, admitted).items()}
+        path = directory / member.folder
+        folder = {"riverbus.toml": read_text(path / "riverbus.toml").encode()} | _read_texts(path, _EDGE_SECRETS)
+        changed |= {path / name: content for name, content in _admitting(member, folder, admitted).items()}
     _write_folders(directory, folders)
     for path, content in changed.items():
         _replace(path, content)
@@ -130,9 +130,9 @@ def renew(directory: Path, layout: Layout, days: int) -> list[Member]:
     return members
 
 
-def _read_texts(place: Path, *names: str) -> Folder:
+def _read_texts(path: Path, *names: str) -> Folder:
     """Those of the files that exist, in UTF-8."""
-    return {name: read_text(place / name).encode() for name in names if (place / name).exists()}
+    return {name: read_text(path / name).encode() for name in names if (path / name).exists()}
 
 
 def _read_authority(directory: Path) -> CertificateAuthority:

@@ -64,7 +64,7 @@ class Layout(msgspec.Struct):
         if len(hosts) > NODES_MAX:
             raise ValueError(f"a cluster has at most {NODES_MAX} nodes")
         before = len(self.members)
-        self._place(self.members, hosts, list(USUAL_PORTS))
+        self._assign_ports(self.members, hosts, list(USUAL_PORTS))
         by_reach = {member.is_local: member.host for member in self.members}
         if len(by_reach) > 1:
             raise ValueError(f"{by_reach[False]} can't reach a node at {by_reach[True]}: use its name on the network")
@@ -73,7 +73,7 @@ class Layout(msgspec.Struct):
     def add_edges(self, hosts: Sequence[str]) -> list[Member]:
         """Call it after `add`, also without hosts: if there are edges, it gives every node a port for them."""
         before = len(self.edges)
-        self._place(self.edges, hosts, _EDGE_SECTIONS)
+        self._assign_ports(self.edges, hosts, _EDGE_SECTIONS)
         for edge in self.edges[before:]:
             if self.members[0].is_local and not edge.is_local:
                 raise ValueError(f"{edge.host} can't reach a node at {self.members[0].host}")
@@ -83,7 +83,7 @@ class Layout(msgspec.Struct):
                 member.ports.update({"gateway": usual} if self.base_port is None else self._next_ports(["gateway"]))
         return self.edges[before:]
 
-    def _place(self, group: list[Member], hosts: Sequence[str], sections: Sequence[str]) -> None:
+    def _assign_ports(self, group: list[Member], hosts: Sequence[str], sections: Sequence[str]) -> None:
         for host in map(parse_host, hosts):
             neighbours = sum(_machine(each.host) == _machine(host) for each in (*self.members, *self.edges))
             usual = {section: USUAL_PORTS[section] + neighbours for section in sections}

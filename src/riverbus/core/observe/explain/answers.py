@@ -19,7 +19,7 @@ UNDER_WAY = "under_way"  # handed to its socket, and not confirmed by its machin
 WAITING = "waiting"  # it lags: the message waits in the history
 CUT_OFF = "cut_off"  # handed to its socket; the connection ended before its machine had confirmed it
 LEFT_BEHIND = "left_behind"  # it lagged, and ended before it had read so far
-GAP = "gap"  # it lagged, and the history had dropped the message meanwhile: it was told of the gap
+GAP = "gap"  # it lagged, and the history had dropped the message meanwhile: it was notified of the gap
 REFUSED = "refused"  # its subscription was refused
 OTHER_KIND = "other_kind"  # it was subscribed, but this kind of message goes to other subscribers, or to none
 NOT_YET = "not_yet"  # it subscribed only later
@@ -61,7 +61,7 @@ def digest_of(who: Who) -> int:
 
 
 class Missed(msgspec.Struct, omit_defaults=True):
-    """A subscriber without the message. `at_ms` is when it ended, came, was refused, or was told of the gap."""
+    """A subscriber without the message. `at_ms` is when it ended, came, was refused, or was notified of the gap."""
 
     who: Who
     what: str  # one of OUTCOMES
@@ -141,7 +141,7 @@ class Brief(msgspec.Struct, omit_defaults=True):
     id: str
     at_ms: int
     bytes: int
-    who: Who | None = None  # told by the node whose client it was
+    who: Who | None = None  # reported by the node whose client it was
     text: str = ""  # how it begins, if the history has it
 
 
@@ -166,7 +166,7 @@ class Trip(msgspec.Struct, omit_defaults=True):
     missed: list[Missed] = []
     left_out: int = 0  # how many are missing in `missed`, because there are too many to name
     heard: list[int] = []  # the origins of the gateways whose subscribers are included
-    forgetful: dict[int, str] = {}  # by origin: gateways that may have delivered it, and can't tell this node
+    forgetful: dict[int, str] = {}  # by origin: gateways that may have delivered it, and can't be asked by this node
     lagging: list[str] = []  # gateways that have not been fed the message yet
 
 

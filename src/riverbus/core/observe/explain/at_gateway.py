@@ -58,13 +58,13 @@ class GatewayShare(msgspec.Struct, omit_defaults=True):
 def add_explain(registry: Registry, position: Callable[[int], int]) -> None:
     """`position` takes a shard."""
 
-    def tell(given: Given) -> Task[GatewayShare]:
+    def report(given: Given) -> Task[GatewayShare]:
         if not registry.journal.is_on:
             raise ValueError("it keeps no journal: journal.size is 0")
         asked = from_given(given, Asked)
         return _AtGateway(registry, asked, position(registry.backend.shard_of(asked.channel))).share()
 
-    registry.reports.add(REPORT, tell)
+    registry.reports.add(REPORT, report)
 
 
 class _AtGateway(Witness):

@@ -1,4 +1,4 @@
-"""Answers questions about past messages: the topic `explain` (core/delivery/reports.py).
+"""Answers questions about past messages: the report `explain` (core/delivery/reports.py).
 
 `riverbus explain` asks for it. A `channel` alone is answered by `Newest`, an `id` by `Trip`, and a `subscriber` by
 `Followed`: see answers.py. timeline.py and following.py join the answers of all nodes. A node's answer includes those
@@ -46,7 +46,7 @@ class Explain(Witness):
         self._clocks = clocks
         self._log = log
 
-    def tell(self, given: Given) -> Task[object]:
+    def report(self, given: Given) -> Task[object]:
         """Raises ValueError."""
         if not self._journal.is_on:
             raise ValueError("this node keeps no journal: journal.size is 0")
@@ -112,8 +112,8 @@ class Explain(Witness):
         for page in reversed(list(self._journal.pages.get(shard, ()))):
             yield 40
             for run in reversed(list(page.runs_of(name))):
-                for place in range(run.length - 1, max(-1, run.length - 1 - NEWEST + len(newest)), -1):
-                    brief = partial(self._brief, channel, page, run, run.first.plus(place))
+                for offset in range(run.length - 1, max(-1, run.length - 1 - NEWEST + len(newest)), -1):
+                    brief = partial(self._brief, channel, page, run, run.first.plus(offset))
                     newest.append((yield from fetching(volume, brief)))
             if len(newest) >= NEWEST:
                 break
@@ -134,9 +134,9 @@ class Explain(Witness):
         for run, _ in self._journal.runs(self._backend.shard_of(channel), channel):
             yield 5
             first = run.first
-            while first <= run.last and (place := bisect_right(cuts, first)):
-                end = min(cuts[place] if place < len(cuts) else ID_MAX, run.last.plus(1))
-                counts[place - 1] += end.seq - first.seq if end.ms == first.ms else run.last.seq + 1 - first.seq
+            while first <= run.last and (position := bisect_right(cuts, first)):
+                end = min(cuts[position] if position < len(cuts) else ID_MAX, run.last.plus(1))
+                counts[position - 1] += end.seq - first.seq if end.ms == first.ms else run.last.seq + 1 - first.seq
                 first = end if end.ms == first.ms else run.last.plus(1)
         return counts
 

@@ -25,7 +25,7 @@ TEXTS = {
     answers.WAITING: "waiting in the history: it reads slowly",
     answers.CUT_OFF: "lost with the connection: the client's machine had not confirmed them when it ended",
     answers.LEFT_BEHIND: "not read before it left: it read slowly",
-    answers.GAP: "dropped from the history before it had read so far: it was told of the gap",
+    answers.GAP: "dropped from the history before it had read so far: it was notified of the gap",
     answers.OTHER_KIND: "not for it: SUBSCRIBE gets what PUBLISH sends, SSUBSCRIBE gets SPUBLISH, and nobody XADD",
     answers.NOT_YET: "not delivered: it was not subscribed",
     answers.GONE: "not delivered: it was not subscribed",
@@ -36,9 +36,9 @@ TEXTS = {
 class Answers:
     """The nodes' answers to the first question."""
 
-    def __init__(self, told: Mapping[str, Any]) -> None:
-        self._followed: dict[str, Followed] = {node: _decode(raw) for node, raw in told["nodes"].items()}
-        self._silent: dict[str, str] = told["silent"]
+    def __init__(self, reports: Mapping[str, Any]) -> None:
+        self._followed: dict[str, Followed] = {node: _decode(raw) for node, raw in reports["nodes"].items()}
+        self._silent: dict[str, str] = reports["silent"]
         portions = [portion for followed in self._followed.values() for portion in followed.portions]
         self._lasts = sorted(id_of(portion.last) for portion in portions)
         self.cuts = sorted({id_of(portion.first) for portion in portions} | {last.next() for last in self._lasts})
@@ -108,13 +108,13 @@ class Answers:
         return f"{subscriber} got {delivered} of {total} messages"
 
 
-def counts_of(told: Mapping[str, Any]) -> list[int]:
+def counts_of(reports: Mapping[str, Any]) -> list[int]:
     """The answers to the second question. A node that has forgotten messages counts fewer."""
-    counted: list[list[int]] = [msgspec.json.decode(raw, type=list[int]) for raw in told["nodes"].values()]
+    counted: list[list[int]] = [msgspec.json.decode(raw, type=list[int]) for raw in reports["nodes"].values()]
     return [max(counts) for counts in zip(*counted, strict=True)]
 
 
 def _at(firsts: Sequence[MessageId], portions: Sequence[Portion], id_: MessageId) -> str:
     """A node's answer for a message. It doesn't know those from before its journal."""
-    place = bisect_right(firsts, id_)
-    return portions[place - 1].what if place else answers.UNKNOWN
+    position = bisect_right(firsts, id_)
+    return portions[position - 1].what if position else answers.UNKNOWN

@@ -173,19 +173,19 @@ class Subscriptions:
             return answers.OTHER_KIND
         return min(found, key=answers.OUTCOMES.index, default=answers.GONE)
 
-    def outcome(self, subscription: Subscription, place: Standing) -> tuple[str, int]:
+    def outcome(self, subscription: Subscription, standing: Standing) -> tuple[str, int]:
         """One of `answers.OUTCOMES`, and the moment that `Missed.at_ms` is about."""
         if subscription.session is not None and subscription.session.is_closed:  # since they were gathered
             ended = subscription.party.ended if subscription.until is None else subscription.until
             subscription = subscription._replace(session=None, until=ended)
         party, key, since, until, session = subscription
-        id_, _, moment = place
+        id_, _, moment = standing
         self._cost_us += 5
         for read in self._reads.get((id(party), key), ()):
             if read.after < id_ <= read.until:
                 if read.gap_until is not None and id_ <= read.gap_until:
                     return answers.GAP, read.moment
-                return self._if_arrived(answers.LATER, subscription, place, read.moment), read.moment
+                return self._if_arrived(answers.LATER, subscription, standing, read.moment), read.moment
         if until is not None and moment > until:
             return answers.GONE, until
         for after, ended in self._given_up.get((id(party), key), ()):
@@ -197,30 +197,30 @@ class Subscriptions:
                 return answers.WAITING, since
         if moment <= since:
             return answers.NOT_YET, since
-        return self._if_arrived(answers.AT_ONCE, subscription, place, moment), until or moment
+        return self._if_arrived(answers.AT_ONCE, subscription, standing, moment), until or moment
 
     # --- what never arrived -------------------------------------------------------------------------------------------
 
-    def _if_arrived(self, outcome: str, subscription: Subscription, place: Standing, handed: int) -> str:
+    def _if_arrived(self, outcome: str, subscription: Subscription, standing: Standing, handed: int) -> str:
         """The message went to the socket at the moment `handed`. Are fewer bytes unconfirmed than came after it?"""
         left = _unconfirmed(subscription)
         if not left:
             return outcome
         which = id(subscription.party), subscription.key, subscription.since
         arrived, lost = self._bounds.get(which, (ID_MIN, ID_MAX))
-        if arrived < place.id < lost:
+        if arrived < standing.id < lost:
             self._cost_us += 320
-            for size in self._handed_after(subscription, place, handed):
+            for size in self._handed_after(subscription, standing, handed):
                 left -= size
                 if left <= 0:
                     break
-            arrived, lost = (place.id, lost) if left <= 0 else (arrived, place.id)
+            arrived, lost = (standing.id, lost) if left <= 0 else (arrived, standing.id)
             self._bounds[which] = arrived, lost
-        if place.id <= arrived:
+        if standing.id <= arrived:
             return outcome
         return answers.CUT_OFF if subscription.session is None else answers.UNDER_WAY
 
-    def _handed_after(self, subscription: Subscription, place: Standing, handed: int) -> Iterator[int]:
+    def _handed_after(self, subscription: Subscription, standing: Standing, handed: int) -> Iterator[int]:
         """The sizes of the output that followed a message, as far as they can be known.
 
         That output is the messages of the client's channels, and the answers to SUBSCRIBE and UNSUBSCRIBE. For a
@@ -230,7 +230,7 @@ class Subscriptions:
         encoder = party.encoder if session is None else session.outbox.encoder
         if encoder is None or party.is_web_client:
             return
-        yield _size(encoder, own, place.run, place.run.last.seq - place.id.seq)
+        yield _size(encoder, own, standing.run, standing.run.last.seq - standing.id.seq)
         living = [] if session is None else _subscribed(session)
         for name in (*self._names[id(party)], *living):
             pattern = name.name if name.space == "pattern" else None
@@ -243,16 +243,16 @@ class Subscriptions:
                 continue
             key = (name.space, self._channel if pattern is not None else name.name, pattern)
             is_own = key == own and name.since == since
-            begin = place.moment if is_own else max(handed, name.since)
+            begin = standing.moment if is_own else max(handed, name.since)
             # Within one entry, this copy comes later.
             is_behind = begin == handed and _ORDER[name.space] > _ORDER[own[0]]
-            upto = self._place_in(party, session, name, key)
+            upto = self._offset_in(party, session, name, key)
             for run, entry in self._journal.runs(self._registry.backend.shard_of(key[1]), key[1], begin):
-                is_later = run.first > place.id if is_own else entry.moment > begin or is_behind
+                is_later = run.first > standing.id if is_own else entry.moment > begin or is_behind
                 if is_later and entry.moment <= name.until and (upto is None or run.last <= upto):
                     yield _size(encoder, key, run, run.length)
 
-    def _place_in(self, party: Party, session: Subscriber | None, name: WasSubscribed, key: Key) -> MessageId | None:
+    def _offset_in(self, party: Party, session: Subscriber | None, name: WasSubscribed, key: Key) -> MessageId | None:
         """The last message that the client was handed, if it lagged at the end of this subscription, or lags now."""
         for after, ended in self._given_up.get((id(party), key), ()):
             if ended == name.until:

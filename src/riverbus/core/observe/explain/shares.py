@@ -97,7 +97,7 @@ class Elsewhere:
 
 
 def _outcome(gateway: _OfOne, id_: MessageId, index: int) -> str:
-    place = bisect_right(gateway.firsts, id_)
-    if place and (stretch := gateway.stretches[place - 1]).has(id_):
+    position = bisect_right(gateway.firsts, id_)
+    if position and (stretch := gateway.stretches[position - 1]).has(id_):
         return stretch.what
     return answers.WAITING if gateway.waits_after is not None and index > gateway.waits_after else answers.GONE

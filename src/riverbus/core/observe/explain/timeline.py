@@ -1,4 +1,4 @@
-"""Joins the nodes' answers about a message into its life: its steps in order, and the subscribers that missed it.
+"""Joins the nodes' answers about a message into its timeline: its steps in order, and the subscribers that missed it.
 
 This is what /api/explain answers. Each step and each missed delivery has a word for programs (`what`), and a sentence.
 """
@@ -17,9 +17,9 @@ from riverbus.core.observe.explain.witness import id_of
 _decode = msgspec.json.Decoder(Trip).decode
 
 
-def timeline_of(channel: str, id_: str, told: Mapping[str, Any]) -> Timeline:
-    """`told` is what `joined` in core/delivery/reports.py made of the nodes' answers."""
-    trips = {node: _decode(raw) for node, raw in told["nodes"].items()}
+def timeline_of(channel: str, id_: str, reports: Mapping[str, Any]) -> Timeline:
+    """`reports` is what `joined` in core/delivery/reports.py made of the nodes' answers."""
+    trips = {node: _decode(raw) for node, raw in reports["nodes"].items()}
     entries = {node: trip.entry for node, trip in trips.items() if trip.entry is not None}
     leader = max([entry.leader for entry in entries.values()], default="")
     steps = _steps(trips, entries, leader)
@@ -31,7 +31,7 @@ def timeline_of(channel: str, id_: str, told: Mapping[str, Any]) -> Timeline:
     past += [
         f"{node}/{name}" for node, it in trips.items() for origin, name in it.forgetful.items() if origin not in heard
     ]
-    unsure = [*behind, *past, *told["silent"]]
+    unsure = [*behind, *past, *reports["silent"]]
     behind += [f"{node}/{name}" for node, trip in trips.items() for name in trip.lagging]
     is_under_way = any(what in trip.delivered for trip in trips.values() for what in answers.PENDING)
     missed = [] if entry is None else list(_absent(trips, first_ms, unsure))
@@ -40,7 +40,7 @@ def timeline_of(channel: str, id_: str, told: Mapping[str, Any]) -> Timeline:
         id_,
         bool(entries),
         any(trip.is_kept for trip in trips.values()),
-        not (told["silent"] or behind or is_under_way),
+        not (reports["silent"] or behind or is_under_way),
         _summary(trips, entries, missed, unsure),
         {} if entry is None else {"shard": entry.shard, "index": entry.index, "term": entry.term},
         leader,
@@ -49,7 +49,7 @@ def timeline_of(channel: str, id_: str, told: Mapping[str, Any]) -> Timeline:
         missed,
         sum(trip.left_out for trip in trips.values()),
         list(_remarks(trips, behind, past)) if entries else [],
-        told["silent"],
+        reports["silent"],
     )
 
 
@@ -90,7 +90,7 @@ def _absent(trips: Mapping[str, Trip], first_ms: int, unsure: Sequence[str]) -> 
     had = {digest for trip in trips.values() for digest in trip.had}
     gone = [each for trip in trips.values() for each in trip.missed if each.what == answers.GONE]
     left: dict[object, int] = {digest_of(each.who): each.at_ms for each in sorted(gone, key=lambda each: each.at_ms)}
-    told: set[object] = set()
+    listed: set[object] = set()
     away: dict[object, tuple[str, Missed]] = {}
     for node, trip in trips.items():
         for at, missed in enumerate(trip.missed):
@@ -99,11 +99,11 @@ def _absent(trips: Mapping[str, Trip], first_ms: int, unsure: Sequence[str]) -> 
                 continue  # it was subscribed after this refusal, by another connection
             if missed.what not in answers.AWAY:
                 text = text_of(missed, first_ms)
-                told.add(digest)
+                listed.add(digest)
                 yield Absent(node, missed.who, missed.what, text, has_elsewhere=digest in had)
             elif digest not in had:
                 away[digest] = _nearer(away.get(digest), (node, missed))
-    for node, missed in [away[digest] for digest in away if digest not in told]:
+    for node, missed in [away[digest] for digest in away if digest not in listed]:
         what, text = missed.what, text_of(missed, first_ms)
         if unsure:
             what, text = answers.UNKNOWN, f"{text}. Node {' or '.join(unsure)} may have served it then"
@@ -138,7 +138,7 @@ def text_of(missed: Missed, first_ms: int) -> str:
         case answers.LEFT_BEHIND:
             return f"read slowly, and had not come so far when it left {after} later{ended}"
         case answers.GAP:
-            return "read slowly: the history had dropped the message when it came so far. It was told of the gap"
+            return "read slowly: the history had dropped the message when it came so far. It was notified of the gap"
         case answers.REFUSED:
             return f"was not allowed to subscribe: {missed.why}"
         case answers.NOT_YET:

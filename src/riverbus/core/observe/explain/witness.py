@@ -1,4 +1,4 @@
-"""What one process can tell from its journal about its own clients. A node and a gateway both have one."""
+"""What one process knows from its journal about its own clients. A node and a gateway both have one."""
 
 from __future__ import annotations
 

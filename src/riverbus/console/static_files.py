@@ -1,6 +1,6 @@
-"""The files of the console's page. Everybody may have them: what the page shows comes by /api/, which asks for a token.
+"""Serves the console's files. They need no token: all that the console shows comes from /api/, which asks for one.
 
-The headers keep the page to itself. It runs and loads nothing but these files, no other page can frame it, and the
+The headers isolate the console. It runs and loads nothing but these files, no other site can frame it, and the
 browser refuses to make elements out of text (Trusted Types), whatever a message says.
 """
 
@@ -24,12 +24,12 @@ HEADERS = {
     "x-content-type-options": "nosniff",
     "cross-origin-opener-policy": "same-origin",
     "cross-origin-resource-policy": "same-origin",
-    "cache-control": "no-cache",  # ask whether it has changed: a page must not be older than its node
+    "cache-control": "no-cache",  # ask whether it has changed: the console must not be older than its node
 }
 
 
 def routes() -> list[Route]:
-    """The page at `/`, its other files below /console/."""
+    """The HTML page at `/`, its other files below /console/."""
     files = {path.name: path for path in _STATIC.iterdir() if path.suffix in _TYPES}
     known: dict[str, bytes] = {}
 

@@ -1,14 +1,14 @@
-"""The files of the console's page know what the nodes tell."""
+"""The console's files know what the nodes report."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
 
-from riverbus.console import pages
+from riverbus.console import static_files
 from riverbus.core.model.counters import REASONS
 
-STATIC = Path(pages.__file__).with_name("static")
+STATIC = Path(static_files.__file__).with_name("static")
 
 
 def test_each_reason_for_a_drop_is_explained() -> None:

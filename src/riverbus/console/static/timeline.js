@@ -1,4 +1,4 @@
-// A message's life as a picture: a lane for each node, from the left to the right, and the sentences that go with it.
+// A message's timeline as a picture: a lane for each node, from the left to the right, and the sentences that go with it.
 
 import { tone } from './charts.js'
 import { h } from './dom.js'
@@ -13,19 +13,19 @@ const WIDTH = 960
 const LANE = 66
 const GAP = 66 // the least between two steps; what is left of the width shows how long they took
 
-export function life(told) {
-  const silent = Object.entries(told.silent).map(([node, reason]) => `node ${node} tells nothing: ${reason}`)
+export function timeline(answer) {
+  const silent = Object.entries(answer.silent).map(([node, reason]) => `node ${node} reports nothing: ${reason}`)
   return [
-    h('p', { class: 'summary' }, sentence(told.summary)),
-    told.steps.length > 0 && picture(told),
-    told.missed.length > 0 && [
+    h('p', { class: 'summary' }, sentence(answer.summary)),
+    answer.steps.length > 0 && picture(answer),
+    answer.missed.length > 0 && [
       h('h3', {}, 'Who did not get it'),
-      h('ul', { class: 'plainly missed' }, told.missed.map(({ node, who, text, has_elsewhere: isFine }) => h('li', { class: isFine && 'soft' },
+      h('ul', { class: 'plainly missed' }, answer.missed.map(({ node, who, text, has_elsewhere: isFine }) => h('li', { class: isFine && 'soft' },
         h('b', {}, who.name || who.address || `client ${who.id}`), ` ${text}`, isFine && ', and got it elsewhere', h('small', {}, `node ${node}`)))),
-      told.left_out > 0 && h('p', { class: 'soft' }, `${many(told.left_out, 'more is', 'more are')} not shown.`),
+      answer.left_out > 0 && h('p', { class: 'soft' }, `${many(answer.left_out, 'more is', 'more are')} not shown.`),
     ],
-    [...told.remarks, ...silent].map((remark) => h('p', { class: 'soft' }, sentence(remark))),
-    told.steps.length > 0 && h('details', {}, h('summary', {}, 'Each step in words'), h('ol', { class: 'steps' }, told.steps.map((step) =>
+    [...answer.remarks, ...silent].map((remark) => h('p', { class: 'soft' }, sentence(remark))),
+    answer.steps.length > 0 && h('details', {}, h('summary', {}, 'Each step in words'), h('ol', { class: 'steps' }, answer.steps.map((step) =>
       h('li', {}, h('time', {}, duration(step.after_ms)), h('span', {}, `node ${step.node}: ${step.text}`))))),
   ]
 }
@@ -34,7 +34,7 @@ function picture({ steps, deliveries, leader }) {
   const lanes = [...new Set([...steps.map((step) => step.node), ...Object.keys(deliveries)])].sort((a, b) => Number(a) - Number(b))
   const y = (node) => 30 + lanes.indexOf(node) * LANE
   const columns = columnsOf(steps)
-  const x = (step) => columns.get(placeOf(step))
+  const x = (step) => columns.get(columnOf(step))
   const at = (node, what) => steps.find((step) => step.node === node && step.what === what)
   const origin = steps.find((step) => step.what === 'received')
   const proposed = leader ? at(leader, 'proposed') : null
@@ -53,7 +53,7 @@ function picture({ steps, deliveries, leader }) {
   }
   const height = 30 + lanes.length * LANE
   const times = new Map([...steps].reverse().map((step) => [step.after_ms, x(step)]))
-  return h('div', { class: 'life', tabindex: 0, role: 'img', 'aria-label': 'The way of the message through the nodes. Each step is below in words.' },
+  return h('div', { class: 'timeline', tabindex: 0, role: 'img', 'aria-label': 'The way of the message through the nodes. Each step is below in words.' },
     h('svg', { viewBox: `0 0 ${WIDTH} ${height + 12}`, width: WIDTH, height: height + 12 },
       lanes.map((node) => h('g', { class: tone(node) },
         h('line', { class: 'lane', x1: LEFT, x2: WIDTH - RIGHT, y1: y(node), y2: y(node) }),
@@ -75,15 +75,15 @@ function ends(outcomes, y) {
     others > 0 && h('text', { class: 'lacks', x: WIDTH - RIGHT + 18, y: y + 14 }, `${others} did not, or not yet`))
 }
 
-const placeOf = ({ after_ms: after, what }) => `${String(after).padStart(9, '0')} ${ORDER.indexOf(what)}`
+const columnOf = ({ after_ms: after, what }) => `${String(after).padStart(9, '0')} ${ORDER.indexOf(what)}`
 
 /** Steps that follow each other stand apart, also within a millisecond; longer times are wider. */
 function columnsOf(steps) {
-  const places = [...new Map(steps.map((step) => [placeOf(step), step.after_ms]))].sort(([a], [b]) => (a < b ? -1 : 1))
-  const room = Math.max(0, WIDTH - LEFT - RIGHT - 70 - GAP * (places.length - 1))
-  const whole = places.at(-1)[1] || 1
-  const gap = Math.min(GAP, (WIDTH - LEFT - RIGHT - 70) / Math.max(1, places.length - 1))
-  return new Map(places.map(([place, after], at) => [place, LEFT + 35 + at * gap + (after / whole) * room]))
+  const columns = [...new Map(steps.map((step) => [columnOf(step), step.after_ms]))].sort(([a], [b]) => (a < b ? -1 : 1))
+  const room = Math.max(0, WIDTH - LEFT - RIGHT - 70 - GAP * (columns.length - 1))
+  const whole = columns.at(-1)[1] || 1
+  const gap = Math.min(GAP, (WIDTH - LEFT - RIGHT - 70) / Math.max(1, columns.length - 1))
+  return new Map(columns.map(([column, after], at) => [column, LEFT + 35 + at * gap + (after / whole) * room]))
 }
 
 const curve = (x1, y1, x2, y2) => (y1 === y2 ? `M${x1},${y1}L${x2},${y2}` : `M${x1},${y1}C${(x1 + x2) / 2},${y1} ${(x1 + x2) / 2},${y2} ${x2},${y2}`)
