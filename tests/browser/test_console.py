@@ -47,7 +47,7 @@ ANSWER_LATE = """{
     return answer
   }
 }"""
-# The first answer about a message's life is what a node says while its peers are late.
+# The first answer about a message's timeline is what a node says while its peers are late.
 PEERS_LATE = """{
   const plain = fetch
   let looks = 0

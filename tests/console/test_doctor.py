@@ -7,9 +7,10 @@ import re
 import pytest
 
 from riverbus.cli.doctor import exit_code
-from riverbus.console.doctor import TROUBLES, examine
+from riverbus.console.doctor import examine
 from riverbus.console.facts import Facts, Held
 from riverbus.console.signs import APP_RULE, CHANGE, REPLICAS, UPGRADE
+from riverbus.console.troubles import TROUBLES
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.model.status import GatewayStatus, LostEdge, Usage
 from riverbus.core.sessions.clients import GapReport, Lateness

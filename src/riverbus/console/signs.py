@@ -1,7 +1,7 @@
-"""Finds the signs of trouble in the facts of a cluster. Each function is used by a row of doctor.py.
+"""Finds the signs of trouble in the facts of a cluster. Each function is used by a row of troubles.py.
 
-It yields the fields of the row's texts, once for each case. It has to be sure, because nobody listens any more after
-some false alarms. So what comes and goes by itself is no sign, and rates are those of a whole minute.
+It yields the fields of the row's texts, once for each case. It has to be sure, because people stop listening after a
+few false alarms. So it ignores what passes by itself, and uses the rates of a whole minute.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from riverbus.console.facts import Facts, Machine
 from riverbus.console.longer_history import cure_of
 from riverbus.core.delivery.reports import name_of_text
 from riverbus.core.local.groups import GroupReport
-from riverbus.core.state.streams.apart import MIXED
 from riverbus.quoting import redis_word
 
 FLUSH_STALLED_S, FLUSH_SLOW_MS, FLUSHES_MIN = 3.0, 50.0, 0.1
@@ -33,6 +32,7 @@ EDGE_BACK_S = 600.0  # an edge that was lost and runs again is reported for so l
 MINUTE_S = 55.0  # rates of a shorter time say nothing
 
 Fields = Mapping[str, object]
+Poll = Callable[[Facts], Iterator[Fields]]
 
 
 def span(seconds: float) -> str:
@@ -206,29 +206,42 @@ def unwritten(facts: Facts) -> Iterator[Fields]:
                 yield {"node": machine.node, "text": machine.warnings[subject]}
 
 
-def warned(subject: str, has_names: bool = False) -> Callable[[Facts], Iterator[Fields]]:
-    """A warning that says what is wrong, and after a colon what mends it. A name may have a colon too."""
+class Warned:
+    """Finds a trouble that nodes warn of under these subjects. A subject that ends with a space is a prefix.
 
-    def poll(facts: Facts) -> Iterator[Fields]:
-        if (found := _warnings(facts).get(subject)) is not None:
-            what, _, cure = found[0].rpartition(": ") if has_names else found[0].partition(": ")
-            yield {"what": what, "cure": cure}
+    `headline` is what readers see instead of a text that may have names in it, and None if the text has none. Without
+    its own `poll`, the warning says what is wrong, and after a colon what mends it.
+    """
 
-    return poll
+    def __init__(self, *subjects: str, headline: str | None, poll: Poll | None = None) -> None:
+        self.subjects = subjects
+        self.headline = headline
+        self._poll = poll or self._split
+
+    def __call__(self, facts: Facts) -> Iterator[Fields]:
+        return self._poll(facts)
+
+    def covers(self, subject: str) -> bool:
+        return any(subject.startswith(own) if own.endswith(" ") else subject == own for own in self.subjects)
+
+    def _split(self, facts: Facts) -> Iterator[Fields]:
+        for subject, (text, _) in _warnings(facts).items():
+            if self.covers(subject):
+                has_names = self.headline is not None  # a name may have a colon too
+                what, _colon, cure = text.rpartition(": ") if has_names else text.partition(": ")
+                yield {"what": what, "cure": cure}
 
 
-def other_warnings(facts: Facts) -> Iterator[Fields]:
+def other_warnings(facts: Facts, known: tuple[str, ...]) -> Iterator[Fields]:
     for subject, (text, nodes) in _warnings(facts).items():
-        if not subject.startswith(
-            (CLOCK, CONFIGURATION, *FILES, APP_RULE, REPLICAS, CHANGE, UPGRADE, MIXED, DISK_BUDGET, DAMAGED)
-        ):
+        if not subject.startswith(known):
             yield {"text": text, "nodes": ", ".join(nodes)}
 
 
 # --- processes and machines -------------------------------------------------------------------------------------------
 
 
-def each(fields: Callable[[Machine], Fields | None]) -> Callable[[Facts], Iterator[Fields]]:
+def each(fields: Callable[[Machine], Fields | None]) -> Poll:
     """A trouble that one node can have by itself. `fields` returns None if it has not."""
 
     def poll(facts: Facts) -> Iterator[Fields]:
@@ -313,7 +326,7 @@ def slow_python(machine: Machine) -> Fields | None:
     return None if machine.is_optimised else {"python": machine.python}
 
 
-def certificates(is_over: bool) -> Callable[[Facts], Iterator[Fields]]:
+def certificates(is_over: bool) -> Poll:
     def poll(facts: Facts) -> Iterator[Fields]:
         for machine in facts.machines.values():
             for setting, left_s in machine.certificates.items():
@@ -341,7 +354,7 @@ def gateways_files(facts: Facts) -> Iterator[Fields]:
                 yield {"node": machine.node, "gateway": gateway.title, "used": used, "most": most}
 
 
-def edges_lost(is_back: bool) -> Callable[[Facts], Iterator[Fields]]:
+def edges_lost(is_back: bool) -> Poll:
     """The last loss of each edge. A node that is cut off can't know where its edges have gone."""
 
     def poll(facts: Facts) -> Iterator[Fields]:

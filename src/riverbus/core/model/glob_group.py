@@ -88,7 +88,7 @@ class _Block:
 class GlobGroup:
     """`matching` gives each pattern with the number that it was added with."""
 
-    __slots__ = ("_blocks", "_places", "numbers")
+    __slots__ = ("_blocks", "_locations", "numbers")
 
     def __init__(self) -> None:
         self.numbers: dict[Glob, int] = {}

@@ -1,8 +1,8 @@
 """Takes the names of channels, keys, users and clients out of an answer for somebody who is no operator.
 
 The routes of readers answer with figures, so names can only come in texts: in warnings, and in errors. A warning keeps
-its text only if its subject is listed here, so a new one is withheld until somebody has checked it. Errors quote the
-names in them, so no text keeps what it has between quotes.
+its text only if this module or console/troubles.py says that it has none, so a new one is withheld until somebody has
+checked it. Errors quote the names in them, so no text keeps what it has between quotes.
 
 It works on the JSON that is about to be sent, and so it covers the answers of nodes of other releases too.
 """
@@ -15,30 +15,17 @@ from typing import Any
 
 import msgspec
 
-from riverbus.console.signs import (
-    APP_RULE,
-    CHANGE,
-    CLOCK,
-    CONFIGURATION,
-    DAMAGED,
-    DISK_BUDGET,
-    FILES,
-    REPLICAS,
-    UPGRADE,
-)
-from riverbus.core.state.streams.apart import MIXED
+from riverbus.console.troubles import WARNED
 
 WITHHELD = "`riverbus doctor` shows an operator more"
-_WITHOUT_NAMES = frozenset(
+_WITHOUT_NAMES = frozenset(  # subjects without a row of their own in console/troubles.py
     (
-        *(CHANGE, DAMAGED, DISK_BUDGET, REPLICAS, UPGRADE, *FILES),
         *("memory", "memory settings", "clients' memory", "workers' client memory", "subscriber counts", "open files"),
         *("history", "history on disk", "stored", "small disk", "flush", "compaction", "unreadable history"),
         "repaired history",
         *("channel rules", "rule streams", "rule storage", "time", "the stop"),
     )
 )
-_HEADLINES = {MIXED: "XADD and PUBLISH write to one log", APP_RULE: "a rule misses the channels of an app"}
 _QUOTED = re.compile(r"""(?<!\w)b?(['"])(?:\\.|(?!\1).)*(?:\1|\Z)""", re.DOTALL)
 
 
@@ -71,10 +58,10 @@ def _warnings_in(fields: Mapping[str, Any]) -> dict[str, object]:
 
 
 def _warning(number: int, subject: str, text: str) -> tuple[str, str]:
-    if subject in _WITHOUT_NAMES or subject.startswith(CLOCK):
+    if subject in _WITHOUT_NAMES:
         return subject, text
-    if subject.startswith(CONFIGURATION):
-        return subject, f"the {subject} differs from this node's: {WITHHELD}"
-    if subject in _HEADLINES:
-        return subject, f"{_HEADLINES[subject]}: {WITHHELD}"
+    for warned in WARNED:
+        if warned.covers(subject):
+            headline = warned.headline
+            return subject, text if headline is None else f"{headline.format(subject=subject)}: {WITHHELD}"
     return f"warning {number}", f"there is a warning that may have names in it: {WITHHELD}"

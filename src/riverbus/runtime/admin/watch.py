@@ -11,35 +11,13 @@ from collections.abc import Callable, Mapping
 import structlog
 
 from riverbus.core.access.log import DenialLog
-from riverbus.core.model import counters
+from riverbus.core.model.counters import REASONS
 from riverbus.core.model.status import Status
 
 log = structlog.get_logger("riverbus.node")
 
 REFUSALS_SHOWN = 5  # lines a second
-GIVEN_UP = {
-    counters.WINDOW_PASSED: "a subscriber fell so far behind that messages are gone: it was told of the gap",
-    counters.RESTORE_GAP: "a subscriber may have missed messages that came after the backup: it was told of the gap",
-    counters.HISTORY_UNREADABLE: "a client needed history that this node can't read: it was disconnected",
-    counters.TOO_MANY_CURSORS: "a subscriber fell behind in too many channels: it was disconnected",
-    counters.REPLIES_UNREAD: "a client did not read its replies: it was disconnected",
-    counters.CLIENTS_MEMORY: "a client held too much of the node's memory: it was disconnected",
-    counters.USER_REVOKED: "a client was disconnected: its user has lost the right to be here",
-    counters.MONITOR_SLOW: "a client of MONITOR did not keep up: it was disconnected",
-    counters.EVENTS_UNREAD: "keyspace events were dropped: their subscriber did not keep up",
-    counters.RELAY_DROPPED: "messages of durability none were dropped: another node was away or did not keep up",
-    counters.EPHEMERAL_UNREAD: "messages of durability none were dropped: their subscriber did not keep up",
-    counters.DURABLE_UNAVAILABLE: "a durable subscriber found no leader: it was disconnected, to try another node",
-    counters.MEMORY_UNCONFIRMED: "messages of durability memory were answered, and not seen on disk in time",
-    counters.HOME_LOST: "clients were disconnected: they had a command or state at a home that was lost",
-    counters.API_UNSIGNED: "a backend's request was refused: its signature is wrong, or too old",
-    counters.WEB_FULL: "pages were sent away: their app, or this node, has as many as it may",
-    counters.EVENTS_FAST: "a backend's events were refused: its app has published too many in a second",
-    counters.HOOK_REFUSED: "webhooks were dropped: they were not taken in time, or too many waited",
-    counters.API_CROWDED: "a backend's connection was closed to make room for others",
-}
-
-
+GIVEN_UP = {reason: event for reason, event in REASONS.items() if event is not None}
 _FORGOTTEN = "a commit index beyond the log"  # a leader names no entry that the follower has not confirmed
 
 

@@ -102,9 +102,9 @@ def add(directory: Path, layout: Layout, new: Sequence[Member], edges: Sequence[
         folders[member.folder] = folder | _admitting(member, folder, admitted)
     changed: dict[Path, bytes] = {}
     for member in old if edges else ():
-        path = directory / member.folder
-        folder = {"riverbus.toml": read_text(path / "riverbus.toml").encode()} | _read_texts(path, _EDGE_SECRETS)
-        changed |= {path / name: content for name, content in _admitting(member, folder, admitted).items()}
+        root = directory / member.folder
+        folder = {"riverbus.toml": read_text(root / "riverbus.toml").encode()} | _read_texts(root, _EDGE_SECRETS)
+        changed |= {root / name: content for name, content in _admitting(member, folder, admitted).items()}
     _write_folders(directory, folders)
     for path, content in changed.items():
         _replace(path, content)

@@ -1,0 +1,575 @@
+"""The table of all that may be wrong with a cluster. Findings, alerts and the handling of warnings derive from it.
+
+A `Trouble` is a finding of doctor.py, and may have an alert for Prometheus (runtime/admin/alerts.py). If nodes warn of
+it, its `poll` is a `Warned`, which also says what readers may see of the warning (runtime/admin/readers.py). The worst
+come first. Dropped messages and connections are counted and logged by `REASONS` in core/model/counters.py.
+
+A cure never loses data: it has no command that removes any or lowers a limit. Where deleting helps, that comes last,
+and is only for what the operator no longer needs. No alert is about load: a busy, healthy cluster fires nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from riverbus.console import signs
+from riverbus.console.facts import Facts
+from riverbus.console.signs import Fields, Warned
+from riverbus.console.trouble_types import Alert, Trouble
+from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
+from riverbus.core.state.streams.apart import MIXED
+
+
+def _other_warnings(facts: Facts) -> Iterator[Fields]:
+    return signs.other_warnings(facts, tuple(subject for warned in WARNED for subject in warned.subjects))
+
+
+_OR_DELETE = "or delete what you no longer need: `riverbus channels --sort bytes` shows the largest"
+_LOST = "|".join((WINDOW_PASSED, TOO_MANY_CURSORS))
+_GREEDY = "|".join((REPLIES_UNREAD, CLIENTS_MEMORY))
+
+TABLE: tuple[Trouble | Alert, ...] = (
+    Trouble(
+        "replicas_differ",
+        Warned(signs.REPLICAS, headline=None),
+        "{what}",
+        "clients may get different messages and keys, depending on the node",
+        "{cure}",
+        severity="broken",
+        alert=Alert(
+            "RiverbusReplicasDiffer",
+            "max by (job) (riverbus_node_replicas_differ) == 1",
+            0,
+            "The replicas of a shard differ: clients may get different messages and keys, depending on the node.",
+            "`riverbus doctor` names the odd node, and says how to replace its data.",
+            severity="critical",
+        ),
+    ),
+    Trouble(
+        "node_down",
+        signs.down,
+        "node {node} does not answer, and no other node has a link to it",
+        "the others go on; with {more} more down there is no majority, and nothing is accepted",
+        "{admit}start it again; if it runs, mend its network; if its disk is lost for ever: "
+        "riverbus member replace {number}",
+        severity="broken",
+        alert=Alert(
+            "RiverbusNodeDown",
+            "max by (job, peer) (riverbus_peer_up) == 0",
+            1,
+            "No node reaches node {{ $labels.peer }}. One more, and the cluster may stop.",
+            severity="critical",
+        ),
+    ),
+    Trouble(
+        "no_majority",
+        signs.no_majority,
+        "node {missing} can't be reached from node {asked}, and without them there is no majority",
+        "writes fail on node {asked}; if the others reach each other, they go on",
+        "{admit}check their machines, because dead nodes and a cut network seem the same from here: start what is "
+        "down, and let all nodes reach each other's peer ports{last}",
+        severity="broken",
+    ),
+    Trouble(
+        "node_cut_off",
+        signs.cut_off,
+        "node {node} runs, but is cut off from the majority: it has no link to node {others}",
+        "the others go on; node {node} takes no writes",
+        "{admit}let it and the others reach each other's peer ports in both directions: check the network, "
+        "firewalls, and the address that it gives the others (peer.advertise)",
+        severity="broken",
+    ),
+    Trouble(
+        "link_falls_silent",
+        signs.falling_silent,
+        "the link between node {one} and node {other} falls silent again and again, soon after it was made",
+        "while one of them leads, writes are slow or fail for clients of the other",
+        "perhaps large packets are lost (MTU): try `ping -M do -s 1472` from one machine to the other, and lower the "
+        "MTU of their interfaces to what arrives",
+        severity="broken",
+    ),
+    Trouble(
+        "node_mute",
+        signs.mute,
+        "node {node} has links to the others, but does not answer",
+        "it starts, is stopped (SIGSTOP), or hangs: its clients wait",
+        "see its log and GET /readyz on its admin port; if that does not answer either, restart it",
+        severity="broken",
+    ),
+    Trouble(
+        "link_cut",
+        signs.cut_links,
+        "there is no link between node {one} and node {other}, though both run",
+        "while one of them leads, clients of the other can't write",
+        "{admit}let each reach the other's peer port in both directions (peer.listen, firewalls, routes)",
+        severity="broken",
+        alert=Alert(
+            "RiverbusLinkBroken",
+            "min by (job, peer) (riverbus_peer_up) == 0 and max by (job, peer) (riverbus_peer_up) == 1",
+            2,
+            "Some nodes reach node {{ $labels.peer }}, and others don't.",
+        ),
+    ),
+    Trouble(
+        "disk_full",
+        signs.disk_full,
+        "the disk of node {nodes} is full: {reasons}",
+        "nodes with room take over; if there are none, only writes that remove data are accepted",
+        "writes resume by themselves once there is room: enlarge the disk, or free it outside the data directory "
+        f"(df, df -i, quotas), {_OR_DELETE}",
+        severity="broken",
+        alert=Alert(
+            "RiverbusDiskFull",
+            "riverbus_node_disk_full == 1",
+            0,
+            "{{ $labels.instance }} refuses publishes: its disk is full.",
+            "See limits.disk_reserve.",
+            severity="critical",
+        ),
+    ),
+    Trouble(
+        "unready",
+        signs.unready,
+        "node {node} takes no writes: {reasons}",
+        "it refuses what its clients write; clients that know other nodes go there",
+        "mend what `riverbus status` names there; GET /readyz on its admin port says when all is well",
+        severity="broken",
+        alert=Alert(
+            "RiverbusNotReady",
+            "riverbus_node_ready == 0",
+            1,
+            "{{ $labels.instance }} can't commit: its clients get errors.",
+            "Without a majority, start the nodes that are down.",
+            severity="critical",
+        ),
+    ),
+    Trouble(
+        "flush_stalled",
+        signs.each(signs.flush_stalled),
+        "the disk of node {node} has not finished a flush for {time}",
+        "publishes wait for the disks of the other nodes; if those are no majority, publishes fail",
+        "check the disk (dmesg, iostat -x 1); until it is well: riverbus drain {number}",
+        severity="broken",
+    ),
+    Trouble(
+        "certificate_over",
+        signs.certificates(is_over=True),
+        "the certificate {setting} of node {node} expired {time} ago",
+        "whoever checks certificates can't connect",
+        "replace the file: the node reads it within 10 s",
+        severity="broken",
+    ),
+    Trouble(
+        "history_damaged",
+        Warned(signs.DAMAGED, headline=None, poll=signs.each(signs.history_damaged)),
+        "the history of node {node} is damaged: {damage}",
+        "commands that need that part fail at this node",
+        "check the disk (dmesg), and keep a copy of the data directory. The node repairs itself from the others. If "
+        "that fails, and only while all other nodes run and are undamaged: riverbus member replace {number}. Without "
+        "other nodes: put the file back, or see docs/operate/backup.md",
+        severity="broken",
+        alert=Alert(
+            "RiverbusHistoryDamaged",
+            "riverbus_history_damaged > 0",
+            0,
+            "{{ $labels.instance }} has a damaged file of history: commands that need it fail there.",
+            "See docs/use/history-on-disk.md#damaged-files.",
+            severity="critical",
+        ),
+    ),
+    Trouble(
+        "history_full",
+        Warned(signs.DISK_BUDGET, headline=None),
+        "{what}",
+        "clients get -OOM",
+        f"raise limits.stored if the disks have room, {_OR_DELETE}",
+        severity="broken",
+    ),
+    Trouble(
+        "history_nearly_full",
+        signs.history_nearly_full,
+        "history on disk takes {share} of limits.stored",
+        "near the limit channels lose their oldest messages, and at the limit XADD is refused",
+        f"raise limits.stored if the disks have room, {_OR_DELETE}",
+        alert=Alert(
+            "RiverbusHistoryNearlyFull",
+            "max by (job) (riverbus_history_stored_bytes / riverbus_history_stored_limit_bytes) > 0.8",
+            10,
+            "History on disk takes {{ $value | humanizePercentage }} of its budget. Next, channels are cut "
+            "and XADD fails.",
+        ),
+    ),
+    Trouble(
+        "disk_soon_full",
+        signs.each(signs.disk_soon_full),
+        "the disk of node {node} will be full in {time} at the present rate: {free} are free",
+        "publishes are refused then",
+        f"enlarge the disk, or free it outside the data directory, {_OR_DELETE}",
+    ),
+    Trouble(
+        "unwritten",
+        Warned(*signs.FILES, headline=None, poll=signs.unwritten),
+        "on node {node}, {text}",
+        "it serves now; publishes are refused once the log has filled the disk, and the next start may fail",
+        "make room on its disk, outside the data directory (df, df -i, quotas), and let the node's user write there; "
+        "the node tries again by itself",
+        alert=Alert(
+            "RiverbusSnapshotsFail",
+            "increase(riverbus_shard_snapshots_failed_total[1h]) > 3",
+            0,
+            "{{ $labels.instance }} can't write snapshots of shard {{ $labels.shard }}: its log grows.",
+        ),
+    ),
+    Trouble(
+        "change_stalled",
+        Warned(signs.CHANGE, headline=None),
+        "{what}",
+        "until it is done, the cluster may survive fewer failures than you expect",
+        "{cure}",
+    ),
+    Trouble(
+        "workers_ending",
+        signs.each(signs.workers_ending),
+        "workers of node {node} have ended {times} times in ten minutes ({names})",
+        "each time their clients are disconnected, and come back to another worker",
+        "the node's log says how they ended: report a traceback; if they were killed, memory may be short (dmesg)",
+        alert=Alert(
+            "RiverbusWorkersRestart",
+            "increase(riverbus_workers_restarts_total[15m]) > 2",
+            0,
+            "Workers of {{ $labels.instance }} end again and again, and each time their clients are disconnected.",
+        ),
+    ),
+    Trouble(
+        "edge_lost",
+        signs.edges_lost(is_back=False),
+        "edge {edge} left node {home} {time} ago without being stopped, and has come to no other node",
+        "its clients ({clients}) are disconnected, or get nothing",
+        "if it was killed, start it again: memory may have been short (dmesg). If it runs, GET /readyz on its admin "
+        "port says why it has no home",
+        alert=Alert(
+            "RiverbusEdgeLost",
+            "riverbus_edges_lost > 0",
+            2,
+            "An edge of {{ $labels.instance }} is gone, though nobody has stopped it.",
+        ),
+    ),
+    Trouble(
+        "edge_restarted",
+        signs.edges_lost(is_back=True),
+        "edge {edge} ended {time} ago without being stopped, and was started again",
+        "its clients ({clients}) were disconnected",
+        "its log says how it ended; if it was killed, memory may be short (dmesg)",
+        severity="note",
+    ),
+    Trouble(
+        "gateway_behind",
+        signs.gateways_behind,
+        "{gateway} of node {node} is {time} behind",
+        "its clients ({clients}) get their messages that late, and lose those that leave the history meanwhile",
+        "check its processor time, and for an edge its network; if it is busy, add workers or edges",
+        alert=Alert(
+            "RiverbusGatewayBehind",
+            "riverbus_gateways_lagging > 0",
+            2,
+            "Workers or edges of {{ $labels.instance }} lag: their clients get messages late.",
+        ),
+    ),
+    Trouble(
+        "gateway_files",
+        signs.gateways_files,
+        "{gateway} of node {node} has {used} of {most} file descriptors open",
+        "when there are none left, it takes no clients",
+        "raise the limit (LimitNOFILE= of the service, ulimit -n), or add workers or edges",
+    ),
+    Trouble(
+        "late_subscriber",
+        signs.late_subscribers,
+        "the subscriber {who} on node {node} is {late} behind in {channel}",
+        "{loses}, and is notified of the gap",
+        "make it faster, or raise the limits of the channel's present rule (BUS.RULE LIST), and keep its other fields",
+    ),
+    Trouble(
+        "short_history",
+        signs.gaps,
+        "subscribers of {channel} came too late for its history ({times} in the last hour, the last one {client})",
+        "they missed messages, and were notified of the gap",
+        "{cure}",
+        alert=Alert(
+            "RiverbusSubscribersLose",
+            f'sum by (job, instance, reason) (increase(riverbus_dropped_total{{reason=~"{_LOST}"}}[15m])) > 0',
+            0,
+            "Slow subscribers of {{ $labels.instance }} have missed messages for ever ({{ $labels.reason }}).",
+            "Make them quicker, or keep more history: `riverbus doctor` names the channels, and the rules to raise.",
+        ),
+    ),
+    Trouble(
+        "rule_misses_app",
+        Warned(signs.APP_RULE, headline="a rule misses the channels of an app"),
+        "{what}",
+        "another rule holds for the app's channels, which may keep less than you expect",
+        "{cure}",
+    ),
+    Trouble(
+        "files",
+        signs.each(signs.files_used_up),
+        "node {node} has {used} of {most} file descriptors open",
+        "when there are none left, it takes no clients",
+        "raise the limit (LimitNOFILE= of the service, ulimit -n) and restart it, or add nodes",
+        alert=Alert(
+            "RiverbusFewDescriptors",
+            "process_open_fds / process_max_fds > 0.9 and on (job, instance) riverbus_node_ready",
+            5,
+            "{{ $labels.instance }} will soon refuse connections: it has few file descriptors left.",
+        ),
+    ),
+    Trouble(
+        "memory",
+        signs.each(signs.memory_used_up),
+        "node {node} uses {used} of {most} GiB of memory",
+        "the kernel ends a process that needs more than there is",
+        "give it more memory, or fewer workers, or a lower limits.cache. A lower limits.retained would drop history",
+    ),
+    Trouble(
+        "open_users",
+        signs.each(signs.open_users),
+        "other machines reach node {node}, and users need no password there ({count})",
+        "whoever reaches resp.listen can use the bus",
+        "ACL SETUSER NAME resetpass >PASSWORD, or off; ACL LIST shows who has nopass",
+    ),
+    Trouble(
+        "certificate",
+        signs.certificates(is_over=False),
+        "the certificate {setting} of node {node} expires in {time}",
+        "then whoever checks certificates can't connect",
+        "replace the file: the node reads it within 10 s",
+    ),
+    Trouble(
+        "clock",
+        Warned(signs.CLOCK, headline=None, poll=signs.clocks),
+        "{text}",
+        "with 10 s or more the node leads no shard while another one can",
+        "run NTP on the machine of node {node}: timedatectl set-ntp true",
+        alert=Alert(
+            "RiverbusClockApart",
+            "abs(riverbus_node_clock_ahead_seconds) > 1",
+            5,
+            "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} ahead of the others.",
+            "Keys expire and histories age by the nodes' common time.",
+        ),
+    ),
+    Trouble(
+        "flush_slow",
+        signs.each(signs.flush_slow),
+        "a flush to the disk of node {node} takes {ms} ms",
+        "each acknowledgement waits for the disks of a majority",
+        "give the log a disk of its own, or a faster one (node.data); iostat -x 1 shows who else uses it",
+        alert=Alert(
+            "RiverbusSlowDisk",
+            "rate(riverbus_log_sync_seconds_total[5m]) / rate(riverbus_log_syncs_total[5m]) > 0.1",
+            10,
+            "A flush to the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }}: "
+            "publishes wait for it.",
+            "Check whether the disk is failing (`dmesg`).",
+        ),
+    ),
+    Trouble(
+        "behind",
+        signs.behind,
+        "node {node} is {time} behind its leader",
+        "its subscribers get their messages that late, and it can't take over from a node that fails",
+        "check its processor time, disk and network in `riverbus top`",
+        alert=Alert(
+            "RiverbusFollowerBehind",
+            "max by (job, shard) (riverbus_shard_commit_index)"
+            " - on (job, shard) group_right () riverbus_shard_applied_index > 10000",
+            5,
+            "{{ $labels.instance }} is {{ $value }} entries behind in shard {{ $labels.shard }}.",
+        ),
+    ),
+    Trouble(
+        "group_unread",
+        signs.unread,
+        "{count} of {stream} wait for the group {group}, the first for {time}, and no consumer asks",
+        "they are not worked on, and the stream can't be trimmed to what all groups have read",
+        "start its consumers; to list those that it has had: {select}XINFO CONSUMERS {names}",
+    ),
+    Trouble(
+        "group_pending",
+        signs.pending,
+        "the consumer {consumer} of group {group} has had an entry of {stream} for {time} without XACK",
+        "nobody else works on it; {count} entries are pending",
+        "let others take over what is that old: {select}XAUTOCLAIM {names} CONSUMER {ms} 0",
+    ),
+    Trouble(
+        "loop_held",
+        signs.each(signs.loop_held),
+        "something held the event loop of node {node} {times} times in ten minutes, up to {ms} ms, in {location}",
+        "all clients of the node wait meanwhile",
+        "its log has the whole stack (`the event loop was held`): report it, with what clients did then",
+    ),
+    Trouble(
+        "stolen",
+        signs.each(signs.stolen),
+        "other machines on the same host take {share} of the processor time of node {node} (steal)",
+        "everything on the node is late, and may be so at any moment",
+        "move it to another host, or to a machine with processors of its own",
+    ),
+    Trouble(
+        "crowded",
+        signs.each(signs.crowded),
+        "other programs use all processors of the machine of node {node}: its loop is up to {lag} ms late",
+        "its clients wait that long, too",
+        "end or move the others, or give the node precedence (CPUWeight= of its service)",
+    ),
+    Trouble(
+        "busy_channel",
+        signs.busy_channel,
+        "the channel {channel} has {share} of all traffic, and node {node} has no time left",
+        "all other channels wait with it; every node applies every message, so more nodes or channels do not help",
+        "let its publishers send many messages at once (pipelines), or give it a cluster of its own",
+    ),
+    Trouble(
+        "uneven",
+        signs.uneven,
+        "node {most} leads {many} shards, and node {least} leads {few}",
+        "node {most} has more work than it needs to have",
+        "if somebody has moved them: riverbus transfer SHARD auto; `riverbus member list` shows who leads what",
+    ),
+    Trouble(
+        "releases",
+        signs.releases,
+        "nodes run different releases: {releases}",
+        "what only the newer one has is refused until the upgrade is finished",
+        "riverbus upgrade status says what to do next",
+        alert=Alert(
+            "RiverbusVersionsDiffer",
+            "count by (job) (count by (job, version) (riverbus_build_info)) > 1",
+            1440,
+            "An upgrade was begun a day ago, and not finished.",
+            "Upgrade the other nodes, then run `riverbus upgrade finalize`.",
+        ),
+    ),
+    Trouble(
+        "upgrade_unfinished",
+        Warned(signs.UPGRADE, headline=None),
+        "{what}",
+        "what only the new release has is refused",
+        "{cure}",
+    ),
+    Trouble(
+        "stream_and_channel",
+        Warned(MIXED, headline="XADD and PUBLISH write to one log"),
+        "{what}",
+        "readers of the stream get the published messages too, and MAXLEN counts them",
+        "{cure}",
+        severity="note",
+    ),
+    Trouble(
+        "configurations",
+        Warned(signs.CONFIGURATION, headline="the {subject} differs from this node's", poll=signs.configurations),
+        "{text}",
+        "clients find different users and limits, depending on the node",
+        "make the files equal, taking the rules and limits that keep more, then on each node: riverbus config reload",
+    ),
+    Trouble(
+        "warning",
+        _other_warnings,
+        "{text}",
+        "node {nodes} warns of it",
+        "docs/reference/log-events.md says what to do about it",
+        alert=Alert(
+            "RiverbusWarning",
+            "riverbus_node_warnings > 0",
+            10,
+            "{{ $labels.instance }} serves, but has something to say.",
+        ),
+    ),
+    Trouble(
+        "python",
+        signs.each(signs.slow_python),
+        "the Python {python} of node {node} was compiled without its optimisations",
+        "the node is about a quarter slower",
+        "use your distribution's Python, or compile it with --enable-optimizations --with-lto",
+    ),
+    # Doctor has no finding for these: they need the past, or figures that are not among its facts.
+    Alert(
+        "RiverbusAllDown",
+        # The other alerts need a node that reports.
+        "count by (job) (last_over_time(riverbus_node_ready[1d])) unless on (job) riverbus_node_ready",
+        1,
+        "No node of {{ $labels.job }} answers Prometheus.",
+        "Start the nodes. If they run, check the network, and the token that Prometheus gives them.",
+        severity="critical",
+    ),
+    Alert(
+        "RiverbusEdgeNotReady",
+        "riverbus_edge_ready == 0",
+        2,
+        "The edge {{ $labels.instance }} can't serve its clients.",
+        "GET /readyz on its admin port says why. Without a home, check the network, and its secret.",
+        severity="critical",
+    ),
+    Alert(
+        "RiverbusLoopHeld",
+        "histogram_quantile(0.99, sum by (job, instance, le) (rate(riverbus_loop_lag_seconds_bucket[5m]))) > 0.25",
+        10,
+        "{{ $labels.instance }} keeps all its clients waiting for {{ $value | humanizeDuration }} again and again.",
+        "The machine has no processor time to spare: give it some, or spread clients over more nodes.",
+    ),
+    Alert(
+        "RiverbusSlowPublishes",
+        "histogram_quantile(0.99, sum by (job, instance, le) (rate(riverbus_publish_acknowledge_seconds_bucket[5m])))"
+        " > 0.5",
+        10,
+        "One of a hundred publishes at {{ $labels.instance }} waits for {{ $value | humanizeDuration }}.",
+        "See whether the disks are slow (riverbus_log_sync_seconds_total), or the nodes have no processor time left.",
+    ),
+    Alert(
+        "RiverbusUnknownOutcomes",
+        "sum by (job) (increase(riverbus_shard_unknown_outcomes_total[15m])) > 0",
+        0,
+        "Publishes were answered with -UNKNOWN: perhaps accepted, perhaps not.",
+        "Usual when a node is cut off. If it goes on, `riverbus status` says why. "
+        "See docs/reference/protocol-extensions.md for retries.",
+    ),
+    Alert(
+        "RiverbusClientsCutOff",
+        f'sum by (job, instance, reason) (increase(riverbus_dropped_total{{reason=~"{_GREEDY}"}}[15m])) > 0',
+        0,
+        "{{ $labels.instance }} has disconnected clients that don't read their replies ({{ $labels.reason }}).",
+        "The node's log names them. They should read as they write; limits.client_memory is what all may hold.",
+    ),
+    Alert(
+        "RiverbusHistoryShort",
+        'sum by (job) (increase(riverbus_history_cut_total{reason="memory"}[15m])) > 0',
+        0,
+        "History is cut for want of memory: who comes back late misses messages.",
+        "Raise limits.retained, and give the nodes more memory if they lack it.",
+    ),
+    Alert(
+        "RiverbusWritesRefused",
+        "max by (job, reason) (increase(riverbus_writes_refused_total[5m])) > 0",
+        0,
+        "Writes get -OOM: the budget of {{ $labels.reason }} is used up.",
+        "Raise limits.retained (memory) or limits.stored (disk), or delete what you no longer need.",
+        severity="critical",
+    ),
+    Alert(
+        "RiverbusOtherCluster",
+        "count by (job) (count by (job, id) (last_over_time(riverbus_cluster_info[1d]))) > 1",
+        0,
+        "The nodes have had more than one cluster id within a day: a new cluster does not have the old one's data.",
+        "After a restore this is as it should be. Otherwise stop the nodes, and see whether their volumes are mounted.",
+    ),
+    Alert(
+        "RiverbusNoBackup",
+        # A node forgets its last backup when it starts, and Prometheus does not.
+        "time() - (max by (job) (max_over_time(riverbus_node_backup_timestamp_seconds[14d])) > 0) > 86400",
+        120,  # a daily backup may take longer than the one before, and summer time makes one day longer
+        "The last whole backup is {{ $value | humanizeDuration }} old.",
+        "See why the job that takes backups fails, and take one now: `riverbus backup save FILE`.",
+    ),
+)
+TROUBLES = tuple(row for row in TABLE if isinstance(row, Trouble))
+WARNED = tuple(row.poll for row in TROUBLES if isinstance(row.poll, Warned))
