@@ -47,7 +47,7 @@ ANSWER_LATE = """{
     return answer
   }
 }"""
-# The first answer about a message's life is what a node says while its peers are late.
+# The first answer about a message's timeline is what a node says while its peers are late.
 PEERS_LATE = """{
   const plain = fetch
   let looks = 0
@@ -184,7 +184,7 @@ async def read_a_channel(tab: Tab, bus: riverbus.Bus) -> None:
     await search(tab, "$.live = true", 1)
     await tab.run(PEERS_LATE)
     await tab.run(click("live", ".messages"))
-    await tab.until(shows("subscriber", ".life"))
+    await tab.until(shows("subscriber", ".timeline"))
     await keep(tab, "message")
     await tab.run("location.hash = '#/channel?channel=orders.eu'")
     await tab.until(shows(HOSTILE, ".messages"))

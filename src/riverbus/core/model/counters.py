@@ -1,6 +1,6 @@
 """The counters of a node's sessions, for /metrics, INFO and `riverbus status`. They are plain numbers.
 
-Every way in which a message or a connection is given up is in `dropped`, by reason (promise 8).
+Every way in which a message or a connection is given up is in `dropped`, by reason.
 A gateway reports the growth of its `totals`, and its home adds that to its own counters (core/sessions/gateways.py).
 """
 
@@ -19,7 +19,7 @@ WINDOW_PASSED = "window_passed"  # a slow subscriber was passed by its channel's
 RESTORE_GAP = "restore_gap"  # a subscriber read past the point where a backup was restored: it got a gap marker
 UNSUBSCRIBED_BEHIND = "unsubscribed_behind"  # a subscriber left a channel in which it still lagged
 TOO_MANY_CURSORS = "too_many_cursors"  # a slow subscriber lagged in too many channels of its patterns: disconnected
-HISTORY_UNREADABLE = "history_unreadable"  # a client needed history from a damaged file: told, and disconnected
+HISTORY_UNREADABLE = "history_unreadable"  # a client needed history from a damaged file: an error, then disconnected
 REPLIES_UNREAD = "replies_unread"  # a client didn't read its replies: disconnected
 CLIENTS_MEMORY = "clients_memory"  # clients held too much of the node's memory, and this one the most: disconnected
 USER_REVOKED = "user_revoked"  # its user was deleted, or lost the right to what it is subscribed to: disconnected
@@ -34,52 +34,54 @@ CURSORS_UNSAVED = "cursors_unsaved"  # the last saves of durable subscribers, wh
 DURABLE_UNAVAILABLE = "durable_unavailable"  # a durable SUBSCRIBE found no leader: disconnected, to try elsewhere
 MEMORY_UNCONFIRMED = "memory_unconfirmed"  # a message of durability memory, answered, then not seen committed in time
 POP_UNDELIVERED = "pop_undelivered"  # an element whose blocked client left during the pop: not confirmed as put back
-WEB_SILENT = "page_silent"  # a browser did not answer a ping: disconnected
-WEB_REFUSED = "page_refused"  # its app does not take this page, or the node has no majority: disconnected
-WEB_UNSIGNED = "page_unsigned"  # a page subscribed or signed in with a wrong signature: refused
-WEB_FULL = "pages_full"  # its app or this node has as many pages as it may: disconnected, to try elsewhere
-WEB_TOO_FAST = "pages_fast"  # too many pages of one address came in a second: disconnected, to try elsewhere
-MEMBERS_FULL = "members_full"  # a presence channel has as many members as it may, or a page as many channels: refused
-CLIENT_EVENTS_FAST = "client_events_fast"  # a page sent too many events in a second: refused
+WEB_SILENT = "page_silent"  # a web client did not answer a ping: disconnected
+WEB_REFUSED = "page_refused"  # its app does not take this web client, or the node has no majority: disconnected
+WEB_UNSIGNED = "page_unsigned"  # a web client subscribed or signed in with a wrong signature: refused
+WEB_FULL = "pages_full"  # its app or this node has too many web clients: disconnected, to try elsewhere
+WEB_TOO_FAST = "pages_fast"  # too many web clients of one address came in a second: disconnected, to try elsewhere
+MEMBERS_FULL = "members_full"  # a presence channel has too many members, or a web client too many channels: refused
+CLIENT_EVENTS_FAST = "client_events_fast"  # a web client sent too many events in a second: refused
 EVENTS_FAST = "events_fast"  # an app's backends published too many events in a second: refused
-EVENT_LARGE = "event_large"  # a page or a backend sent more data than an event may have: refused
+EVENT_LARGE = "event_large"  # a web client or a backend sent more data than an event may have: refused
 HOOK_REFUSED = "hook_refused"  # a webhook did not take a hook in the time that its app allows, or too many waited
 GAPS_KEPT = 64
-REASONS = (
-    WINDOW_PASSED,
-    RESTORE_GAP,
-    UNSUBSCRIBED_BEHIND,
-    TOO_MANY_CURSORS,
-    HISTORY_UNREADABLE,
-    REPLIES_UNREAD,
-    CLIENTS_MEMORY,
-    USER_REVOKED,
-    MONITOR_SLOW,
-    HOME_LOST,
-    API_UNSIGNED,
-    API_CROWDED,
-    EVENTS_UNREAD,
-    RELAY_DROPPED,
-    EPHEMERAL_UNREAD,
-    CURSORS_UNSAVED,
-    DURABLE_UNAVAILABLE,
-    MEMORY_UNCONFIRMED,
-    POP_UNDELIVERED,
-    WEB_SILENT,
-    WEB_REFUSED,
-    WEB_UNSIGNED,
-    WEB_FULL,
-    WEB_TOO_FAST,
-    MEMBERS_FULL,
-    CLIENT_EVENTS_FAST,
-    EVENTS_FAST,
-    EVENT_LARGE,
-    HOOK_REFUSED,
-)
+
+# Every reason, with its event in the log (runtime/admin/watch.py). None: it is only counted.
+REASONS: dict[str, str | None] = {
+    WINDOW_PASSED: "a subscriber fell so far behind that messages are gone: it was told of the gap",
+    RESTORE_GAP: "a subscriber may have missed messages that came after the backup: it was told of the gap",
+    UNSUBSCRIBED_BEHIND: None,
+    TOO_MANY_CURSORS: "a subscriber fell behind in too many channels: it was disconnected",
+    HISTORY_UNREADABLE: "a client needed history that this node can't read: it was disconnected",
+    REPLIES_UNREAD: "a client did not read its replies: it was disconnected",
+    CLIENTS_MEMORY: "a client held too much of the node's memory: it was disconnected",
+    USER_REVOKED: "a client was disconnected: its user has lost the right to be here",
+    MONITOR_SLOW: "a client of MONITOR did not keep up: it was disconnected",
+    HOME_LOST: "clients were disconnected: they had a command or state at a home that was lost",
+    API_UNSIGNED: "a backend's request was refused: its signature is wrong, or too old",
+    API_CROWDED: "a backend's connection was closed to make room for others",
+    EVENTS_UNREAD: "keyspace events were dropped: their subscriber did not keep up",
+    RELAY_DROPPED: "messages of durability none were dropped: another node was away or did not keep up",
+    EPHEMERAL_UNREAD: "messages of durability none were dropped: their subscriber did not keep up",
+    CURSORS_UNSAVED: None,
+    DURABLE_UNAVAILABLE: "a durable subscriber found no leader: it was disconnected, to try another node",
+    MEMORY_UNCONFIRMED: "messages of durability memory were answered, and not seen on disk in time",
+    POP_UNDELIVERED: None,
+    WEB_SILENT: None,
+    WEB_REFUSED: None,
+    WEB_UNSIGNED: None,
+    WEB_FULL: "pages were sent away: their app, or this node, has as many as it may",
+    WEB_TOO_FAST: None,
+    MEMBERS_FULL: None,
+    CLIENT_EVENTS_FAST: None,
+    EVENTS_FAST: "a backend's events were refused: its app has published too many in a second",
+    EVENT_LARGE: None,
+    HOOK_REFUSED: "webhooks were dropped: they were not taken in time, or too many waited",
+}
 
 
 class LostHistory(msgspec.Struct, frozen=True):
-    """A subscriber came too late for what it had not read yet: it was told of a gap."""
+    """A subscriber came too late for what it had not read yet: it was notified of a gap."""
 
     at: float  # monotonic seconds
     channel: bytes
@@ -182,7 +184,7 @@ class Counters:
         self.api_answers: defaultdict[str, int] = defaultdict(int)  # the answers of the HTTP API, by status
         self.connections_opened = 0
         self.expired_keys = 0
-        self.bytes_read = self.bytes_written = 0  # the traffic of clients and pages, since the reset
+        self.bytes_read = self.bytes_written = 0  # the traffic of clients and web clients, since the reset
         self.latencies: defaultdict[str, Latency] = defaultdict(Latency)  # by command, since the reset
         self.deliveries = Latency()  # a sample each turn: the first message that subscribers here got in it
         self.other_publishes = Latency()  # see `count_publishes`
