@@ -1,10 +1,10 @@
-"""The commands of clients, one noun for each. A protocol in `wire/` makes a noun, and `core/handlers/` carries it out.
+"""The commands of clients, one type for each. A protocol in `wire/` parses a command, and `core/handlers/` runs it.
 
-A noun holds what was asked, checked for form (arity, numbers, ids, sizes) but not for sense. Times are
-milliseconds, absolute ones Unix time; what is relative counts from the entry's time.
+A command holds what the client asked for. Its form is checked (arity, numbers, ids, sizes), but not whether it can
+succeed. Times are milliseconds. An absolute time is Unix time, and a relative one counts from the log entry's time.
 
-The log holds a writing noun as the msgpack array of its fields. So their fields are plain (bytes, int, bool, ids), are
-only ever added at a noun's end, with a default, and their order never changes.
+The log stores a write command as the msgpack array of its fields. So these fields have plain types (bytes, int, bool,
+ids), their order never changes, and a new one is added at the end, with a default.
 """
 
 from riverbus.commands.channels import *

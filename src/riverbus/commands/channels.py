@@ -1,4 +1,4 @@
-"""Commands for people who look after channels: they list channels, and erase messages from their history."""
+"""Commands for operators: they list channels, and erase messages from their history."""
 
 from __future__ import annotations
 

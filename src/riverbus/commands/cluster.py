@@ -1,7 +1,6 @@
 """What nodes write to the log about their cluster itself. No client can send these.
 
-They are replicated, as the writing nouns of the other files are: their fields are plain, only ever added at the end,
-with a default, and their order never changes.
+The log stores them, so their fields follow the rules in `__init__.py`.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class LevelSet(NamedTuple):
 class MarkRestore(NamedTuple):
     """The shard was restored from a backup. What came after the backup is lost, and its ids must not come again.
 
-    This entry's time is above them all (core/state/channels/restore_gaps.py). Reply: 1, or 0 if no tear is due.
+    This entry's time is above them all (core/state/channels/restore_gaps.py). Reply: 1, or 0 if no gap is due.
     """
 
 

@@ -46,7 +46,7 @@ class Malformed(NamedTuple):
 
 
 class Traced(NamedTuple):
-    """A command as it came, and its noun. It is made while some connection monitors, and never goes into a log."""
+    """A command with its raw arguments. It is made while some connection monitors, and never goes into a log."""
 
     arguments: list[bytes]
     command: Command
@@ -165,6 +165,6 @@ class ClientReply(NamedTuple):
 
 @command("client|maint_notifications")
 class ClientMaintNotifications(NamedTuple):
-    """The client wants to be told before this node stops. `endpoint` is the kind of address that it can use then."""
+    """The client wants a notice before this node stops. `endpoint` is the kind of address that it can use then."""
 
     endpoint: str | None  # internal-ip | external-ip | internal-fqdn | external-fqdn | none; None: it wants no more

@@ -1,9 +1,9 @@
 """The operations that save the cursors of subscribers with a durable name (docs/use/durable-subscriptions.md).
 
-They are writing nouns like the others in `commands/`, but no client can ask for them: the node that a subscriber is
+They are write commands like the others in `commands/`, but no client can send them: the node that a subscriber is
 connected to writes them into the shard of the channel, or for a pattern into all shards. A cursor belongs to (user,
-name, target). How long a cursor is kept, `keep_ms`, counts from the entry's time and is in the noun, so that replicas
-agree whatever their configurations say. Fields are only ever added at a noun's end, with a default.
+name, target). How long a cursor is kept, `keep_ms`, counts from the entry's time and is in the command, so that
+replicas agree whatever their configurations say.
 
 `token` is a number of the connection that writes. It matters only below level AT_HOME (core/state/cursors.py).
 """
@@ -47,7 +47,7 @@ class DurableOffset(NamedTuple):
 class DurableOpen(NamedTuple):
     """A connection of this name begins. Reply: for each target [its DurableOffset, is it an old cursor?].
 
-    A target without a cursor gets one at the place that the shard is at.
+    A target without a cursor gets one at the shard's current offset.
     """
 
     user: Name
@@ -58,14 +58,14 @@ class DurableOpen(NamedTuple):
 
 
 class DurableCursor(NamedTuple):
-    """How far a connection has come. `place` None: the name's subscription was ended (UNSUBSCRIBE)."""
+    """How far a connection has come. `offset` None: the name's subscription was ended (UNSUBSCRIBE)."""
 
     user: Name
     durable: Name
     token: Count
     keep_ms: Count
     target: DurableTarget
-    place: DurableOffset | None
+    offset: DurableOffset | None
 
 
 @command("", log=48, is_followed=True)
@@ -81,7 +81,7 @@ def whole_ms(ms: int) -> MessageId:
 
 
 def earlier(one: DurableOffset, other: DurableOffset) -> DurableOffset:
-    """The place that covers only the messages that both places have."""
+    """The offset that covers only the messages that both offsets have."""
     id_ = min(one.id, other.id)
     if not one.exact and not other.exact:
         return DurableOffset(id_)
@@ -91,7 +91,7 @@ def earlier(one: DurableOffset, other: DurableOffset) -> DurableOffset:
 
 
 def further(one: DurableOffset, other: DurableOffset) -> DurableOffset:
-    """The place that covers the messages of both. It keeps the newest DURABLE_EXACT_MAX exact places of a pattern."""
+    """The offset that covers the messages of both. It keeps the newest DURABLE_EXACT_MAX exact offsets of a pattern."""
     if other.id > one.id:
         one, other = other, one
     exact = dict(one.exact)

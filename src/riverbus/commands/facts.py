@@ -1,9 +1,9 @@
-"""The facts of each command are stated once, beside its noun.
+"""The facts of each command are stated once, beside its type.
 
     @command("xack", Order.WRITE, keys=WRITE, log=14)
     class XAck(NamedTuple): ...
 
-`FACTS` has them by noun. Much else follows from them: names in errors and counters (`name_of`), the keys of a
+`FACTS` has them by type. Much else follows from them: names in errors and counters (`name_of`), the keys of a
 transaction (`keys_of`), what an ACL judges (`subjects_of`), codes in the log (core/state/operations.py).
 """
 
@@ -45,7 +45,7 @@ class Subjects(NamedTuple):
 class Facts:
     name: str | Callable[[Any], str]  # in full and lower case, as in `client|list`
     order: Order
-    order_of: Callable[[Any, ShardOf], Order] | None  # replaces `order` where the order depends on the noun
+    order_of: Callable[[Any, ShardOf], Order] | None  # replaces `order` where the order depends on the arguments
     keys_of: Callable[[Any], tuple[bytes, ...]]
     subjects_of: Callable[[Any], Subjects]
     log: int | None  # its code in the log, for ever
@@ -86,27 +86,27 @@ def command(
     cost_us: int = 5,
     work: Callable[[Any], int] | None = None,
 ) -> Callable[[CommandType], CommandType]:
-    """States the facts of the noun below.
+    """States the facts of the command type below.
 
-    `name` is a function where it depends on the noun; without one the noun's field `command` has it. `keys` is the
-    access to the keys that the noun names; `subjects` is given instead where that is not all, or depends on the noun.
+    `name` is a function where it depends on the arguments; by default the field `command` has it. `keys` is the
+    access to the keys that the command names. Give `subjects` instead if it touches more, or if the access varies.
     Without `work`, each of its `keys` or `ids` counts as one small write. A field `seed` gets a random number
     from the node that takes the command.
     """
 
-    def state(noun: CommandType) -> CommandType:
-        keys_of = _keys_of(noun)
+    def state(kind: CommandType) -> CommandType:
+        keys_of = _keys_of(kind)
         if subjects is not None:
             subjects_of = subjects
         elif keys is not None:
             subjects_of = lambda it: Subjects(tuple([(key, keys) for key in keys_of(it)]))  # noqa: E731
         else:
-            assert keys_of is _no_keys, f"{noun.__name__} names keys: how does it touch them?"
+            assert keys_of is _no_keys, f"{kind.__name__} names keys: how does it touch them?"
             subjects_of = nothing
         flags = is_plain, frees_space, has_limit, needs_no_auth, is_for_subscribers, is_immediate, is_followed, cost_us
-        weigh = work or _work_by_items(noun)
-        FACTS[noun] = Facts(name, order, order_of, keys_of, subjects_of, log, level, one_shard, *flags, weigh)
-        return noun
+        weigh = work or _work_by_items(kind)
+        FACTS[kind] = Facts(name, order, order_of, keys_of, subjects_of, log, level, one_shard, *flags, weigh)
+        return kind
 
     return state
 
@@ -119,9 +119,9 @@ def _no_keys(_: Any) -> tuple[bytes, ...]:
     return ()
 
 
-def _keys_of(noun: Any) -> Callable[[Any], tuple[bytes, ...]]:
-    """The keys and channels that a noun names, in fields that are always called so."""
-    fields = noun._fields
+def _keys_of(kind: Any) -> Callable[[Any], tuple[bytes, ...]]:
+    """The keys and channels that a command names. The fields that hold them always have these names."""
+    fields = kind._fields
     if "new_key" in fields:
         return attrgetter("key", "new_key")
     for field in ("key", "channel"):
@@ -133,13 +133,13 @@ def _keys_of(noun: Any) -> Callable[[Any], tuple[bytes, ...]]:
     return _no_keys
 
 
-def _work_by_items(noun: Any) -> Callable[[Any], int] | None:
-    field = next((each for each in ("keys", "ids") if each in noun._fields), None)
+def _work_by_items(kind: Any) -> Callable[[Any], int] | None:
+    field = next((each for each in ("keys", "ids") if each in kind._fields), None)
     return None if field is None else lambda it: len(getattr(it, field)) or 1
 
 
-def names_keys(noun: type) -> bool:
-    return FACTS[noun].keys_of is not _no_keys
+def names_keys(kind: type) -> bool:
+    return FACTS[kind].keys_of is not _no_keys
 
 
 def keys_of(command: Command) -> tuple[bytes, ...]:

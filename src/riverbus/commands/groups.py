@@ -65,21 +65,21 @@ class XGroupDelConsumer(NamedTuple):
     consumer: Name
 
 
-def _order_of_read(noun: XReadGroup, shard_of: ShardOf) -> Order:
+def _order_of_read(it: XReadGroup, shard_of: ShardOf) -> Order:
     """A read of several shards checks its groups first, so it must see its connection's earlier writes."""
-    return Order.WRITE if len(noun.keys) == 1 or len(set(map(shard_of, noun.keys))) == 1 else Order.READ
+    return Order.WRITE if len(it.keys) == 1 or len(set(map(shard_of, it.keys))) == 1 else Order.READ
 
 
-def _work_of_read(noun: XReadGroup) -> int:
-    return _REDELIVERY_WORK if noun.claim_ms is not None or any(noun.after) else 1 + (noun.limit or 0) // 256
+def _work_of_read(it: XReadGroup) -> int:
+    return _REDELIVERY_WORK if it.claim_ms is not None or any(it.after) else 1 + (it.limit or 0) // 256
 
 
-def _work_of_ack(noun: XAck | BusAck) -> int:
-    return 1 + len(noun.ids) // 16 if noun.ids else ACK_CHUNKS_WITHOUT_IDS
+def _work_of_ack(it: XAck | BusAck) -> int:
+    return 1 + len(it.ids) // 16 if it.ids else ACK_CHUNKS_WITHOUT_IDS
 
 
-def _work_of_claim(noun: XAutoClaim) -> int:
-    return max(1 + noun.limit // 8, 1 if noun.just_id else _REDELIVERY_WORK)
+def _work_of_claim(it: XAutoClaim) -> int:
+    return max(1 + it.limit // 8, 1 if it.just_id else _REDELIVERY_WORK)
 
 
 @command("xreadgroup", Order.WRITE, order_of=_order_of_read, keys=READ, log=13, work=_work_of_read, has_limit=True)

@@ -96,8 +96,8 @@ class FlushDatabase(NamedTuple):
     is_whole: bool = False
 
 
-def _renamed(noun: Rename) -> Subjects:
-    return Subjects(((noun.key, READ | WRITE), (noun.new_key, WRITE)))
+def _renamed(it: Rename) -> Subjects:
+    return Subjects(((it.key, READ | WRITE), (it.new_key, WRITE)))
 
 
 @command(lambda it: "renamenx" if it.nx else "rename", Order.WRITE, subjects=_renamed, log=22, one_shard=True)
@@ -176,9 +176,9 @@ class SetString(NamedTuple):
     command: Word = "set"
 
 
-def _read(noun: GetString) -> Subjects:
+def _read(it: GetString) -> Subjects:
     """GETEX counts as a write to Redis, with options or without."""
-    return Subjects(((noun.key, READ | WRITE if noun.command == "getex" else READ),))
+    return Subjects(((it.key, READ | WRITE if it.command == "getex" else READ),))
 
 
 @command(order=Order.READ, subjects=_read, log=80)
@@ -215,7 +215,7 @@ class MGet(NamedTuple):
 
 @command(order=Order.WRITE, keys=WRITE, log=111, level=AT_HOME, one_shard=lambda it: it.command == "msetnx")
 class MSet(NamedTuple):
-    """MSET, and MSETNX (`command`), which sets all keys or none. Each key has the value at its place."""
+    """MSET, and MSETNX (`command`), which sets all keys or none. `values` are in the order of `keys`."""
 
     keys: tuple[Name, ...]
     values: tuple[Value, ...]

@@ -14,7 +14,7 @@ from riverbus.commands.facts import COLLECTIONS, READ, WRITE, Order, ShardOf, Su
 
 
 def _order(pop: PopFirst | ListMove, shard_of: ShardOf) -> Order:
-    """Unless it goes straight to one log, it looks at the replicas, which must have the connection's earlier writes."""
+    """Unless it goes straight to one log, it reads the replicas, which must have the connection's earlier writes."""
     return Order.WRITE if pop.timeout_ms is None and len(set(map(shard_of, keys_of(pop)))) == 1 else Order.ALONE
 
 

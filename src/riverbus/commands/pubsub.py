@@ -22,16 +22,16 @@ def _publish_name(kind: int, style: str) -> str:
 PUBLISH_NAMES = {(int(kind), style): _publish_name(kind, style) for kind in Kind for style in ("receivers", "id")}
 
 
-def _touched(noun: Publish) -> Subjects:
-    return Subjects(keys=((noun.channel, WRITE),)) if noun.kind == XADD else Subjects(channels=(noun.channel,))
+def _touched(it: Publish) -> Subjects:
+    return Subjects(keys=((it.channel, WRITE),)) if it.kind == XADD else Subjects(channels=(it.channel,))
 
 
-def _its_channel(noun: PublishOnce | PublishRun | BusSubscribe) -> Subjects:
-    return Subjects(channels=(noun.channel,))
+def _its_channel(it: PublishOnce | PublishRun | BusSubscribe) -> Subjects:
+    return Subjects(channels=(it.channel,))
 
 
-def _subscribed_to(noun: Subscribe) -> Subjects:
-    return Subjects(patterns=noun.names) if noun.space == "pattern" else Subjects(channels=noun.names)
+def _subscribed_to(it: Subscribe) -> Subjects:
+    return Subjects(patterns=it.names) if it.space == "pattern" else Subjects(channels=it.names)
 
 
 @command(
@@ -56,7 +56,7 @@ class Publish(NamedTuple):
 
 
 def count_of(command: Command) -> int:
-    """How many commands the noun is for its client: pipelined publishes are one noun, and each has a reply."""
+    """How many replies the client expects: pipelined publishes are merged into one `Publish`."""
     return len(command.payloads) if isinstance(command, Publish) else 1
 
 

@@ -1,7 +1,6 @@
-"""What nodes write to the log for the pages that are connected to them. No client can send these.
+"""What nodes write to the log for the web clients that are connected to them. No client can send these.
 
-They are replicated, as the writing nouns of the other files are: their fields are plain, only ever added at the end,
-with a default, and their order never changes.
+The log stores them, so their fields follow the rules in `__init__.py`.
 """
 
 from __future__ import annotations
@@ -29,9 +28,9 @@ class PresenceMember(NamedTuple):
 
 @command("", log=97, work=lambda it: 1 + len(it.come) + len(it.gone), is_followed=True)
 class PresenceUpdate(NamedTuple):
-    """Members have come to one life of a node, or left it (core/state/presence.py).
+    """Members have joined or left at the node whose boot id is `origin` (core/state/presence.py).
 
-    Reply: a `MemberChange` for each one that nobody held before, or that nobody holds any more.
+    Reply: a `MemberChange` for each member that was on no node before, or is on none now.
     """
 
     origin: U64
@@ -41,7 +40,7 @@ class PresenceUpdate(NamedTuple):
 
 @command("", log=98, is_followed=True)
 class Dismiss(NamedTuple):
-    """All pages of a user must go, on whatever node. `user` is the user's own channel. Reply: 1."""
+    """Disconnects all web clients of a user, on every node. `user` is the user's own channel. Reply: 1."""
 
     user: Name
 
@@ -70,7 +69,7 @@ class HooksSent(NamedTuple):
 
 @command("", log=120, level=AT_HOME, work=lambda it: 1 + len(it.hooks) // 2, is_followed=True)
 class HooksSeen(NamedTuple):
-    """Like `QueueHooks`, but it may be written again: each life of a node numbers these, and each number counts once.
+    """Like `QueueHooks`, but safe to retry: a node numbers these from its boot on, and each number counts once.
 
     Reply: how many were queued, or 0.
     """
@@ -89,9 +88,9 @@ class CountSubscribers(NamedTuple):
 
 @command("", log=122, level=AT_HOME)
 class WebClientOpen(NamedTuple):
-    """A page that resumes by its name has connected (core/state/web_offsets.py).
+    """A web client that resumes by its name has connected (core/state/web_offsets.py).
 
-    `mark` is for one that nobody remembers. Reply: the page's `Place`, or None if there was no room for it.
+    An unknown client starts at `mark`. Reply: the client's `WebOffset`, or None if there was no room for it.
     """
 
     web_client: Name
@@ -102,9 +101,9 @@ class WebClientOpen(NamedTuple):
 
 @command("", log=123, level=AT_HOME)
 class WebClientLeft(NamedTuple):
-    """A page's connection is gone. Without `mark` all stays as `WebClientOpen` found it.
+    """A web client has disconnected. Without `mark`, its offset stays as `WebClientOpen` found it.
 
-    Reply: 1 if it has no newer one.
+    Reply: 1 if the client has no newer connection.
     """
 
     web_client: Name
@@ -115,7 +114,7 @@ class WebClientLeft(NamedTuple):
 
 @command("", log=124, level=AT_HOME)
 class WebClientsAt(NamedTuple):
-    """All pages of a node's life that were opened up to `number` have come as far as `mark`. Reply: 1."""
+    """The web clients of the boot `origin` that were opened up to `number` have all reached `mark`. Reply: 1."""
 
     origin: U64
     number: Count
@@ -124,7 +123,10 @@ class WebClientsAt(NamedTuple):
 
 @command("", log=125, level=AT_HOME, work=lambda it: 1 + len(it.web_clients), is_followed=True)
 class WebClientsLost(NamedTuple):
-    """A life of a node is over, and these were its pages. Reply: how many of them have no other node yet."""
+    """The process `origin` has ended, and these were its web clients.
+
+    Reply: how many of them have no other node yet.
+    """
 
     origin: U64
     web_clients: tuple[Name, ...]

@@ -1,7 +1,6 @@
-"""What a client may ask of the rules for channels (BUS.RULE ...), and how shards tell each other what was commanded.
+"""BUS.RULE, which sets the rules for channels, and the operations that copy these rules from shard to shard.
 
-RuleSet, RuleDel, RulesCopy and MemoryShare are replicated, as the writing nouns of `commands/` are: their
-fields are plain, only ever added at the end, with a default, and their order never changes.
+The log stores RuleSet, RuleDel, RulesCopy and MemoryShare, so their fields follow the rules in `__init__.py`.
 """
 
 from __future__ import annotations

@@ -7,9 +7,9 @@ from typing import NamedTuple
 from riverbus.commands.facts import READ, WRITE, Order, Subjects, command
 
 
-def _touched(noun: Eval) -> Subjects:
-    access = READ if noun.is_read_only else READ | WRITE
-    return Subjects(tuple([(key, access) for key in noun.keys]))
+def _touched(it: Eval) -> Subjects:
+    access = READ if it.is_read_only else READ | WRITE
+    return Subjects(tuple([(key, access) for key in it.keys]))
 
 
 @command(order=Order.ALONE, subjects=_touched, cost_us=20)

@@ -1,4 +1,4 @@
-"""Commands about users and their rights (ACL ...): one noun for each command.
+"""Commands about users and their rights (ACL ...).
 
 AclSetUser and AclDelUser are replicated in shard 0, so their fields never change: new ones are added at the end and
 have a default.

@@ -4,8 +4,8 @@ Many programs share an address: behind a balancer, a NAT, on one machine. So fai
 FAILED_LOGINS_MAX within FAILED_LOGINS_S, and by address alone only if it tries many users. A program that sends the
 same old password again and again guesses nothing: it is counted once. A client that is held back still gets in with a
 password that was right before. Without a bound that would be a way to guess, so an address gets one such check in
-_POLL_S. A client that comes sooner waits for its turn. A guesser sends most of the attempts, but only one at a time on
-each connection.
+_CHECK_INTERVAL_S. A client that comes sooner waits for its turn. A guesser sends most of the attempts, but only one at
+a time on each connection.
 
 An address is a host, or for IPv6 the first 64 bits, because one customer has all addresses that share them. All tables
 are bounded: they forget the oldest entry first.
@@ -22,9 +22,9 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 _USERS = 10  # all users of an address together may fail so many times as often as one user
-_POLL_S = FAILED_LOGINS_S / 10_000
-_LOOKS_AT_ONCE_S = 1.0  # an address may save up its unused checks for so long
-_LOOK_WAIT_S = 5.0  # a login that would wait longer for its check is refused
+_CHECK_INTERVAL_S = FAILED_LOGINS_S / 10_000
+_CHECK_BURST_S = 1.0  # an address may save up its unused checks for so long
+_CHECK_WAIT_S = 5.0  # a login that would wait longer for its check is refused
 
 
 def host_of(address: str) -> str:
@@ -101,10 +101,10 @@ class FailedLogins:
     def check(self, address: str, now: float) -> float | None:
         """When `was_right` may be asked for a client that is held back. None: too many clients wait for that."""
         host = host_of(address)
-        at = max(now - _LOOKS_AT_ONCE_S, self._polls.get(host, 0.0))
-        if at > now + _LOOK_WAIT_S:
+        at = max(now - _CHECK_BURST_S, self._polls.get(host, 0.0))
+        if at > now + _CHECK_WAIT_S:
             return None
-        _keep(self._polls, host, at + _POLL_S)
+        _keep(self._polls, host, at + _CHECK_INTERVAL_S)
         return max(at, now)
 
     def was_right(self, login: bytes) -> bool:

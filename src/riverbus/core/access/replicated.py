@@ -2,7 +2,7 @@
 
 Deterministic: rules are applied to texts, in the order of the log, and nothing here asks which commands exist (that was
 asked where the rules came in), what this node's configuration says, or the clock. `changes` counts the operations that
-changed something, so that a node sees that it has to look again.
+changed something, so that a node knows when to read the users again.
 
 An entry is applied as a whole before sessions hear of it. So `_recent` keeps the result of each of its operations.
 """

@@ -1,7 +1,7 @@
 """What a user may do, compiled from its rules for the commands that this node has: `Rights.denial` judges a command.
 
 A command is allowed if one selector allows all of it: its name, every key with what is done to it, every channel; a
-pattern only if it is granted letter for letter. What it touches is taken from its row (commands/facts.py), so that a
+pattern only if it is granted letter for letter. What it touches is taken from its facts (commands/facts.py), so that a
 command in a transaction, or one that waits, is judged like any other. A user who may do everything has no `Rights` at
 all, so nothing is checked.
 
@@ -246,7 +246,7 @@ def _first_arguments(selector: Selector, categories: Categories) -> dict[str, se
 
 
 def _first_argument(command: Command, is_key_first: bool) -> bytes | None:
-    """None if the parsed command does not tell it, as with an option. No first-argument rule allows such a command."""
+    """None if the parsed command does not keep it, as with an option. No first-argument rule allows such a command."""
     match command:
         case Select(number):
             return b"%d" % number

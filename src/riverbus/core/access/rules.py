@@ -42,7 +42,7 @@ class RuleError(Exception):
 
 
 class CommandNames(Protocol):
-    """Tells `check_names` which commands exist."""
+    """The commands that exist, for `check_names`."""
 
     def has_command(self, name: str) -> bool: ...
 

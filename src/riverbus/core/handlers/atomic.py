@@ -38,11 +38,11 @@ if TYPE_CHECKING:
 
 
 class Operation(NamedTuple):
-    """`places` are the queued commands in this operation. A command with keys of several shards is in several."""
+    """`positions` are those of its commands in the queue. A command with keys of several shards is in several."""
 
     shard: int
     transaction: commands.Transaction
-    places: list[int]
+    positions: list[int]
 
 
 _FLUSHES = (commands.FlushAll, commands.FlushDatabase)

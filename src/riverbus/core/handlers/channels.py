@@ -1,4 +1,4 @@
-"""BUS.CHANNELS, BUS.ERASE and BUS.ERASED: commands for people who look after channels."""
+"""BUS.CHANNELS, BUS.ERASE and BUS.ERASED: commands for operators."""
 
 from __future__ import annotations
 

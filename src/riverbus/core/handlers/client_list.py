@@ -1,6 +1,6 @@
 """CLIENT LIST and CLIENT KILL, over the clients of a node and of all its gateways.
 
-A gateway's client may have a proxy at the node. Only one of the two stands for it: the proxy while it is pinned,
+A gateway's client may have a proxy at the node. Only one of the two represents it: the proxy while it is pinned,
 blocked or the one that asks, and otherwise the gateway's session. The node names those that gateways leave out.
 """
 
@@ -49,12 +49,12 @@ class _Killing(msgspec.Struct):
 
 def add_reports(registry: Registry) -> None:
     """For a gateway."""
-    registry.reports.add(_LIST, partial(_tell_lines, registry))
-    registry.reports.add(_KILL, partial(_tell_killed, registry))
+    registry.reports.add(_LIST, partial(_report_lines, registry))
+    registry.reports.add(_KILL, partial(_report_killed, registry))
 
 
-def _standing(asker: Session) -> tuple[list[Session], set[int]]:
-    """The node's sessions that stand for a client, and the ids of the proxies among them."""
+def _representatives(asker: Session) -> tuple[list[Session], set[int]]:
+    """The node's sessions that represent a client, and the ids of the proxies among them."""
     sessions = asker.registry.by_id.values()
     own = [it for it in sessions if not it.is_proxy or it.is_pinned or it.is_waiting or it is asker]
     return own, {each.id for each in own if each.is_proxy}
@@ -68,8 +68,8 @@ def _type_of(session: Session) -> str:
 
 
 def listed(session: Session, command: ClientList) -> Steps:
-    """It is about the node's clients of this moment, whenever the task runs."""
-    own, spared = _standing(session)
+    """Covers the clients that the node has now, even if the task runs later."""
+    own, spared = _representatives(session)
     return _listed(own, _Listing(command, session.id, spared))
 
 
@@ -88,7 +88,7 @@ def _listed(own: list[Session], listing: _Listing) -> Steps:
     return Verbatim(text_of(b"".join([lines[id_] for id_ in ids])))
 
 
-def _tell_lines(registry: Registry, given: Given) -> Task[_Lines]:
+def _report_lines(registry: Registry, given: Given) -> Task[_Lines]:
     listing = from_given(given, _Listing)
     ids = sorted(id_ for id_ in registry.by_id if id_ > listing.after and id_ not in listing.spared)
     return _lines([registry.by_id[id_] for id_ in ids], listing, _PAGE_BYTES)
@@ -119,8 +119,8 @@ def _line(session: Session, listing: _Listing) -> bytes:
 
 
 def killed(session: Session, command: ClientKill) -> Steps:
-    """It is about the node's clients of this moment, whenever the task runs."""
-    own, spared = _standing(session)
+    """Covers the clients that the node has now, even if the task runs later."""
+    own, spared = _representatives(session)
     killing = _Killing(command, session.id, spared)
     return _killed(session, [each for each in own if _is_meant(each, killing)], killing)
 
@@ -136,7 +136,7 @@ def _killed(session: Session, meant: list[Session], killing: _Killing) -> Steps:
     return count
 
 
-def _tell_killed(registry: Registry, given: Given) -> Task[int]:
+def _report_killed(registry: Registry, given: Given) -> Task[int]:
     killing = from_given(given, _Killing)
     return _kill([it for it in registry.by_id.values() if it.id not in killing.spared and _is_meant(it, killing)])
 

@@ -22,7 +22,7 @@ from riverbus.messages import Reply
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
 
-REDIS_VERSION = "7.2.5"  # the bus behaves like this version; clients look at it to know what they may send
+REDIS_VERSION = "7.2.5"  # the bus behaves like this version; clients read it to know what they may send
 _OF_STATUS = (
     "node nodes log_stalled bad_messages last_bad_message disk_full ready clock_ahead_ms time_ahead_ms erased_on_disk"
 )

@@ -254,7 +254,7 @@ def random_key(session: Session, command: RandomKey) -> Reply:
 def scan(session: Session, command: Scan) -> Reply:
     """The cursor is a shard's own cursor times the number of shards, plus the shard's number. 0 begins and ends.
 
-    A call goes on into the next shards until it has looked at as many keys as it may. So a few keys take one call, as
+    A call goes on into the next shards until it has examined as many keys as it may. So a few keys take one call, as
     on Redis.
     """
     shards = len(session.backend.view.shards)

@@ -1,6 +1,6 @@
 """Commands in parts: those with keys of several shards, and writes with very many keys or ids.
 
-Each part of the latter is an operation of the log, and waits for the one before it.
+Each part of such a long write is an operation of the log, and waits for the one before it.
 
 An operation is applied at once, on every node: 60,000 keys that are deleted would be 0.2 s in which nobody is served.
 So such a command is not atomic, and neither is a DEL of several shards. Nothing behind it on its connection begins
@@ -25,7 +25,7 @@ from riverbus.messages import OK, BusError, ErrorReply, Reply
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
-LOOKUP_US = 5  # to look a stored entry up for a bound, and again when the write is weighed
+LOOKUP_US = 5  # to look up a stored entry for a bound, and again when the write is weighed
 SEEDED = frozenset(kind for kind in FACTS if hasattr(kind, "seed"))
 
 
@@ -66,15 +66,15 @@ def by_shard(session: Session, command: Any) -> dict[int, Any]:
     keys = keys_of(command)
     if len(keys) == 1:
         return {session.backend.shard_of(keys[0]): command}
-    places: dict[int, list[int]] = {}
+    positions: dict[int, list[int]] = {}
     for at, key in enumerate(keys):
-        places.setdefault(session.backend.shard_of(key), []).append(at)
+        positions.setdefault(session.backend.shard_of(key), []).append(at)
     fields = [name for name in ("keys", "channels", "after", "values") if name in command._fields]
-    if len(places) == 1 or not fields:
-        return dict.fromkeys(places, command)
+    if len(positions) == 1 or not fields:
+        return dict.fromkeys(positions, command)
     found = {
         shard: command._replace(**{name: tuple([getattr(command, name)[at] for at in some]) for name in fields})
-        for shard, some in places.items()
+        for shard, some in positions.items()
     }
     return {shard: part._replace(is_part=True) if isinstance(part, MGet) else part for shard, part in found.items()}
 

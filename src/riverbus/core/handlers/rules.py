@@ -1,8 +1,8 @@
-"""BUS.RULE: rules for channels, commanded at any node, that hold on all.
+"""BUS.RULE: rules for channels. A rule can be set at any node, and holds on all of them.
 
-SET and DEL are carried out in shard 0 and then, before they are answered, taken over by every other shard. If one of
-these has no leader, the answer is an error, and the rule holds there all the same once it has one (upkeep.py): to
-repeat the command is safe. GET and LIST are read behind a barrier, so that every node says the same.
+SET and DEL are applied in shard 0, and copied to every other shard before they are answered. If one of these shards has
+no leader, the reply is an error, but maintenance copies the rule once it has one. It is safe to repeat the command.
+GET and LIST read behind a barrier, so every node gives the same answer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The sessions of the Sentinel port, which tells addresses and nothing else.
+"""The sessions of the Sentinel port, which only answers questions about addresses.
 
 They have a registry of their own. So they share no users, subscriptions or memory budget with other clients, and no
 published message reaches them, whatever its channel. Commands that `_ALLOWED` lacks never enter the pipeline.

@@ -1,6 +1,6 @@
 """CLUSTER, SENTINEL and ROLE: true answers to what libraries ask while they connect, and when a node has died.
 
-Any node takes any command, so all of them are masters, and nobody is ever told MOVED. A client of Redis Cluster sends a
+Any node takes any command, so all of them are masters, and no reply is ever MOVED. A client of Redis Cluster sends a
 command straight to the node that leads the key's shard. A node that leads nothing is shown as a replica, so that every
 client knows it. A client of Redis Sentinel uses the node that has been up for longest (core/cluster/addresses.py).
 """
@@ -34,22 +34,22 @@ class Leading(NamedTuple):
 
 
 def _topology(session: Session) -> Topology:
-    """A node that has not been told its address takes the one that the client has used."""
+    """A node that has no configured address takes the one that the client has used."""
     found = session.backend.topology()
     here = NodeAddress.of(found.node, session.local_address)
-    return found._replace(nodes=[place if place.port else here for place in found.nodes])
+    return found._replace(nodes=[node if node.port else here for node in found.nodes])
 
 
 def _groups(session: Session) -> list[Leading]:
-    """A shard without a leader that is well is shown at some other node: that one forwards what it gets."""
-    _, places, leaders, *_ = _topology(session)
-    by_node = {place.node: place for place in places}
+    """A shard without a healthy leader is shown at some other node, which forwards what it gets."""
+    _, nodes, leaders, *_ = _topology(session)
+    by_id = {node.node: node for node in nodes}
     ranges: dict[NodeAddress, list[tuple[int, int]]] = {}
-    for shard, node in enumerate(leaders):
-        leader = by_node.get(node) or places[shard % len(places)]
+    for shard, leader_id in enumerate(leaders):
+        leader = by_id.get(leader_id) or nodes[shard % len(nodes)]
         ranges.setdefault(leader, []).append(slots_of(shard, len(leaders)))
-    idle = [place for place in places if place not in ranges]
-    return [Leading(place, some, idle[at :: len(ranges)]) for at, (place, some) in enumerate(ranges.items())]
+    idle = [node for node in nodes if node not in ranges]
+    return [Leading(node, some, idle[at :: len(ranges)]) for at, (node, some) in enumerate(ranges.items())]
 
 
 def _id_of(node: int) -> bytes:
@@ -97,21 +97,21 @@ def _info(session: Session) -> Reply:
 
 
 def _slots(session: Session) -> Reply:
-    def shown(place: NodeAddress) -> Reply:
-        return [place.host.encode(), place.port, _id_of(place.node), {}]
+    def shown(node: NodeAddress) -> Reply:
+        return [node.host.encode(), node.port, _id_of(node.node), {}]
 
     found: list[tuple[int, int, list[NodeAddress]]] = [
         (first, last, [group.master, *group.replicas]) for group in _groups(session) for first, last in group.ranges
     ]
-    return [[first, last, *map(shown, places)] for first, last, places in sorted(found)]
+    return [[first, last, *map(shown, nodes)] for first, last, nodes in sorted(found)]
 
 
 def _shards(session: Session) -> Reply:
-    def shown(place: NodeAddress, role: bytes) -> Reply:
-        host = place.host.encode()
+    def shown(node: NodeAddress, role: bytes) -> Reply:
+        host = node.host.encode()
         return {
-            b"id": _id_of(place.node),
-            b"port": place.port,
+            b"id": _id_of(node.node),
+            b"port": node.port,
             b"ip": host,
             b"endpoint": host,
             b"role": role,
@@ -122,7 +122,7 @@ def _shards(session: Session) -> Reply:
     return [
         {
             b"slots": [slot for slots in group.ranges for slot in slots],
-            b"nodes": [shown(group.master, b"master"), *[shown(place, b"replica") for place in group.replicas]],
+            b"nodes": [shown(group.master, b"master"), *[shown(node, b"replica") for node in group.replicas]],
         }
         for group in _groups(session)
     ]
@@ -131,16 +131,16 @@ def _shards(session: Session) -> Reply:
 def _nodes(session: Session) -> Reply:
     own = _own_id(session)
 
-    def line(place: NodeAddress, role: str, master: bytes, slots: list[str]) -> str:
-        id_ = _id_of(place.node)
+    def line(node: NodeAddress, role: str, master: bytes, slots: list[str]) -> str:
+        id_ = _id_of(node.node)
         flags = f"myself,{role}" if id_ == own else role
-        address = f"{place.host}:{place.port}@{place.port}"
-        return " ".join([id_.decode(), address, flags, master.decode(), "0 0 1 connected", *slots]) + "\n"
+        endpoint = f"{node.host}:{node.port}@{node.port}"
+        return " ".join([id_.decode(), endpoint, flags, master.decode(), "0 0 1 connected", *slots]) + "\n"
 
     lines = []
     for master, ranges, replicas in _groups(session):
         lines.append(line(master, "master", b"-", [f"{first}-{last}" for first, last in ranges]))
-        lines += [line(place, "slave", _id_of(master.node), []) for place in replicas]
+        lines += [line(node, "slave", _id_of(master.node), []) for node in replicas]
     return Verbatim("".join(lines))
 
 
@@ -149,7 +149,7 @@ def key_slot(_: Session, command: ClusterKeySlot) -> Reply:
 
 
 def keys_in_slot(session: Session, command: ClusterKeys) -> Reply:
-    """Looks only at database 0, as Redis Cluster has no other."""
+    """Searches only database 0, as Redis Cluster has no other."""
     shard = command.slot * len(session.backend.view.shards) // SLOTS
 
     def steps() -> Steps:
@@ -189,16 +189,16 @@ def sentinel(session: Session, command: Sentinel) -> Reply:
         case "masters":
             return [_master(name, master, len(others)) for name in masters.names]
         case "replicas" | "slaves":
-            return [_replica(place, master) for place in others]
+            return [_replica(node, master) for node in others]
         case "sentinels":
-            return [_sentinel(place) for place in sentinels if place.node != topology.node]
+            return [_sentinel(node) for node in sentinels if node.node != topology.node]
         case "ckquorum":
             return _quorum(session, 1 + len(others))
         case _:
             return _own_id(session)
 
 
-def _master(name: bytes, place: NodeAddress, others: int) -> Reply:
+def _master(name: bytes, node: NodeAddress, others: int) -> Reply:
     fields = {
         "config-epoch": 0,
         "num-slaves": others,
@@ -207,11 +207,11 @@ def _master(name: bytes, place: NodeAddress, others: int) -> Reply:
         "failover-timeout": 1000,
         "parallel-syncs": 1,
     }
-    return _state(name, place, "master", {**_reported("master"), **fields})
+    return _state(name, node, "master", {**_reported("master"), **fields})
 
 
-def _replica(place: NodeAddress, master: NodeAddress) -> Reply:
-    """Any node can take the master's place, and has what the master has."""
+def _replica(node: NodeAddress, master: NodeAddress) -> Reply:
+    """Any node can replace the master, and has what the master has."""
     fields = {
         "master-link-down-time": 0,
         "master-link-status": "ok",
@@ -221,24 +221,24 @@ def _replica(place: NodeAddress, master: NodeAddress) -> Reply:
         "slave-repl-offset": 0,
         "replica-announced": 1,
     }
-    return _state(f"{place.host}:{place.port}".encode(), place, "slave", {**_reported("slave"), **fields})
+    return _state(f"{node.host}:{node.port}".encode(), node, "slave", {**_reported("slave"), **fields})
 
 
-def _sentinel(place: NodeAddress) -> Reply:
+def _sentinel(node: NodeAddress) -> Reply:
     fields = {"last-hello-message": 0, "voted-leader": "?", "voted-leader-epoch": 0}
-    return _state(_id_of(place.node), place, "sentinel", fields)
+    return _state(_id_of(node.node), node, "sentinel", fields)
 
 
 def _reported(role: str) -> dict[str, object]:
     return {"info-refresh": 0, "role-reported": role, "role-reported-time": 0}
 
 
-def _state(name: bytes, place: NodeAddress, flags: str, others: Mapping[str, object]) -> Reply:
+def _state(name: bytes, node: NodeAddress, flags: str, others: Mapping[str, object]) -> Reply:
     """All fields that a Sentinel of Redis 7 gives, in its order: libraries fail without one that they read."""
     fields = {
-        "ip": place.host,
-        "port": place.port,
-        "runid": _id_of(place.node).decode(),
+        "ip": node.host,
+        "port": node.port,
+        "runid": _id_of(node.node).decode(),
         "flags": flags,
         "link-pending-commands": 0,
         "link-refcount": 1,

@@ -125,7 +125,7 @@ def exec_(session: Session, command: Exec) -> Reply:
     for operation in plan or ():
         for name in map(name_of, operation.transaction.commands):
             session.counters.commands[name] += 1
-    if plan is not None and len(plan) == 1 and len(plan[0].places) == len(queued):
+    if plan is not None and len(plan) == 1 and len(plan[0].positions) == len(queued):
         pending = PendingReply(session.pipeline, Order.WRITE, charge_bytes=transaction.bytes, writes=queued)
         session.pipeline.expect(pending)
         follow(session, _as_one(session, plan[0], session.active_at), pending.resolve)
@@ -186,7 +186,7 @@ def _in_turn(session: Session, queued: list[Command], operations: list[Operation
             return aborted(result.text) if isinstance(result, ErrorReply) else result
         result = error_reply(result) if isinstance(result, BusError) else result
         replies = iter(result) if isinstance(result, list) else repeat(result)
-        for at in operation.places:
+        for at in operation.positions:
             parts[at] += islice(replies, count_of(queued[at]))
     rest: deque[Command] = deque()
     for command, some in zip(queued, parts, strict=True):

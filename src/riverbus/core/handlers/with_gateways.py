@@ -20,8 +20,8 @@ def after_reports(session: Session, produce: Callable[[], Reply]) -> Reply:
     gateways = session.registry.gateways
     if not gateways.linked:
         return produce()
-    tell = _expect(session)
-    gateways.refresh(lambda: tell(produce), session.id)
+    answer = _expect(session)
+    gateways.refresh(lambda: answer(produce), session.id)
     return NOTHING
 
 
@@ -30,11 +30,11 @@ def by_inquiring(session: Session, steps: Steps, *, is_alone: bool = False) -> R
     registry = session.registry
     if not registry.gateways.linked:
         return answer_by_task(session, lambda: steps, is_alone=is_alone)
-    tell = _expect(session)
+    answer = _expect(session)
 
     def task() -> Task[None]:
         reply = yield from steps
-        tell(lambda: reply)
+        answer(lambda: reply)
 
     registry.spawn(registry.gateways.run(task()))
     return NOTHING

@@ -110,17 +110,17 @@ class Cursors:
 
     def _save(self, command: DurableCursor, time_ms: int, has_one_offset: bool) -> None:
         owner = (command.user, command.durable)
-        if command.place is None:
+        if command.offset is None:
             cursor = self.names.get(owner, {}).get(command.target)
             if cursor is not None and (command.token in cursor.places or not has_one_offset):
                 self._remove(owner, command.target)
             return
         places = dict(self._places(owner, command.target, time_ms))
         if has_one_offset:
-            places = {next(iter(places), command.token): reduce(further, places.values(), command.place)}
+            places = {next(iter(places), command.token): reduce(further, places.values(), command.offset)}
         else:
             places.pop(command.token, None)
-            places[command.token] = command.place
+            places[command.token] = command.offset
         if len(places) > DURABLE_CONNECTIONS_MAX:
             del places[next(iter(places))]
             self.dropped += 1

@@ -162,7 +162,7 @@ def parse_client_unblock(args: list[bytes]) -> Command:
 def parse_client_tracking(args: list[bytes]) -> Command:
     """CLIENT TRACKING ON [OPTIN | OPTOUT] [NOLOOP] | OFF [...]
 
-    With BCAST and REDIRECT, a client would have to be told of what it has not read.
+    With BCAST and REDIRECT, a client would need notices about keys that it has not read.
     """
     if not _on_or_off(args[2]):
         return commands.ClientTracking(False)

@@ -195,18 +195,18 @@ def _key_specifications(row: CommandRow) -> Members:
     kind = "range"
     if row.key_keyword:
         search = {"type": "keyword", "spec": {"keyword": row.key_keyword, "startfrom": row.key_keyword_from}}
-        place = {"lastkey": -1, "keystep": 1, "limit": 2}
+        spec = {"lastkey": -1, "keystep": 1, "limit": 2}
     elif row.key_count_at:
         kind = "keynum"
         search = {"type": "index", "spec": {"index": row.key_count_at}}
-        place = {"keynumidx": 0, "firstkey": 1, "keystep": 1}
+        spec = {"keynumidx": 0, "firstkey": 1, "keystep": 1}
     elif first:
         search = {"type": "index", "spec": {"index": first}}
-        place = {"lastkey": last if last < 0 else last - first, "keystep": step, "limit": 0}
+        spec = {"lastkey": last if last < 0 else last - first, "keystep": step, "limit": 0}
     else:
         return Members(())
     flags = _statuses(row.key_flags)
-    return Members(({"flags": flags, "begin_search": search, "find_keys": {"type": kind, "spec": place}},))
+    return Members(({"flags": flags, "begin_search": search, "find_keys": {"type": kind, "spec": spec}},))
 
 
 # --- HELP -------------------------------------------------------------------------------------------------------------

@@ -1,7 +1,7 @@
 """What all parsers of commands share: the error that becomes a reply, and readers of numbers, stream ids and names.
 
 A parser takes the whole list of arguments, with the command's name first. Their number has been checked already. Redis
-sometimes looks at the data before it looks at an argument; here a wrong argument is always the first error, so that
+sometimes checks the data before it checks an argument; here a wrong argument is always the first error, so that
 every command is well-formed.
 
 Where Redis 7.2 has a text for an error, ours is the same to the byte, because clients compare it.

@@ -17,7 +17,7 @@ Parse = Callable[[list[bytes]], Command]
 class CommandRow:
     """`keys` are (first, last, step), as in COMMAND INFO. A negative `last` counts from the end. Zeros mean: no key.
 
-    `layout` tells the template cache (native/src/resp/templates.rs) which arguments are data: the parser only
+    `layout` shows the template cache (native/src/resp/templates.rs) which arguments are data: the parser only
     checks them, and puts them into the command's first fields, in order. Arguments behind the layout are options.
 
         key, value      one argument; `key` is also a channel, a group or a consumer
@@ -47,7 +47,7 @@ class CommandRow:
     key_flags: tuple[str, ...] = ()  # how the keys are used; "not_key": they only choose the shard, as channels do
     destination_flags: tuple[str, ...] = ()  # the same for the second key, if the first is a source
     key_keyword: str = ""  # keys are the first half of what follows this argument (XREAD's STREAMS)
-    key_keyword_from: int = 1  # where it is looked for from
+    key_keyword_from: int = 1  # where the search for it begins
     key_count_at: int = 0  # the keys follow their number, which stands here (EVAL)
     layout: str | None = None  # None: the command is never cached
     tips: tuple[str, ...] = ()

@@ -184,7 +184,7 @@ class DurableNames(Checkpoints[DurableProgress]):
         """UNSUBSCRIBE gives up a name's cursor: another connection of the name may need it."""
         given_up: dict[tuple[bytes, bytes], list[DurableTarget]] = {}
         for cursor in command.cursors:
-            if cursor.place is None:
+            if cursor.offset is None:
                 given_up.setdefault((cursor.user, cursor.durable), []).append(cursor.target)
         if given_up:
             self._registry.fanout.spill()  # messages that wait in the fan-out are not delivered yet
@@ -210,6 +210,6 @@ class DurableNames(Checkpoints[DurableProgress]):
 
 
 def _size_of(cursor: DurableCursor) -> int:
-    exact = () if cursor.place is None else cursor.place.exact
+    exact = () if cursor.offset is None else cursor.offset.exact
     names = (cursor.user, cursor.durable, cursor.target.name, *[name for name, _ in exact])
     return sum(map(len, names)) + _CURSOR_BYTES * (1 + len(exact))

@@ -31,7 +31,7 @@ _REHEARSED = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, comman
 _REHEARSED -= {commands.ChannelGroupCreate}  # no stamp covers the channel of a name that is apart
 _MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
 _COMMAND_BYTES, _ITEM_BYTES = 256, 32  # the encoding of a command, and of each of its keys or ids, at most
-_WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
+_WRITE = Order.WRITE  # to look up a member of an enum takes as long as a call
 
 
 class Attempt:

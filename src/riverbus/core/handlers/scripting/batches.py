@@ -3,7 +3,7 @@
 A job starts once those before it that declare one of its keys have ended. If an undeclared key breaks the order, or a
 job is aborted or refused, the batch is cut there. The jobs before the cut commit, and the others run again.
 
-A published message gets its id from the log, so no later XADD to that name could be told its own. Such a batch puts its
+A published message gets its id from the log, so no later XADD to that name could know its own id. Such a batch puts its
 publishes last. It is cut instead if that would reorder the writes of a connection, or if a command could notice it.
 """
 
@@ -193,7 +193,7 @@ class ScriptBatch:
             effects.sort(key=lambda effect: type(effect.command) is Publish)
         try:
             Commit(self, used, effects, is_shared=self._cut > 1).begin()
-        except OSError as error:  # it looks at the state only before it submits
+        except OSError as error:  # it reads the state only before it submits
             self._fail(self._session.registry.reads.report(error))
 
     def _fail(self, error: ErrorReply) -> None:

@@ -39,7 +39,7 @@ _DIVERGED = ErrorReply(
 
 class Effect(msgspec.Struct, gc=False):
     called: Command
-    command: Command  # the same, but an XADD has the id that the script was told
+    command: Command  # the same, but an XADD has the id that the script was given
     names: Sequence[bytes] = ()
     is_plain: bool = False
     outcome: Outcome = None
@@ -55,7 +55,7 @@ class Effect(msgspec.Struct, gc=False):
 
 
 class Commit:
-    """Tells `batch` once how it has ended. `used` has the keys that were read or written, with their shards."""
+    """Reports to `batch`, once, how it has ended. `used` has the keys that were read or written, with their shards."""
 
     def __init__(self, batch: ScriptBatch, used: Mapping[bytes, int], effects: list[Effect], is_shared: bool) -> None:
         self._batch = batch
