@@ -7,36 +7,21 @@ from functools import partial
 from riverbus import commands
 from riverbus.commands import CHANNEL_ORDERS, Command
 from riverbus.limits import CHANNELS_LISTED_MAX, WRITE_ITEMS_MAX
+from riverbus.wire.redis.grammar import Arguments, Option, Options, at_least, one_of
 from riverbus.wire.redis.makers import ONE, always, row, row_of
 from riverbus.wire.redis.parsing import (
-    SYNTAX_ERROR,
-    CommandError,
     LimitError,
     checked_channel,
     checked_pattern,
-    integer,
     stream_ids,
 )
 from riverbus.wire.redis.row import CommandRow
 
-
-def parse_channels(args: list[bytes]) -> Command:
-    """BUS.CHANNELS [MATCH pattern] [SORT name | messages | bytes | rate | subscribers] [LIMIT count]"""
-    command = commands.BusChannels(None, "name", 100)
-    for at in range(1, len(args), 2):
-        if at + 1 == len(args):
-            raise CommandError(SYNTAX_ERROR)
-        option, value = args[at].upper(), args[at + 1]
-        if option == b"MATCH":
-            command = command._replace(pattern=checked_pattern(value))
-        elif option == b"SORT" and (order := value.lower().decode("utf-8", "replace")) in CHANNEL_ORDERS:
-            command = command._replace(order=order)
-        elif option == b"LIMIT":
-            limit = integer(value, f"ERR LIMIT must be from 1 to {CHANNELS_LISTED_MAX}", at_least=1)
-            command = command._replace(limit=limit)
-        else:
-            raise CommandError(SYNTAX_ERROR)
-    return command
+_LIST = Options(
+    Option("MATCH <pattern>", "pattern", checked_pattern),
+    Option(f"SORT {'|'.join(CHANNEL_ORDERS)}", "order", one_of(*CHANNEL_ORDERS)),
+    Option("LIMIT <count>", "limit", at_least(1, f"ERR LIMIT must be from 1 to {CHANNELS_LISTED_MAX}")),
+)
 
 
 def parse_erase(args: list[bytes]) -> Command:
@@ -52,9 +37,11 @@ def parse_erase(args: list[bytes]) -> Command:
 _bus = partial(row, group="bus")
 
 CHANNELS: list[CommandRow] = [
-    _bus("bus.channels", -1, "readonly", parse_channels, "0.1.0", "O(N) over all channels",
+    _bus("bus.channels", -1, "readonly",
+         Arguments(commands.BusChannels, options=_LIST, pattern=None, order="name", limit=100),
+         "0.1.0", "O(N) over all channels",
          "Channels with their messages, bytes, messages a second and subscribers.",
-         "[MATCH <pattern>] [SORT name|messages|bytes|rate|subscribers] [LIMIT <count>]", categories="dangerous"),
+         _LIST.usage, categories="dangerous"),
     row_of(partial(_bus, categories="stream"), commands.BusLen, "fast", "0.2.0", "O(1)",
            "How many messages a channel keeps, also if a stream of its name is apart.", key_flags="RO"),
     _bus("bus.erase", -2, "write", parse_erase, "0.1.0", "O(N) over the ids",

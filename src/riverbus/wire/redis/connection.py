@@ -6,14 +6,14 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Answered, Command
-from riverbus.limits import CLIENT_NAME_BYTES_MAX, CLIENT_PAUSE_S_MAX, DATABASES
+from riverbus.limits import CLIENT_NAME_BYTES_MAX, CLIENT_PAUSE_S_MAX
+from riverbus.wire.redis.grammar import Arguments, Option, Options, at_least, one_of, quoting
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
-    in_range,
+    database_index,
     integer,
-    options_of,
     text_of,
     timeout_ms,
     wrong_arity,
@@ -32,19 +32,9 @@ def parse_hello(args: list[bytes]) -> Command:
         version = integer(args[1], "ERR Protocol version is not an integer or out of range")
         if version not in (2, 3):
             raise CommandError("NOPROTO unsupported protocol version")
-    user = password = name = None
-    at = 2
-    while at < len(args):
-        option = args[at].upper()
-        if option == b"AUTH" and at + 2 < len(args):
-            user, password = args[at + 1], args[at + 2]
-            at += 3
-        elif option == b"SETNAME" and at + 1 < len(args):
-            name = _checked_name(args[at + 1])
-            at += 2
-        else:
-            raise CommandError(f"ERR Syntax error in HELLO option '{text_of(args[at])}'")
-    return commands.Hello(version, user, password, name)
+    given = _HELLO.read(args, 2)
+    user, password = given.get("auth", (None, None))
+    return commands.Hello(version, user, password, given.get("name"))
 
 
 def parse_auth(args: list[bytes]) -> Command:
@@ -60,20 +50,7 @@ def parse_ping(args: list[bytes]) -> Command:
     return commands.Ping(args[1] if len(args) == 2 else None)
 
 
-def parse_echo(args: list[bytes]) -> Command:
-    return Answered(args[1], "echo")
-
-
-def parse_select(args: list[bytes]) -> Command:
-    """SELECT index"""
-    return commands.Select(in_range(args[1], 0, "ERR DB index is out of range", DATABASES - 1))
-
-
 # --- CLIENT -----------------------------------------------------------------------------------------------------------
-
-
-def parse_client_setname(args: list[bytes]) -> Command:
-    return commands.ClientSetName(_checked_name(args[2]))
 
 
 def parse_client_setinfo(args: list[bytes]) -> Command:
@@ -103,37 +80,7 @@ def parse_client_kill(args: list[bytes]) -> Command:
     """CLIENT KILL address | option value [option value ...]"""
     if len(args) == 3:
         return commands.ClientKill(address=args[2], skip_me=False, old_form=True)
-    kill = commands.ClientKill()
-    for option, value in options_of(args[2:], (b"ID", b"TYPE", b"ADDR", b"LADDR", b"USER", b"MAXAGE", b"SKIPME")):
-        match option:
-            case b"ID":
-                kill = kill._replace(id=integer(value, "ERR client-id should be greater than 0", at_least=1))
-            case b"TYPE":
-                kill = kill._replace(type=_client_type(value))
-            case b"ADDR":
-                kill = kill._replace(address=value)
-            case b"LADDR":
-                kill = kill._replace(local_address=value)
-            case b"USER":
-                kill = kill._replace(user=value)
-            case b"MAXAGE":
-                age_s = integer(value, "ERR maxage is not an integer or out of range")
-                if age_s < 1:
-                    raise CommandError("ERR maxage should be greater than 0")
-                kill = kill._replace(min_age_s=age_s)
-            case b"SKIPME" if value.upper() in (b"YES", b"NO"):
-                kill = kill._replace(skip_me=value.upper() == b"YES")
-            case _:
-                raise CommandError(SYNTAX_ERROR)
-    return kill
-
-
-def parse_client_no_evict(args: list[bytes]) -> Command:
-    return commands.ClientNoEvict(_on_or_off(args[2]))
-
-
-def parse_client_no_touch(args: list[bytes]) -> Command:
-    return commands.ClientNoTouch(_on_or_off(args[2]))
+    return commands.ClientKill(**_KILL.read(args, 2))
 
 
 def parse_client_pause(args: list[bytes]) -> Command:
@@ -195,17 +142,14 @@ def parse_client_maint_notifications(args: list[bytes]) -> Command:
     return commands.ClientMaintNotifications(endpoint)
 
 
-def parse_client_reply(args: list[bytes]) -> Command:
-    mode = args[2].lower()
-    if mode not in (b"on", b"off", b"skip"):
-        raise CommandError(SYNTAX_ERROR)
-    return commands.ClientReply(mode.decode())
-
-
 def _on_or_off(argument: bytes) -> bool:
-    if argument.upper() not in (b"ON", b"OFF"):
-        raise CommandError(SYNTAX_ERROR)
-    return argument.upper() == b"ON"
+    return one_of("on", "off")(argument) == "on"
+
+
+def _age_s(argument: bytes) -> int:
+    if (age_s := integer(argument, "ERR maxage is not an integer or out of range")) < 1:
+        raise CommandError("ERR maxage should be greater than 0")
+    return age_s
 
 
 def _client_type(argument: bytes) -> str:
@@ -232,6 +176,21 @@ def _is_printable(text: bytes) -> bool:
     return not text.translate(None, bytes(range(33, 127)))
 
 
+_HELLO = Options(
+    Option("AUTH <user> <password>"),
+    Option("SETNAME <name>", "name", _checked_name),
+    unknown=quoting("ERR Syntax error in HELLO option"),
+)
+_KILL = Options(
+    Option("ID <id>", "id", at_least(1, "ERR client-id should be greater than 0")),
+    Option("TYPE <type>", "type", _client_type),
+    Option("USER <user>"),
+    Option("ADDR <ip:port>", "address"),
+    Option("LADDR <ip:port>", "local_address"),
+    Option("SKIPME (YES|NO)", "skip_me", lambda it: one_of("yes", "no")(it) == "yes"),
+    Option("MAXAGE <seconds>", "min_age_s", _age_s),
+)
+
 # --- the rows of the command table ------------------------------------------------------------------------------------
 # fmt: off
 
@@ -245,12 +204,12 @@ CONNECTION: list[CommandRow] = [
     _connection("auth", -2, _HANDSHAKE, parse_auth, "1.0.0", "O(1)", "Log in."),
     _connection("ping", -1, "fast", parse_ping, "1.0.0", "O(1)", "Answer, or say the argument back.",
                 tips="request_policy:all_shards response_policy:all_succeeded", layout=""),
-    _connection("echo", 2, "loading stale fast", parse_echo, "1.0.0", "O(1)",
+    _connection("echo", 2, "loading stale fast", Arguments(partial(Answered, command="echo"), bytes), "1.0.0", "O(1)",
                 "Say the argument back."),
     _connection("quit", -1, _HANDSHAKE, always(commands.Quit()), "1.0.0", "O(1)", "Close the connection."),
     _connection("reset", 1, _HANDSHAKE, always(commands.Reset()), "6.2.0", "O(1)",
                 "Put the connection into the state of a new one."),
-    _connection("select", 2, "loading stale fast", parse_select, "1.0.0", "O(1)",
+    _connection("select", 2, "loading stale fast", Arguments(commands.Select, database_index), "1.0.0", "O(1)",
                 "Choose the database, from 0 to 15. Channels are shared by all."),
     container(_connection("client", -2, "", NO_CONTAINER, "2.4.0", "", "About client connections.", categories=""),
                "connection", [
@@ -265,22 +224,21 @@ CONNECTION: list[CommandRow] = [
                     "This connection's line of CLIENT LIST.", tips="nondeterministic_output"),
         _connection("client|kill", -3, "admin " + _CLIENT, parse_client_kill, "2.4.0",
                     "O(N) over the node's connections", "Close connections that match.",
-                    "<ip:port> | [ID <id>] [TYPE <type>] [USER <user>] [ADDR <ip:port>] [LADDR <ip:port>] "
-                    "[SKIPME (YES|NO)] [MAXAGE <seconds>]"),
+                    f"<ip:port> | {_KILL.usage}"),
         _connection("client|list", -2, "admin " + _CLIENT, parse_client_list, "2.4.0",
                     "O(N) over the node's connections", "One line for each connection of this node.",
                     "[TYPE (NORMAL|MASTER|REPLICA|PUBSUB) | ID <id> [<id> ...]]", tips="nondeterministic_output"),
         _connection("client|maint_notifications", -3, _CLIENT, parse_client_maint_notifications, "8.0.0", "O(1)",
                     "Be told before this node stops, as by Redis Cloud.",
                     "(ON [MOVING-ENDPOINT-TYPE <type>] | OFF)"),
-        _connection("client|no-evict", 3, "admin " + _CLIENT, parse_client_no_evict, "7.0.0", "O(1)",
-                    "Accepted; nothing is evicted by connection.", "(ON|OFF)"),
-        _connection("client|no-touch", 3, _CLIENT, parse_client_no_touch, "7.2.0", "O(1)",
+        _connection("client|no-evict", 3, "admin " + _CLIENT, Arguments(commands.ClientNoEvict, _on_or_off), "7.0.0",
+                    "O(1)", "Accepted; nothing is evicted by connection.", "(ON|OFF)"),
+        _connection("client|no-touch", 3, _CLIENT, Arguments(commands.ClientNoTouch, _on_or_off), "7.2.0", "O(1)",
                     "Accepted; no access times are kept.", "(ON|OFF)"),
         _connection("client|pause", -3, "admin " + _CLIENT, parse_client_pause, "3.0.0", "O(1)",
                     "Let this node's clients wait for a while.", "<timeout> [WRITE|ALL]"),
-        _connection("client|reply", 3, _CLIENT, parse_client_reply, "3.2.0", "O(1)",
-                    "Answer this connection's commands, or don't.", "(ON|OFF|SKIP)"),
+        _connection("client|reply", 3, _CLIENT, Arguments(commands.ClientReply, one_of("on", "off", "skip")), "3.2.0",
+                    "O(1)", "Answer this connection's commands, or don't.", "(ON|OFF|SKIP)"),
         _connection("client|setinfo", 4, _CLIENT, parse_client_setinfo, "7.2.0", "O(1)",
                     "Tell the client library's name or version.", "(LIB-NAME <name> | LIB-VER <version>)",
                     tips="request_policy:all_nodes response_policy:all_succeeded"),
@@ -293,7 +251,7 @@ CONNECTION: list[CommandRow] = [
                     "End the wait of a connection that is blocked.", "<client-id> [TIMEOUT|ERROR]"),
         _connection("client|unpause", 2, "admin " + _CLIENT, always(commands.ClientUnpause()), "6.2.0", "O(1)",
                     "End a CLIENT PAUSE."),
-        _connection("client|setname", 3, _CLIENT, parse_client_setname, "2.6.9", "O(1)",
+        _connection("client|setname", 3, _CLIENT, Arguments(commands.ClientSetName, _checked_name), "2.6.9", "O(1)",
                     "Name the connection.", "<name>",
                     tips="request_policy:all_nodes response_policy:all_succeeded"),
     ]),

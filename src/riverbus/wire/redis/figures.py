@@ -11,6 +11,7 @@ from functools import partial
 from riverbus import commands
 from riverbus.commands import Answered, Command
 from riverbus.messages import OK, Verbatim
+from riverbus.wire.redis.grammar import Arguments, Option, Options
 from riverbus.wire.redis.makers import NO_CONTAINER, SECOND, always, container, row
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
@@ -37,15 +38,11 @@ def parse_latency_graph(args: list[bytes]) -> Command:
     raise CommandError(f"ERR No samples available for event '{text_of(args[2])}'")
 
 
-def parse_latency_histogram(args: list[bytes]) -> Command:
-    return commands.LatencyHistogram(tuple(args[2:]))
+_USAGE = Options(Option("SAMPLES <count>", is_once=True))
 
 
 def parse_memory_usage(args: list[bytes]) -> Command:
-    """MEMORY USAGE key [SAMPLES count]"""
-    if len(args) not in (3, 5) or (len(args) == 5 and args[3].upper() != b"SAMPLES"):
-        raise CommandError(SYNTAX_ERROR)
-    if len(args) == 5 and integer(args[4]) < 0:
+    if integer(_USAGE.read(args, 3).get("samples", b"0")) < 0:
         raise CommandError(SYNTAX_ERROR)
     return commands.MemoryUsage(checked_channel(args[2]))
 
@@ -70,9 +67,9 @@ FIGURES: list[CommandRow] = [
                 always(Answered(Verbatim(HEALTH), "latency|doctor")), "2.8.13", "O(1)", "Where to look.", tips=_NODES),
         _server("latency|graph", 3, "admin noscript loading stale", parse_latency_graph, "2.8.13", "O(1)",
                 "No event has samples.", "<event>", tips=_NODES),
-        _server("latency|histogram", -2, "admin noscript loading stale", parse_latency_histogram, "7.0.0",
-                "O(N) over the commands", "How long commands took until they were answered.", "[<command> ...]",
-                tips=_NODES),
+        _server("latency|histogram", -2, "admin noscript loading stale",
+                Arguments(commands.LatencyHistogram, rest=bytes), "7.0.0", "O(N) over the commands",
+                "How long commands took until they were answered.", "[<command> ...]", tips=_NODES),
         _server("latency|history", 3, "admin noscript loading stale", always(Answered([], "latency|history")), "2.8.13",
                 "O(1)", "Always empty.", "<event>", tips=_NODES),
         _server("latency|latest", 2, "admin noscript loading stale", always(Answered([], "latency|latest")), "2.8.13",
@@ -92,7 +89,7 @@ FIGURES: list[CommandRow] = [
         _server("memory|stats", 2, "", always(commands.MemoryStats()), "4.0.0", "O(1)",
                 "What the keys, the history and the clients take.", tips=_NODES),
         _server("memory|usage", -3, "readonly", parse_memory_usage, "4.0.0", "O(N) over a stream's chunks",
-                "The bytes that a key takes.", "<key> [SAMPLES <count>]", keys=SECOND, key_flags="RO"),
+                "The bytes that a key takes.", f"<key> {_USAGE.usage}", keys=SECOND, key_flags="RO"),
     ]),
     container(_server("module", -2, "", NO_CONTAINER, "4.0.0", "", "There are no modules."), "", [
         _server("module|list", 2, "admin noscript", always(Answered([], "module|list")), "4.0.0", "O(1)",

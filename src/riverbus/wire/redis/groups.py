@@ -9,6 +9,7 @@ from riverbus import commands
 from riverbus.commands import Command
 from riverbus.limits import REPEATS_MAX
 from riverbus.messages import MessageId
+from riverbus.wire.redis.grammar import Option, Options, counted, quoting
 from riverbus.wire.redis.makers import NO_CONTAINER, ONE, PER_ID, RETURNED, SECOND, container, row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
@@ -18,10 +19,8 @@ from riverbus.wire.redis.parsing import (
     checked_channel,
     in_range,
     integer,
-    options_of,
     range_start,
     range_stop,
-    reference_ids,
     stream_id,
     stream_ids,
     text_of,
@@ -31,6 +30,7 @@ from riverbus.wire.redis.parsing import (
 )
 from riverbus.wire.redis.row import CommandRow
 
+_UNBALANCED = "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
 _DOLLAR = (
     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
     "specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
@@ -39,37 +39,36 @@ _DOLLAR = (
 # --- XGROUP -----------------------------------------------------------------------------------------------------------
 
 
+def _entries_read(argument: bytes) -> int | None:
+    count = in_range(argument, -1, "ERR value for ENTRIESREAD must be positive or -1")
+    return None if count == -1 else count
+
+
+def _wrong_xgroup(args: list[bytes], at: int) -> CommandError:
+    return wrong_subcommand_use("xgroup", args[1])
+
+
+_ENTRIES_READ = Option("ENTRIESREAD <count>", "entries_read", _entries_read)
+_CREATE = Options(Option("MKSTREAM"), _ENTRIES_READ, unknown=_wrong_xgroup)
+_SETID = Options(_ENTRIES_READ, unknown=_wrong_xgroup)
+
+
 def parse_xgroup_create(args: list[bytes]) -> Command:
-    """XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read] [CHANNEL]"""
     is_of_channel = len(args) > 5 and args[-1].upper() == b"CHANNEL"
     kind, args = (commands.ChannelGroupCreate, args[:-1]) if is_of_channel else (commands.XGroupCreate, args)
-    mkstream, entries_read = _group_options(args, is_create=True)
+    given = _CREATE.read(args, 5)
     if len(args) > 8:
         raise wrong_subcommand_use("xgroup", args[1])
     after = None if args[4] == b"$" else stream_id(args[4])
-    return kind(writable_key(args[2]), checked_channel(args[3]), after, mkstream, entries_read)
+    return kind(writable_key(args[2]), checked_channel(args[3]), after, **given)
 
 
 def parse_xgroup_setid(args: list[bytes]) -> Command:
-    """XGROUP SETID key group id|$ [ENTRIESREAD entries-read]"""
-    _, entries_read = _group_options(args, is_create=False)
+    given = _SETID.read(args, 5)
     if len(args) > 7:
         raise wrong_subcommand_use("xgroup", args[1])
     after = None if args[4] == b"$" else range_start(args[4]) if args[4] in (b"-", b"+") else stream_id(args[4])
-    return commands.XGroupSetId(checked_channel(args[2]), checked_channel(args[3]), after, entries_read)
-
-
-def _group_options(args: list[bytes], *, is_create: bool) -> tuple[bool, int | None]:
-    mkstream, entries_read = False, None
-    flags = (b"MKSTREAM",) if is_create else ()
-    wrong = partial(wrong_subcommand_use, "xgroup", args[1])
-    for option, value in options_of(args[5:], (b"ENTRIESREAD",), flags, lambda _: wrong()):
-        if option == b"MKSTREAM":
-            mkstream = True
-        else:
-            count = in_range(value, -1, "ERR value for ENTRIESREAD must be positive or -1")
-            entries_read = None if count == -1 else count
-    return mkstream, entries_read
+    return commands.XGroupSetId(checked_channel(args[2]), checked_channel(args[3]), after, **given)
 
 
 def parse_xgroup_createconsumer(args: list[bytes]) -> Command:
@@ -79,51 +78,45 @@ def parse_xgroup_createconsumer(args: list[bytes]) -> Command:
 # --- reading and acknowledging ----------------------------------------------------------------------------------------
 
 
+def _claim_ms(argument: bytes) -> int:
+    if (ms := integer(argument, "ERR min-idle-time is not an integer or out of range")) < 0:
+        raise CommandError("ERR min-idle-time must be a positive integer")
+    return ms
+
+
+READ_OPTIONS = (  # of XREAD and XREADGROUP
+    Option("COUNT <count>", "limit", lambda it: max(0, integer(it)) or None),
+    Option("BLOCK <milliseconds>", "block_ms", timeout_ms),
+    Option("STREAMS <keys-and-ids>", size=lambda args, at: len(args) - at),
+)
+_XREADGROUP = Options(
+    *READ_OPTIONS,
+    Option("GROUP <group> <consumer>"),
+    Option("NOACK", "no_ack"),
+    Option("CLAIM <min-idle>", "claim_ms", _claim_ms),
+)
+
+
+def keys_and_ids(names: list[bytes] | None, unbalanced: str) -> tuple[list[bytes], list[bytes]]:
+    """The two halves of what follows STREAMS. `names` is None if that option is missing."""
+    if names is None:
+        raise CommandError(SYNTAX_ERROR)
+    half, odd = divmod(len(names), 2)
+    if odd:
+        raise CommandError(unbalanced)
+    return names[:half], names[half:]
+
+
 def parse_xreadgroup(args: list[bytes]) -> Command:
-    """XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] [CLAIM min-idle] STREAMS key [...] id [...]"""
-    group = consumer = None
-    limit = block_ms = claim_ms = None
-    no_ack = False
-    at = 1
-    while True:
-        more = len(args) - 1 - at
-        if more < 0:
-            raise CommandError(SYNTAX_ERROR)
-        match args[at].upper():
-            case b"BLOCK" if more:
-                block_ms = timeout_ms(args[at + 1])
-                at += 2
-            case b"COUNT" if more:
-                limit = max(0, integer(args[at + 1])) or None
-                at += 2
-            case b"CLAIM" if more:
-                claim_ms = integer(args[at + 1], "ERR min-idle-time is not an integer or out of range")
-                if claim_ms < 0:
-                    raise CommandError("ERR min-idle-time must be a positive integer")
-                at += 2
-            case b"GROUP" if more >= 2:
-                group, consumer = args[at + 1 : at + 3]
-                at += 3
-            case b"NOACK":
-                no_ack = True
-                at += 1
-            case b"STREAMS" if more:
-                break
-            case _:
-                raise CommandError(SYNTAX_ERROR)
-    names = args[at + 1 :]
-    if len(names) % 2:
-        raise CommandError(
-            "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
-        )
-    if group is None or consumer is None:
+    given = _XREADGROUP.read(args, 1)
+    names, ids = keys_and_ids(given.pop("streams", None), _UNBALANCED)
+    if "group" not in given:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
-    half = len(names) // 2
-    after = tuple(map(_group_position, names[half:]))
-    keys = tuple(map(checked_channel, names[:half]))
-    group, consumer = checked_channel(group), checked_channel(consumer)
+    after = tuple(map(_group_position, ids))
+    keys = tuple(map(checked_channel, names))
+    group, consumer = map(checked_channel, given.pop("group"))
     _check_repeats(keys)
-    return commands.XReadGroup(group, consumer, keys, after, limit, block_ms, no_ack, claim_ms)
+    return commands.XReadGroup(group, consumer, keys, after, **given)
 
 
 def _check_repeats(names: Sequence[Hashable]) -> None:
@@ -149,45 +142,53 @@ def parse_ack(args: list[bytes]) -> Command:
     return commands.BusAck(checked_channel(args[1]), checked_channel(args[2]), acknowledged_ids(args[3:]))
 
 
+REFERENCES = Option("KEEPREF|DELREF|ACKED", "references", is_once=True)
+_NUMIDS = counted(
+    "ERR Number of IDs must be a positive integer", "ERR The `numids` parameter must match the number of arguments"
+)
+_DELETE = Options(REFERENCES, Option("IDS <numids>", size=_NUMIDS, is_once=True))
+
+
+def reference_ids(args: list[bytes], at: int) -> tuple[str, tuple[MessageId, ...]]:
+    """The options of XACKDEL and XDELEX: what becomes of references to the entries, and their ids."""
+    given = _DELETE.read(args, at)
+    if "ids" not in given:
+        raise CommandError(SYNTAX_ERROR)
+    return given.get("references", "keepref"), stream_ids(given["ids"][1:])
+
+
 def parse_xackdel(args: list[bytes]) -> Command:
     """XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"""
     references, ids = reference_ids(args, 3)
     return commands.XAckDel(checked_channel(args[1]), checked_channel(args[2]), references, ids)
 
 
+_XNACK = Options(
+    Option(
+        "IDS <numids>",
+        size=counted("ERR numids must be a positive integer", "ERR number of IDs doesn't match numids"),
+        if_incomplete="ERR syntax error, missing numids after IDS",
+    ),
+    Option(
+        "RETRYCOUNT <count>",
+        "deliveries",
+        lambda it: in_range(it, 0, "ERR Invalid RETRYCOUNT value, must be >= 0"),
+        if_incomplete="ERR syntax error, missing value after RETRYCOUNT",
+    ),
+    Option("FORCE"),
+    unknown=quoting("ERR Unrecognized XNACK option"),
+)
+
+
 def parse_xnack(args: list[bytes]) -> Command:
-    """XNACK key group SILENT | FAIL | FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]"""
     mode = text_of(args[3]).lower()
     if mode not in ("silent", "fail", "fatal"):
         raise CommandError("ERR mode must be SILENT, FAIL, or FATAL")
-    ids: list[bytes] = []
-    deliveries, force = None, False
-    at = 4
-    while at < len(args):
-        option = args[at].upper()
-        value = args[at + 1] if at + 1 < len(args) else None
-        at += 2
-        if option == b"FORCE":
-            force = True
-            at -= 1
-        elif option == b"IDS":
-            if value is None:
-                raise CommandError("ERR syntax error, missing numids after IDS")
-            count = integer(value, "ERR numids must be a positive integer", at_least=1)
-            ids = args[at : at + count]
-            if len(ids) < count:
-                raise CommandError("ERR number of IDs doesn't match numids")
-            at += count
-        elif option == b"RETRYCOUNT":
-            if value is None:
-                raise CommandError("ERR syntax error, missing value after RETRYCOUNT")
-            deliveries = in_range(value, 0, "ERR Invalid RETRYCOUNT value, must be >= 0")
-        else:
-            raise CommandError(f"ERR Unrecognized XNACK option '{text_of(args[at - 2])}'")
-    if not ids:
+    given = _XNACK.read(args, 4)
+    if "ids" not in given:
         raise CommandError("ERR syntax error, expected IDS keyword")
     key, group = map(checked_channel, args[1:3])
-    return commands.XNack(key, group, mode, stream_ids(ids), deliveries, force)
+    return commands.XNack(key, group, mode, stream_ids(given.pop("ids")[1:]), **given)
 
 
 # --- who has what -----------------------------------------------------------------------------------------------------
@@ -212,8 +213,22 @@ def parse_xpending(args: list[bytes]) -> Command:
     return commands.XPending(key, group, first, last, limit, consumer, min_idle_ms)
 
 
+def _claim_number(option: str, argument: bytes) -> int:
+    return integer(argument, f"ERR Invalid {option} option argument for XCLAIM")
+
+
+_XCLAIM = Options(
+    Option("IDLE <ms>", "delivered", lambda it: (_claim_number("IDLE", it), None)),
+    Option("TIME <unix-ms>", "delivered", lambda it: (None, _claim_number("TIME", it))),
+    Option("RETRYCOUNT <count>", "retry_count", partial(_claim_number, "RETRYCOUNT")),
+    Option("FORCE"),
+    Option("JUSTID", "just_id"),
+    Option("LASTID <id>", "last_id", stream_id),
+    unknown=quoting("ERR Unrecognized XCLAIM option"),
+)
+
+
 def parse_xclaim(args: list[bytes]) -> Command:
-    """XCLAIM key group consumer min-idle id [id ...] [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id]"""
     min_idle_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XCLAIM"))
     ids: list[MessageId] = []
     at = 5
@@ -225,44 +240,26 @@ def parse_xclaim(args: list[bytes]) -> Command:
         at += 1
     key, group, consumer = map(checked_channel, args[1:4])
     _check_repeats(ids)
-    command = commands.XClaim(key, group, consumer, min_idle_ms, tuple(ids))
-    valued = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
-    for option, value in options_of(args[at:], valued, (b"FORCE", b"JUSTID"), _unknown_claim_option):
-        command = _claim_option(command, option, value)
-    return command
+    given = _XCLAIM.read(args, at)
+    idle_ms, time_ms = given.pop("delivered", (None, None))
+    return commands.XClaim(key, group, consumer, min_idle_ms, tuple(ids), idle_ms, time_ms, **given)
 
 
-def _unknown_claim_option(option: bytes) -> CommandError:
-    return CommandError(f"ERR Unrecognized XCLAIM option '{text_of(option)}'")
+def _autoclaim_count(argument: bytes) -> int:
+    if (limit := integer(argument, "ERR COUNT must be > 0", at_least=1)) > 2**59:  # LONG_MAX / sizeof(streamID)
+        raise CommandError("ERR COUNT must be > 0")
+    return limit
 
 
-def _claim_option(command: commands.XClaim, option: bytes, value: bytes) -> commands.XClaim:
-    if option == b"FORCE":
-        return command._replace(force=True)
-    if option == b"JUSTID":
-        return command._replace(just_id=True)
-    if option == b"LASTID":
-        return command._replace(last_id=stream_id(value))
-    number = integer(value, f"ERR Invalid {option.decode()} option argument for XCLAIM")
-    if option == b"IDLE":
-        return command._replace(idle_ms=number, time_ms=None)
-    if option == b"TIME":
-        return command._replace(time_ms=number, idle_ms=None)
-    return command._replace(retry_count=number)
+_XAUTOCLAIM = Options(Option("COUNT <count>", "limit", _autoclaim_count), Option("JUSTID", "just_id"))
 
 
 def parse_xautoclaim(args: list[bytes]) -> Command:
-    """XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]"""
     min_idle_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM"))
     start = range_start(args[5])
-    limit, just_id = 100, False
-    for option, value in options_of(args[6:], (b"COUNT",), (b"JUSTID",)):
-        if option == b"JUSTID":
-            just_id = True
-        elif (limit := integer(value, "ERR COUNT must be > 0", at_least=1)) > 2**59:  # LONG_MAX / sizeof(streamID)
-            raise CommandError("ERR COUNT must be > 0")
+    given = _XAUTOCLAIM.read(args, 6)
     key, group, consumer = map(checked_channel, args[1:4])
-    return commands.XAutoClaim(key, group, consumer, min_idle_ms, start, limit, just_id)
+    return commands.XAutoClaim(key, group, consumer, min_idle_ms, start, **given)
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -274,7 +271,7 @@ GROUPS: list[CommandRow] = [
     container(_stream("xgroup", -2, "", NO_CONTAINER, "5.0.0", "", "Groups of consumers.", categories=""), "stream", [
         _stream("xgroup|create", -5, "write denyoom", parse_xgroup_create, "5.0.0", "O(1)",
                 "Make a group, which reads on from an id.",
-                "<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>] [CHANNEL]",
+                f"<key> <group> <id|$> {_CREATE.usage} [CHANNEL]",
                 keys=SECOND, key_flags="RW insert"),
         _stream("xgroup|createconsumer", 5, "write denyoom", parse_xgroup_createconsumer, "6.2.0", "O(1)",
                 "Make a consumer.", "<key> <group> <consumer>", keys=SECOND, key_flags="RW insert"),
@@ -283,7 +280,7 @@ GROUPS: list[CommandRow] = [
         row_of(_stream, commands.XGroupDestroy, "", "5.0.0", "O(N) over what is pending", "Delete a group.",
                key_flags="RW delete"),
         _stream("xgroup|setid", -5, "write", parse_xgroup_setid, "5.0.0", "O(1)",
-                "Set where a group reads on.", "<key> <group> <id|$> [ENTRIESREAD <count>]",
+                "Set where a group reads on.", f"<key> <group> <id|$> {_SETID.usage}",
                 keys=SECOND, key_flags="RW update"),
     ]),
     _stream("xreadgroup", -7, "write blocking movablekeys", parse_xreadgroup, "5.0.0", RETURNED,
@@ -311,12 +308,11 @@ GROUPS: list[CommandRow] = [
             keys=ONE, key_flags="RO access", tips="nondeterministic_output"),
     _stream("xclaim", -6, "write fast", parse_xclaim, "5.0.0", PER_ID,
             "Make pending entries another consumer's.",
-            "<key> <group> <consumer> <min-idle> <id> [<id> ...] [IDLE <ms>] [TIME <unix-ms>] [RETRYCOUNT <count>] "
-            "[FORCE] [JUSTID] [LASTID <id>]",
+            f"<key> <group> <consumer> <min-idle> <id> [<id> ...] {_XCLAIM.usage}",
             keys=ONE, key_flags="RW update", tips="nondeterministic_output"),
     _stream("xautoclaim", -6, "write fast", parse_xautoclaim, "6.2.0", "O(1) for a small COUNT",
             "Make entries that are pending for long another consumer's.",
-            "<key> <group> <consumer> <min-idle> <start> [COUNT <count>] [JUSTID]",
+            f"<key> <group> <consumer> <min-idle> <start> {_XAUTOCLAIM.usage}",
             keys=ONE, key_flags="RW delete", tips="nondeterministic_output"),
 ]
 

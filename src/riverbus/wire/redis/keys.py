@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Answered, Command
 from riverbus.commands.bounds import I64_MAX, I64_MIN
-from riverbus.limits import DATABASES
 from riverbus.messages import SEQ_MAX, ErrorReply
+from riverbus.wire.redis.grammar import Arguments, Option, Options
 from riverbus.wire.redis.makers import NO_CONTAINER, ONE, SECOND, always, container, row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
@@ -17,9 +16,9 @@ from riverbus.wire.redis.parsing import (
     bad_expire_time,
     checked_channel,
     checked_pattern,
+    database_index,
     in_range,
     integer,
-    options_of,
     text_of,
     writable_key,
 )
@@ -33,58 +32,29 @@ SWAPDB_REFUSED = (
 # --- keys -------------------------------------------------------------------------------------------------------------
 
 
-def parse_keys(args: list[bytes]) -> Command:
-    return commands.Keys(checked_pattern(args[1]))
-
-
-def parse_scan(args: list[bytes]) -> Command:
-    """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"""
-    return with_scan_options(commands.Scan(scan_cursor(args[1])), args[2:], b"TYPE")
-
-
 def scan_cursor(argument: bytes) -> int:
     if not argument.isdigit() or len(argument) > 20 or int(argument) > SEQ_MAX:
         raise CommandError("ERR invalid cursor")
     return min(int(argument), I64_MAX)
 
 
-def with_scan_options(command: Command, options: list[bytes], *more: bytes) -> Command:
-    for option, value in options_of(options, (b"COUNT", b"MATCH", *more)):
-        if option == b"COUNT":
-            command = command._replace(limit=in_range(value, 1, SYNTAX_ERROR))
-        elif option == b"MATCH":
-            command = command._replace(pattern=checked_pattern(value))
-        else:
-            command = command._replace(type=value.lower())
-    return command
+_MATCH = Option("MATCH <pattern>", "pattern", checked_pattern)
+_COUNT = Option("COUNT <count>", "limit", lambda it: in_range(it, 1, SYNTAX_ERROR))
+SCAN_OPTIONS = Options(_MATCH, _COUNT)  # of HSCAN, SSCAN and ZSCAN
+_SCAN = Options(_MATCH, _COUNT, Option("TYPE <type>", "type", bytes.lower))
 
 
-def _flush(command: Command) -> Callable[[list[bytes]], Command]:
+_FLUSH = Options(Option("ASYNC|SYNC", "mode", is_once=True))
+
+
+def parse_flush(args: list[bytes]) -> Command:
     """FLUSHALL | FLUSHDB [ASYNC | SYNC]"""
-
-    def parse(args: list[bytes]) -> Command:
-        if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
-            raise CommandError(SYNTAX_ERROR)
-        return command
-
-    return parse
-
-
-parse_flushall = _flush(commands.FlushAll())
-parse_flushdb = _flush(commands.FlushDatabase())
-
-
-def parse_rename(args: list[bytes]) -> Command:
-    return commands.Rename(checked_channel(args[1]), writable_key(args[2]))
-
-
-def parse_renamenx(args: list[bytes]) -> Command:
-    return commands.Rename(checked_channel(args[1]), writable_key(args[2]), True)
+    _FLUSH.read(args, 1)
+    return commands.FlushAll() if args[0].lower() == b"flushall" else commands.FlushDatabase()
 
 
 def parse_move(args: list[bytes]) -> Command:
-    """MOVE key db"""
-    database = in_range(args[2], 0, "ERR DB index is out of range", DATABASES - 1)
+    database = database_index(args[2])
     return commands.Move(checked_channel(args[1]), database)
 
 
@@ -95,21 +65,14 @@ def parse_object(args: list[bytes]) -> Command:
 # --- expiry -----------------------------------------------------------------------------------------------------------
 
 
-def _expire(command: str, unit_ms: int, *, is_absolute: bool) -> Callable[[list[bytes]], Command]:
-    def parse(args: list[bytes]) -> Command:
-        condition = _expire_condition(args[3:]) if len(args) > 3 else ""
-        ms = integer(args[2])
-        if not I64_MIN <= ms * unit_ms <= I64_MAX:
-            raise bad_expire_time(command)
-        return commands.Expire(checked_channel(args[1]), ms * unit_ms, is_absolute, condition, command)
-
-    return parse
-
-
-parse_expire = _expire("expire", _SECOND_MS, is_absolute=False)
-parse_pexpire = _expire("pexpire", 1, is_absolute=False)
-parse_expireat = _expire("expireat", _SECOND_MS, is_absolute=True)
-parse_pexpireat = _expire("pexpireat", 1, is_absolute=True)
+def parse_expire(args: list[bytes]) -> Command:
+    """EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT"""
+    name = args[0].lower().decode()
+    condition = _expire_condition(args[3:]) if len(args) > 3 else ""
+    ms = integer(args[2]) * (1 if name.startswith("p") else _SECOND_MS)
+    if not I64_MIN <= ms <= I64_MAX:
+        raise bad_expire_time(name)
+    return commands.Expire(checked_channel(args[1]), ms, name.endswith("at"), condition, name)
 
 
 def _expire_condition(options: list[bytes]) -> str:
@@ -123,22 +86,6 @@ def _expire_condition(options: list[bytes]) -> str:
     if b"GT" in given and b"LT" in given:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
     return b"".join(name for name in (b"NX", b"XX", b"GT", b"LT") if name in given).decode().lower()
-
-
-def parse_ttl(args: list[bytes]) -> Command:
-    return commands.Ttl(checked_channel(args[1]), True)
-
-
-def parse_pttl(args: list[bytes]) -> Command:
-    return commands.Ttl(checked_channel(args[1]), False)
-
-
-def parse_expiretime(args: list[bytes]) -> Command:
-    return commands.Ttl(checked_channel(args[1]), True, True)
-
-
-def parse_pexpiretime(args: list[bytes]) -> Command:
-    return commands.Ttl(checked_channel(args[1]), False, True)
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -157,20 +104,21 @@ KEYS: list[CommandRow] = [
            "How many of the keys there are; no access times are kept.", fixed={"command": "touch"}, key_flags="RO",
            tips=_SUM),
     row_of(_key, commands.Type, "fast", "1.0.0", "O(1)", "A key's type.", key_flags="RO"),
-    _key("keys", 2, "readonly", parse_keys, "1.0.0", "O(N) over all keys", "Keys that match.", "<pattern>",
-         categories="keyspace dangerous", tips="request_policy:all_shards nondeterministic_output_order"),
-    _key("scan", -2, "readonly", parse_scan, "2.8.0", "O(1) for each call", "All keys, step by step.",
-         "<cursor> [MATCH <pattern>] [COUNT <count>] [TYPE <type>]",
+    _key("keys", 2, "readonly", Arguments(commands.Keys, checked_pattern), "1.0.0", "O(N) over all keys",
+         "Keys that match.", "<pattern>", categories="keyspace dangerous",
+         tips="request_policy:all_shards nondeterministic_output_order"),
+    _key("scan", -2, "readonly", Arguments(commands.Scan, scan_cursor, options=_SCAN), "2.8.0",
+         "O(1) for each call", "All keys, step by step.", f"<cursor> {_SCAN.usage}",
          tips="nondeterministic_output request_policy:special response_policy:special"),
     _key("randomkey", 1, "readonly", always(commands.RandomKey(0)), "1.0.0", "O(1)", "Any key.",
          tips="request_policy:all_shards response_policy:special nondeterministic_output"),
     _key("dbsize", 1, "readonly fast", always(commands.DbSize()), "1.0.0", "O(1)", "How many keys there are.",
          group="server", tips="request_policy:all_shards response_policy:agg_sum"),
-    _key("rename", 3, "write", parse_rename, "1.0.0", "O(1)",
+    _key("rename", 3, "write", Arguments(commands.Rename, checked_channel, writable_key), "1.0.0", "O(1)",
          "Give a key another name; both must be of one shard.", "<key> <newkey>", keys=(1, 2, 1),
          key_flags="RW access delete", destination_flags="OW update"),
-    _key("renamenx", 3, "write fast", parse_renamenx, "1.0.0", "O(1)",
-         "RENAME if the new name is free.", "<key> <newkey>", keys=(1, 2, 1), key_flags="RW access delete",
+    _key("renamenx", 3, "write fast", Arguments(commands.Rename, checked_channel, writable_key, nx=True), "1.0.0",
+         "O(1)", "RENAME if the new name is free.", "<key> <newkey>", keys=(1, 2, 1), key_flags="RW access delete",
          destination_flags="OW insert"),
     _key("move", 3, "write fast", parse_move, "1.0.0", "O(1)", "Put a key into another database, if it is free there.",
          "<key> <db>", keys=ONE, key_flags="RW access update"),
@@ -188,30 +136,31 @@ KEYS: list[CommandRow] = [
         _key("object|refcount", 3, "readonly", parse_object, "2.2.3", "O(1)", "Always 1.", "<key>",
              keys=SECOND, key_flags="RO"),
     ]),
-    _key("flushdb", -1, "write", parse_flushdb, "1.0.0", "O(N) over all keys", "Delete all keys of the database.",
-         "[ASYNC|SYNC]", group="server", categories="keyspace dangerous",
+    _key("flushdb", -1, "write", parse_flush, "1.0.0", "O(N) over all keys", "Delete all keys of the database.",
+         _FLUSH.usage, group="server", categories="keyspace dangerous",
          tips="request_policy:all_shards response_policy:all_succeeded"),
-    _key("flushall", -1, "write", parse_flushall, "1.0.0", "O(N) over all keys", "Delete all keys and all history.",
-         "[ASYNC|SYNC]", group="server", categories="keyspace dangerous",
+    _key("flushall", -1, "write", parse_flush, "1.0.0", "O(N) over all keys", "Delete all keys and all history.",
+         _FLUSH.usage, group="server", categories="keyspace dangerous",
          tips="request_policy:all_shards response_policy:all_succeeded"),
     *[
-        _key(name, -3, "write fast", parse, since, "O(1)", summary, f"<key> <{unit}> [NX|XX|GT|LT]",
+        _key(name, -3, "write fast", parse_expire, since, "O(1)", summary, f"<key> <{unit}> [NX|XX|GT|LT]",
              keys=ONE, key_flags="RW update")
-        for name, parse, since, unit, summary in (
-            ("expire", parse_expire, "1.0.0", "seconds", "Let a key end after seconds."),
-            ("pexpire", parse_pexpire, "2.6.0", "milliseconds", "Let a key end after milliseconds."),
-            ("expireat", parse_expireat, "1.2.0", "unix-seconds", "Let a key end at a time."),
-            ("pexpireat", parse_pexpireat, "2.6.0", "unix-milliseconds", "Let a key end at a time."),
+        for name, since, unit, summary in (
+            ("expire", "1.0.0", "seconds", "Let a key end after seconds."),
+            ("pexpire", "2.6.0", "milliseconds", "Let a key end after milliseconds."),
+            ("expireat", "1.2.0", "unix-seconds", "Let a key end at a time."),
+            ("pexpireat", "2.6.0", "unix-milliseconds", "Let a key end at a time."),
         )
     ],
     *[
-        _key(name, 2, "readonly fast", parse, since, "O(1)", summary, "<key>", keys=ONE, key_flags="RO access",
-             tips=tips)
-        for name, parse, since, tips, summary in (
-            ("ttl", parse_ttl, "1.0.0", "nondeterministic_output", "Seconds until a key ends."),
-            ("pttl", parse_pttl, "2.6.0", "nondeterministic_output", "Milliseconds until a key ends."),
-            ("expiretime", parse_expiretime, "7.0.0", "", "When a key ends, in Unix seconds."),
-            ("pexpiretime", parse_pexpiretime, "7.0.0", "", "When a key ends, in Unix milliseconds."),
+        _key(name, 2, "readonly fast",
+             Arguments(commands.Ttl, checked_channel, in_seconds=in_seconds, is_absolute=is_absolute),
+             since, "O(1)", summary, "<key>", keys=ONE, key_flags="RO access", tips=tips)
+        for name, in_seconds, is_absolute, since, tips, summary in (
+            ("ttl", True, False, "1.0.0", "nondeterministic_output", "Seconds until a key ends."),
+            ("pttl", False, False, "2.6.0", "nondeterministic_output", "Milliseconds until a key ends."),
+            ("expiretime", True, True, "7.0.0", "", "When a key ends, in Unix seconds."),
+            ("pexpiretime", False, True, "7.0.0", "", "When a key ends, in Unix milliseconds."),
         )
     ],
     row_of(_key, commands.Persist, "fast", "2.2.0", "O(1)", "Let a key not end.", key_flags="RW update"),

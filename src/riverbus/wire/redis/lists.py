@@ -6,15 +6,14 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands.bounds import I64_MAX
+from riverbus.wire.redis.collections import pop_count
+from riverbus.wire.redis.grammar import Option, Options, at_least, one_of
 from riverbus.wire.redis.makers import ONE, row, row_of
 from riverbus.wire.redis.parsing import (
-    SYNTAX_ERROR,
     CommandError,
     checked_body,
     checked_channel,
     in_range,
-    integer,
-    options_of,
     wrong_arity,
 )
 from riverbus.wire.redis.row import CommandRow
@@ -30,25 +29,31 @@ def parse_pop(args: list[bytes]) -> commands.ListPop:
     name = args[0].lower().decode()
     if len(args) > 3:
         raise wrong_arity(name)
-    limit = integer(args[2], "ERR value is out of range, must be positive", at_least=0) if len(args) == 3 else None
+    limit = pop_count(args[2]) if len(args) == 3 else None
     return commands.ListPop(checked_channel(args[1]), limit, name)
 
 
 def parse_linsert(args: list[bytes]) -> commands.LInsert:
-    if (where := args[2].upper()) not in (b"BEFORE", b"AFTER"):
-        raise CommandError(SYNTAX_ERROR)
-    return commands.LInsert(checked_channel(args[1]), checked_body(args[3]), checked_body(args[4]), where == b"AFTER")
+    is_after = one_of("before", "after")(args[2]) == "after"
+    return commands.LInsert(checked_channel(args[1]), checked_body(args[3]), checked_body(args[4]), is_after)
+
+
+def _rank(argument: bytes) -> int:
+    if not (rank := in_range(argument, -I64_MAX, _RANK_RANGE)):
+        raise CommandError(_RANK_ZERO)
+    return rank
+
+
+_LPOS = Options(
+    Option("RANK <rank>", "rank", _rank),
+    Option("COUNT <count>", "limit", at_least(0, "ERR COUNT can't be negative")),
+    Option("MAXLEN <length>", "compared_max", at_least(0, "ERR MAXLEN can't be negative")),
+)
 
 
 def parse_lpos(args: list[bytes]) -> commands.LPos:
-    rank, bounds = 1, {}
-    for option, value in options_of(args[3:], (b"RANK", b"COUNT", b"MAXLEN")):
-        if option != b"RANK":
-            bounds[option] = integer(value, f"ERR {option.decode()} can't be negative", at_least=0)
-        elif not (rank := in_range(value, -I64_MAX, _RANK_RANGE)):
-            raise CommandError(_RANK_ZERO)
-    key, element = checked_channel(args[1]), checked_body(args[2])
-    return commands.LPos(key, element, rank, bounds.get(b"COUNT"), bounds.get(b"MAXLEN", 0))
+    given = _LPOS.read(args, 3)
+    return commands.LPos(checked_channel(args[1]), checked_body(args[2]), **given)
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -86,6 +91,6 @@ LISTS: list[CommandRow] = [
     row_of(_list, commands.LIndex, "", "1.0.0", "O(log N)", "The element at an index.", key_flags="RO access"),
     row_of(_list, commands.LRange, "", "1.0.0", _RETURNED, "A range of a list.", key_flags="RO access"),
     _list("lpos", -3, "readonly", parse_lpos, "6.0.6", _SEARCH, "The indexes of the elements that equal a value.",
-          "<key> <element> [RANK <rank>] [COUNT <count>] [MAXLEN <length>]", keys=ONE, key_flags="RO access",
+          f"<key> <element> {_LPOS.usage}", keys=ONE, key_flags="RO access",
           layout="key value"),
 ]

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from itertools import takewhile
 from typing import Any, get_type_hints
 
 from riverbus.commands import FACTS, Answered, Command, Order, name_of
 from riverbus.commands.bounds import I64, Elements, Name, Value
 from riverbus.wire.redis import introspection
+from riverbus.wire.redis.grammar import Arguments
 from riverbus.wire.redis.parsing import checked_body, checked_channel, integer, writable_key
 from riverbus.wire.redis.row import CommandRow, Parse
 
@@ -40,7 +42,7 @@ def row(
     name: str,
     arity: int,
     flags: str,
-    parse: Parse,
+    parse: Parse | Arguments,
     since: str,
     complexity: str,
     summary: str,
@@ -63,7 +65,7 @@ def row(
         name=name,
         arity=arity,
         flags=tuple(flags.split()),
-        parse=parse,
+        parse=parse.parser(1 + name.count("|")) if isinstance(parse, Arguments) else parse,
         group=group,
         since=since,
         complexity=complexity,
@@ -102,13 +104,7 @@ def row_of(
     name = name_of(command(*fields, **fixed))
     first, is_variadic = 1 + name.count("|"), words[-1] in ("keys", "elements")
     singles = parsers[: len(fields) - is_variadic]
-
-    def parse(args: list[bytes]) -> Any:
-        values = [read(arg) for read, arg in zip(singles, args[first:], strict=False)]
-        if is_variadic:
-            values.append(tuple(map(parsers[-1], args[first + len(singles) :])))
-        return command(*values, **fixed)
-
+    parse = Arguments(partial(command, **fixed), *singles, rest=parsers[-1] if is_variadic else None)
     arity, last, shown = first + len(fields), first if singles else -1, [f"<{it}>" for it in ("key", *fields[1:])]
     if is_variadic:
         item = fields[-1].removesuffix("s")

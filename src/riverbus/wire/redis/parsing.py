@@ -10,12 +10,11 @@ Where Redis 7.2 has a text for an error, ours is the same to the byte, because c
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Container, Iterator
 
 from riverbus._native import Ids
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.commands.databases import OTHERS
-from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX, PATTERN_WILDCARDS_MAX
+from riverbus.limits import CHANNEL_BYTES_MAX, DATABASES, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX, PATTERN_WILDCARDS_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
 
 SYNTAX_ERROR = "ERR syntax error"
@@ -25,7 +24,6 @@ BLOCK_MS_MAX = I64_MAX - 2**42  # Redis refuses a timeout that does not fit 63 b
 RESERVED_PREFIX = b"__riverbus__:"  # the bus itself uses these channels; nobody else may publish there
 GAP_CHANNEL = RESERVED_PREFIX + b"gap"
 
-REFERENCES = {b"KEEPREF": "keepref", b"DELREF": "delref", b"ACKED": "acked"}
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _STREAM_ID = re.compile(rb"([0-9]{1,40})(?:-([0-9]{1,40}))?")
 
@@ -61,24 +59,6 @@ def bad_expire_time(command: str) -> CommandError:
     return CommandError(f"ERR invalid expire time in '{command}' command")
 
 
-def options_of(
-    args: list[bytes],
-    valued: Container[bytes],
-    flags: Container[bytes] = (),
-    error: Callable[[bytes], CommandError] = lambda option: CommandError(SYNTAX_ERROR),
-) -> Iterator[tuple[bytes, bytes]]:
-    """Each option in upper case, with its value, which is empty for a flag. Raises `error` at anything else."""
-    rest = iter(args)
-    for argument in rest:
-        option = argument.upper()
-        if option in flags:
-            yield option, b""
-        elif option in valued and (value := next(rest, None)) is not None:
-            yield option, value
-        else:
-            raise error(argument)
-
-
 def in_range(argument: bytes, least: int, text: str, most: int = I64_MAX) -> int:
     """An integer, with the error `text` if it is outside the range."""
     if not least <= (value := integer(argument)) <= most:
@@ -91,6 +71,10 @@ def integer(argument: bytes, text: str = NOT_AN_INTEGER, at_least: int = I64_MIN
     if not _INTEGER.fullmatch(argument) or not at_least <= (value := int(argument)) <= I64_MAX:
         raise CommandError(text)
     return value
+
+
+def database_index(argument: bytes) -> int:
+    return in_range(argument, 0, "ERR DB index is out of range", DATABASES - 1)
 
 
 def timeout_ms(argument: bytes) -> int:
@@ -182,25 +166,3 @@ def checked_pattern(pattern: bytes) -> bytes:
     if sum(map(pattern.count, b"*?[")) > PATTERN_WILDCARDS_MAX:
         raise LimitError(f"ERR a pattern has at most {PATTERN_WILDCARDS_MAX} of the characters *, ? and [")
     return pattern
-
-
-def reference_ids(args: list[bytes], at: int) -> tuple[str, tuple[MessageId, ...]]:
-    """[KEEPREF | DELREF | ACKED] IDS numids id [id ...]: the two parts, each once, in either order."""
-    references: str | None = None
-    ids: list[bytes] = []
-    while at < len(args):
-        option = args[at].upper()
-        if option in REFERENCES and references is None:
-            references = REFERENCES[option]
-            at += 1
-        elif option == b"IDS" and not ids and at + 1 < len(args):
-            count = integer(args[at + 1], "ERR Number of IDs must be a positive integer", at_least=1)
-            ids = args[at + 2 : at + 2 + count]
-            if count != len(ids):
-                raise CommandError("ERR The `numids` parameter must match the number of arguments")
-            at += 2 + count
-        else:
-            raise CommandError(SYNTAX_ERROR)
-    if not ids:
-        raise CommandError(SYNTAX_ERROR)
-    return references or "keepref", stream_ids(ids)

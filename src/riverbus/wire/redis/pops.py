@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from math import ceil
 
 from riverbus.commands import ListMove, PopFirst
+from riverbus.wire.redis.grammar import Option, Options, at_least, one_of
 from riverbus.wire.redis.makers import row
 from riverbus.wire.redis.parsing import BLOCK_MS_MAX, SYNTAX_ERROR, CommandError, checked_channel, integer, writable_key
 from riverbus.wire.redis.row import CommandRow
 from riverbus.wire.redis.sorted_sets import read_double
 
-_LIST_ENDS, _SORTED_ENDS = (b"left", b"right"), (b"min", b"max")
+_list_end, _sorted_end = one_of("left", "right"), one_of("min", "max")
+_MPOP = Options(Option("COUNT <count>", "limit", at_least(1, "ERR count should be greater than 0"), is_once=True))
 
 
 def _timeout_ms(seconds: bytes) -> int:
@@ -23,35 +26,25 @@ def _timeout_ms(seconds: bytes) -> int:
     return ceil(ms)
 
 
-def _end(argument: bytes, ends: tuple[bytes, bytes] = _LIST_ENDS) -> str:
-    if (end := argument.lower()) not in ends:
-        raise CommandError(SYNTAX_ERROR)
-    return end.decode()
-
-
 def parse_blocking_pop(end: str, args: list[bytes]) -> PopFirst:
     return PopFirst(tuple(map(checked_channel, args[1:-1])), end, None, _timeout_ms(args[-1]), args[0].lower().decode())
 
 
-def parse_multi_pop(ends: tuple[bytes, bytes], args: list[bytes]) -> PopFirst:
+def parse_multi_pop(read_end: Callable[[bytes], str], args: list[bytes]) -> PopFirst:
     name = args[0].lower().decode()
     blocks = name.startswith("b")
     number, *rest = args[1 + blocks :]
     count = integer(number, "ERR numkeys should be greater than 0", at_least=1)
     if count >= len(rest):
         raise CommandError(SYNTAX_ERROR)
-    end, options, limit = _end(rest[count], ends), rest[count + 1 :], 1
-    if len(options) >= 2 and options[0].upper() == b"COUNT":
-        limit, options = integer(options[1], "ERR count should be greater than 0", at_least=1), options[2:]
-    if options:
-        raise CommandError(SYNTAX_ERROR)
+    end, limit = read_end(rest[count]), _MPOP.read(rest, count + 1).get("limit", 1)
     keys = tuple(map(checked_channel, rest[:count]))
     return PopFirst(keys, end, limit, _timeout_ms(args[1]) if blocks else None, name)
 
 
 def parse_move(args: list[bytes]) -> ListMove:
     name = args[0].lower().decode()
-    from_end, to_end = (_end(args[3]), _end(args[4])) if name.endswith("lmove") else ("right", "left")
+    from_end, to_end = (_list_end(args[3]), _list_end(args[4])) if name.endswith("lmove") else ("right", "left")
     timeout_ms = _timeout_ms(args[-1]) if name.startswith("b") else None
     return ListMove(checked_channel(args[1]), writable_key(args[2]), from_end, to_end, timeout_ms, name)
 
@@ -75,9 +68,9 @@ POPS: list[CommandRow] = [
               f"Pop from the {end} of the first list that exists, or wait for one.", _BLOCKING, keys=(1, -2, 1))
         for name, end in (("blpop", "left"), ("brpop", "right"))
     ],
-    _list("lmpop", -4, "write movablekeys", partial(parse_multi_pop, _LIST_ENDS), "7.0.0", _KEYS_AND_ELEMENTS,
+    _list("lmpop", -4, "write movablekeys", partial(parse_multi_pop, _list_end), "7.0.0", _KEYS_AND_ELEMENTS,
           "Pop elements from the first list that exists.", _LMPOP, key_count_at=1),
-    _list("blmpop", -5, "write blocking movablekeys", partial(parse_multi_pop, _LIST_ENDS), "7.0.0", _KEYS_AND_ELEMENTS,
+    _list("blmpop", -5, "write blocking movablekeys", partial(parse_multi_pop, _list_end), "7.0.0", _KEYS_AND_ELEMENTS,
           "LMPOP that waits for a list.", f"<timeout> {_LMPOP}", key_count_at=2),
     _move("lmove", 5, "write denyoom", parse_move, "6.2.0", "O(1)",
           "Move an element from one list to another; both must be of one shard.", _LMOVE),
@@ -93,8 +86,8 @@ POPS: list[CommandRow] = [
                 keys=(1, -2, 1))
         for end, which in (("min", "lowest"), ("max", "highest"))
     ],
-    _sorted("zmpop", -4, "write movablekeys", partial(parse_multi_pop, _SORTED_ENDS), "7.0.0", _KEYS_AND_ELEMENTS,
+    _sorted("zmpop", -4, "write movablekeys", partial(parse_multi_pop, _sorted_end), "7.0.0", _KEYS_AND_ELEMENTS,
             "Pop members from the first sorted set that exists.", _ZMPOP, key_count_at=1),
-    _sorted("bzmpop", -5, "write blocking movablekeys", partial(parse_multi_pop, _SORTED_ENDS), "7.0.0",
+    _sorted("bzmpop", -5, "write blocking movablekeys", partial(parse_multi_pop, _sorted_end), "7.0.0",
             _KEYS_AND_ELEMENTS, "ZMPOP that waits for a sorted set.", f"<timeout> {_ZMPOP}", key_count_at=2),
 ]

@@ -8,10 +8,9 @@ from riverbus import commands
 from riverbus.commands import Command
 from riverbus.limits import IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX, PUBLISH_RUN_MESSAGES_MAX
 from riverbus.messages import PUBLISH, SPUBLISH
+from riverbus.wire.redis.grammar import Arguments, Option, Options
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import (
-    SYNTAX_ERROR,
-    CommandError,
     LimitError,
     checked_body,
     checked_channel,
@@ -24,6 +23,8 @@ from riverbus.wire.redis.parsing import (
 from riverbus.wire.redis.row import CommandRow
 
 _SEQUENCE_ERROR = "ERR sequence is not an integer of 0 or more"
+_PUBLISH = Options(Option("KEY <key>", is_once=True))
+_SINCE = Options(Option("SINCE <id>", is_once=True))
 
 # --- publishing -------------------------------------------------------------------------------------------------------
 
@@ -43,9 +44,7 @@ def parse_bus_publish(args: list[bytes]) -> Command:
     channel = _writable(args[1], args[2])
     if len(args) == 3:
         return commands.Publish(channel, PUBLISH, [args[2]], "id")
-    if len(args) != 5 or args[3].upper() != b"KEY":
-        raise CommandError(SYNTAX_ERROR)
-    key = args[4]
+    key = _PUBLISH.read(args, 3)["key"]
     if not 0 < len(key) <= IDEMPOTENCY_KEY_BYTES_MAX:
         raise LimitError(f"ERR idempotency key of {len(key)} bytes, 1 to {IDEMPOTENCY_KEY_BYTES_MAX} are allowed")
     return commands.PublishOnce(channel, PUBLISH, args[2], key)
@@ -74,64 +73,18 @@ def _writable(channel: bytes, message: bytes) -> bytes:
 # --- subscribing ------------------------------------------------------------------------------------------------------
 
 
-def parse_subscribe(args: list[bytes]) -> Command:
-    return commands.Subscribe("channel", tuple(map(checked_channel, args[1:])))
-
-
-def parse_psubscribe(args: list[bytes]) -> Command:
-    return commands.Subscribe("pattern", tuple(map(checked_pattern, args[1:])))
-
-
-def parse_ssubscribe(args: list[bytes]) -> Command:
-    return commands.Subscribe("shard", tuple(map(checked_channel, args[1:])))
-
-
-def parse_unsubscribe(args: list[bytes]) -> Command:
-    return commands.Unsubscribe("channel", tuple(args[1:]))
-
-
-def parse_punsubscribe(args: list[bytes]) -> Command:
-    return commands.Unsubscribe("pattern", tuple(args[1:]))
-
-
-def parse_sunsubscribe(args: list[bytes]) -> Command:
-    return commands.Unsubscribe("shard", tuple(args[1:]))
-
-
 def parse_bus_subscribe(args: list[bytes]) -> Command:
     """BUS.SUBSCRIBE channel [SINCE id]"""
-    since = None
-    if len(args) > 2:
-        if len(args) != 4 or args[2].upper() != b"SINCE":
-            raise CommandError(SYNTAX_ERROR)
-        since = stream_id(args[3])
+    since = stream_id(_SINCE.read(args, 2)["since"]) if len(args) > 2 else None
     return commands.BusSubscribe(checked_channel(args[1]), since)
 
 
-def parse_bus_unsubscribe(args: list[bytes]) -> Command:
-    return commands.BusUnsubscribe(args[1])
-
-
 def parse_pubsub_channels(args: list[bytes]) -> Command:
-    return _pubsub_channels(args, shard=False)
-
-
-def parse_pubsub_shardchannels(args: list[bytes]) -> Command:
-    return _pubsub_channels(args, shard=True)
-
-
-def _pubsub_channels(args: list[bytes], *, shard: bool) -> Command:
+    """PUBSUB CHANNELS | SHARDCHANNELS [pattern]"""
+    shard = args[1].lower() == b"shardchannels"
     if len(args) > 3:
         raise wrong_subcommand_use("pubsub", args[1])
     return commands.PubsubChannels(checked_pattern(args[2]) if len(args) == 3 else None, shard)
-
-
-def parse_pubsub_numsub(args: list[bytes]) -> Command:
-    return commands.PubsubNumsub(tuple(args[2:]), False)
-
-
-def parse_pubsub_shardnumsub(args: list[bytes]) -> Command:
-    return commands.PubsubNumsub(tuple(args[2:]), True)
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -148,43 +101,47 @@ PUBSUB: list[CommandRow] = [
     _pubsub("spublish", 3, "pubsub loading stale fast", parse_spublish, "7.0.0",
             "O(N) over the receivers", "Send a message to a shard channel.",
             keys=(1, 1, 1), key_flags="not_key", layout="key value"),
-    _pubsub("subscribe", -2, _SUBSCRIBE, parse_subscribe, "2.0.0", "O(N) over the channels",
-            "Get what is published to channels from now on."),
-    _pubsub("unsubscribe", -1, _SUBSCRIBE, parse_unsubscribe, "2.0.0", "O(N) over the channels",
-            "End subscriptions to channels, or all of them."),
-    _pubsub("psubscribe", -2, _SUBSCRIBE, parse_psubscribe, "2.0.0", "O(N) over the patterns",
-            "Get what is published to channels that match patterns."),
-    _pubsub("punsubscribe", -1, _SUBSCRIBE, parse_punsubscribe, "2.0.0", "O(N) over the patterns",
-            "End subscriptions to patterns, or all of them."),
-    _pubsub("ssubscribe", -2, _SUBSCRIBE, parse_ssubscribe, "7.0.0", "O(N) over the channels",
-            "Get what is sent to shard channels.", keys=(1, -1, 1), key_flags="not_key"),
-    _pubsub("sunsubscribe", -1, _SUBSCRIBE, parse_sunsubscribe, "7.0.0", "O(N) over the channels",
-            "End subscriptions to shard channels, or all of them.", keys=(1, -1, 1), key_flags="not_key"),
+    _pubsub("subscribe", -2, _SUBSCRIBE, Arguments(partial(commands.Subscribe, "channel"), rest=checked_channel),
+            "2.0.0", "O(N) over the channels", "Get what is published to channels from now on."),
+    _pubsub("unsubscribe", -1, _SUBSCRIBE, Arguments(partial(commands.Unsubscribe, "channel"), rest=bytes), "2.0.0",
+            "O(N) over the channels", "End subscriptions to channels, or all of them."),
+    _pubsub("psubscribe", -2, _SUBSCRIBE, Arguments(partial(commands.Subscribe, "pattern"), rest=checked_pattern),
+            "2.0.0", "O(N) over the patterns", "Get what is published to channels that match patterns."),
+    _pubsub("punsubscribe", -1, _SUBSCRIBE, Arguments(partial(commands.Unsubscribe, "pattern"), rest=bytes), "2.0.0",
+            "O(N) over the patterns", "End subscriptions to patterns, or all of them."),
+    _pubsub("ssubscribe", -2, _SUBSCRIBE, Arguments(partial(commands.Subscribe, "shard"), rest=checked_channel),
+            "7.0.0", "O(N) over the channels", "Get what is sent to shard channels.", keys=(1, -1, 1),
+            key_flags="not_key"),
+    _pubsub("sunsubscribe", -1, _SUBSCRIBE, Arguments(partial(commands.Unsubscribe, "shard"), rest=bytes), "7.0.0",
+            "O(N) over the channels", "End subscriptions to shard channels, or all of them.", keys=(1, -1, 1),
+            key_flags="not_key"),
     container(_pubsub("pubsub", -2, "", NO_CONTAINER, "2.8.0", "", "Who subscribes to what, in the whole cluster."),
                "", [
         _pubsub("pubsub|channels", -2, "pubsub loading stale", parse_pubsub_channels, "2.8.0",
                 "O(N) over the active channels", "Channels with subscribers.", "[<pattern>]"),
         _pubsub("pubsub|numpat", 2, "pubsub loading stale", always(commands.PubsubNumpat()), "2.8.0", "O(1)",
                 "How many patterns are subscribed to."),
-        _pubsub("pubsub|numsub", -2, "pubsub loading stale", parse_pubsub_numsub, "2.8.0",
-                "O(N) over the channels asked for", "Subscribers of channels, patterns left out.", "[<channel> ...]"),
-        _pubsub("pubsub|shardchannels", -2, "pubsub loading stale", parse_pubsub_shardchannels, "7.0.0",
+        _pubsub("pubsub|numsub", -2, "pubsub loading stale", Arguments(commands.PubsubNumsub, rest=bytes, shard=False),
+                "2.8.0", "O(N) over the channels asked for", "Subscribers of channels, patterns left out.",
+                "[<channel> ...]"),
+        _pubsub("pubsub|shardchannels", -2, "pubsub loading stale", parse_pubsub_channels, "7.0.0",
                 "O(N) over the active channels", "Shard channels with subscribers.", "[<pattern>]"),
-        _pubsub("pubsub|shardnumsub", -2, "pubsub loading stale", parse_pubsub_shardnumsub, "7.0.0",
-                "O(N) over the channels asked for", "Subscribers of shard channels.", "[<shardchannel> ...]"),
+        _pubsub("pubsub|shardnumsub", -2, "pubsub loading stale",
+                Arguments(commands.PubsubNumsub, rest=bytes, shard=True), "7.0.0", "O(N) over the channels asked for",
+                "Subscribers of shard channels.", "[<shardchannel> ...]"),
     ]),
 ]
 
 BUS: list[CommandRow] = [
     _bus("bus.publish", -3, "pubsub loading stale fast", parse_bus_publish, "0.1.0",
          "O(N) over the receivers", "PUBLISH that answers with the message's id, and has one effect for each key.",
-         "<channel> <message> [KEY <key>]", layout="key value"),
+         f"<channel> <message> {_PUBLISH.usage}", layout="key value"),
     _bus("bus.publishrun", -5, "pubsub loading stale fast", parse_bus_publishrun, "0.1.0",
          "O(N) over the messages and the receivers",
          "Publish messages that their producer has numbered. Each number has one effect.",
          "<channel> <producer> <sequence> <message> [<message> ...]"),
     _bus("bus.subscribe", -2, _SUBSCRIBE, parse_bus_subscribe, "0.1.0", "O(N) over the messages since the id",
-         "Messages with their ids: those after SINCE, then live ones, without a gap.", "<channel> [SINCE <id>]"),
-    _bus("bus.unsubscribe", 2, _SUBSCRIBE, parse_bus_unsubscribe, "0.1.0", "O(1)",
+         "Messages with their ids: those after SINCE, then live ones, without a gap.", f"<channel> {_SINCE.usage}"),
+    _bus("bus.unsubscribe", 2, _SUBSCRIBE, Arguments(commands.BusUnsubscribe, bytes), "0.1.0", "O(1)",
          "End a BUS.SUBSCRIBE.", "<channel>"),
 ]

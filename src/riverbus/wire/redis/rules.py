@@ -23,12 +23,11 @@ from riverbus.commands import (
 )
 from riverbus.limits import MESSAGE_BYTES_MAX, PUBLISH_WINDOW_MS_MAX, PUBLISH_WINDOW_MS_MIN
 from riverbus.units import parse_bytes, parse_duration
+from riverbus.wire.redis.grammar import Option, Options
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import (
-    SYNTAX_ERROR,
     CommandError,
     checked_pattern,
-    options_of,
     text_of,
 )
 
@@ -46,43 +45,48 @@ _TIMES = _Units("ms s m h d", lambda text: parse_duration(text.lower()))
 _SIZES = _Units("b kib mib gib kb mb gb", lambda text: parse_bytes(text.upper()))
 
 
+_SET_FORMS = (
+    "APP <id>",
+    "COUNT <n>",
+    "AGE <time>",
+    "BYTES <size>",
+    "DURABILITY quorum|memory|none",
+    "WINDOW <time>",
+    "PAYLOAD <size>",
+    "STREAMS shared|apart",
+    "STORAGE memory|disk",
+)
+_SET = Options(*[Option(form, is_once=True) for form in _SET_FORMS])
+_APP = Options(Option("APP <id>", is_once=True))
+
+
 def parse_set(args: list[bytes]) -> Command:
-    given = _given(args, _OPTIONS)
+    given = _SET.read(args, 3)
     rule = RuleSet(
         pattern=_pattern(args[2]),
-        messages=_amount(given, b"COUNT", None, 0, _LIMIT_MAX),
-        age_ms=_amount(given, b"AGE", _TIMES, 0, _LIMIT_MAX),
-        size=_amount(given, b"BYTES", _SIZES, 0, _LIMIT_MAX),
-        durability=_choice("durability", given.get(b"DURABILITY", b"quorum"), DURABILITIES),
-        window_ms=_amount(given, b"WINDOW", _TIMES, PUBLISH_WINDOW_MS_MIN, PUBLISH_WINDOW_MS_MAX),
-        payload=_amount(given, b"PAYLOAD", _SIZES, 0, MESSAGE_BYTES_MAX),
+        messages=_amount(given, "count", None, 0, _LIMIT_MAX),
+        age_ms=_amount(given, "age", _TIMES, 0, _LIMIT_MAX),
+        size=_amount(given, "bytes", _SIZES, 0, _LIMIT_MAX),
+        durability=_choice("durability", given.get("durability", b"quorum"), DURABILITIES),
+        window_ms=_amount(given, "window", _TIMES, PUBLISH_WINDOW_MS_MIN, PUBLISH_WINDOW_MS_MAX),
+        payload=_amount(given, "payload", _SIZES, 0, MESSAGE_BYTES_MAX),
     )
-    streams = _choice("streams", given[b"STREAMS"], STREAM_MODES) if b"STREAMS" in given else ""
-    if b"STORAGE" in given:
-        return _of_app(RuleSetStorage(rule, streams, _choice("storage", given[b"STORAGE"], STORAGE_CLASSES)), given)
+    streams = _choice("streams", given["streams"], STREAM_MODES) if "streams" in given else ""
+    if "storage" in given:
+        return _of_app(RuleSetStorage(rule, streams, _choice("storage", given["storage"], STORAGE_CLASSES)), given)
     return _of_app(RuleSetStreams(rule, streams) if streams else rule, given)
 
 
-_OPTIONS = (b"COUNT", b"AGE", b"BYTES", b"DURABILITY", b"WINDOW", b"PAYLOAD", b"STREAMS", b"STORAGE")
-
-
 def parse_del(args: list[bytes]) -> Command:
-    return _of_app(RuleDel(_pattern(args[2])), _given(args))
+    return _of_app(RuleDel(_pattern(args[2])), _APP.read(args, 3))
 
 
 def parse_get(args: list[bytes]) -> Command:
-    return BusRuleGet(_pattern(args[2]), _given(args).get(b"APP"))
+    return BusRuleGet(_pattern(args[2]), _APP.read(args, 3).get("app"))
 
 
-def _given(args: list[bytes], options: tuple[bytes, ...] = ()) -> dict[bytes, bytes]:
-    given = dict(options_of(args[3:], (b"APP", *options)))
-    if len(args) != 3 + 2 * len(given):  # an option is repeated
-        raise CommandError(SYNTAX_ERROR)
-    return given
-
-
-def _of_app(rule: RuleSet | RuleSetStreams | RuleSetStorage | RuleDel, given: dict[bytes, bytes]) -> Command:
-    return BusRuleOfApp(rule, given[b"APP"]) if b"APP" in given else rule
+def _of_app(rule: RuleSet | RuleSetStreams | RuleSetStorage | RuleDel, given: dict[str, bytes]) -> Command:
+    return BusRuleOfApp(rule, given["app"]) if "app" in given else rule
 
 
 def _pattern(argument: bytes) -> bytes:
@@ -104,7 +108,7 @@ def _choice(option: str, argument: bytes, words: tuple[str, ...]) -> str:
     return word
 
 
-def _amount(given: dict[bytes, bytes], option: bytes, units: _Units | None, least: int, most: int) -> int | None:
+def _amount(given: dict[str, bytes], option: str, units: _Units | None, least: int, most: int) -> int | None:
     """A number. It may have a unit if `units` has some: `10m`, `64MiB`."""
     argument = given.get(option)
     if argument is None:
@@ -115,9 +119,9 @@ def _amount(given: dict[bytes, bytes], option: bytes, units: _Units | None, leas
             value = units.parse(text_of(argument))
     if value is None:
         hint = f", with or without a unit ({units.examples})" if units else ""
-        raise CommandError(f"ERR {option.decode()} is a number of 0 or more{hint}, not '{text_of(argument)}'")
+        raise CommandError(f"ERR {option.upper()} is a number of 0 or more{hint}, not '{text_of(argument)}'")
     if not least <= value <= most:
-        raise CommandError(f"ERR {option.decode()} is from {least} to {most}, not {value}")
+        raise CommandError(f"ERR {option.upper()} is from {least} to {most}, not {value}")
     return value
 
 
@@ -129,12 +133,11 @@ _bus = partial(row, group="bus")
 RULES = container(_bus("bus.rule", -2, "", NO_CONTAINER, "0.1.0", "", "What holds for channels, by pattern."), "", [
     _bus("bus.rule|set", -3, "admin write noscript", parse_set, "0.1.0", "O(N) over the rules",
          "Set a rule for the channels that match; what is left out is as in the configuration's [history].",
-         "<pattern> [APP <id>] [COUNT <n>] [AGE <time>] [BYTES <size>] [DURABILITY quorum|memory|none] "
-         "[WINDOW <time>] [PAYLOAD <size>] [STREAMS shared|apart] [STORAGE memory|disk]"),
+         f"<pattern> {_SET.usage}"),
     _bus("bus.rule|del", -3, "admin write noscript", parse_del, "0.1.0", "O(N) over the rules",
-         "Delete the rule that was set for exactly this pattern.", "<pattern> [APP <id>]"),
+         "Delete the rule that was set for exactly this pattern.", f"<pattern> {_APP.usage}"),
     _bus("bus.rule|get", -3, "admin noscript", parse_get, "0.1.0", "O(N) over the rules",
-         "The rule that was set for exactly this pattern.", "<pattern> [APP <id>]"),
+         "The rule that was set for exactly this pattern.", f"<pattern> {_APP.usage}"),
     _bus("bus.rule|list", 2, "admin noscript", always(BusRuleList()), "0.1.0", "O(N) over the rules",
          "All rules; the first whose pattern matches a channel holds for it."),
 ])

@@ -6,6 +6,7 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Command
+from riverbus.wire.redis.grammar import Arguments
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import CommandError, checked_channel, integer
 from riverbus.wire.redis.row import CommandRow
@@ -20,14 +21,6 @@ def parse_eval(args: list[bytes]) -> Command:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     keys = tuple(map(checked_channel, args[3 : 3 + count]))
     return commands.Eval(args[1], keys, tuple(args[3 + count :]), args[0].lower().decode())
-
-
-def parse_load(args: list[bytes]) -> Command:
-    return commands.ScriptLoad(args[2])
-
-
-def parse_exists(args: list[bytes]) -> Command:
-    return commands.ScriptExists(tuple(args[2:]))
 
 
 def parse_flush(args: list[bytes]) -> Command:
@@ -59,8 +52,8 @@ SCRIPTS: list[CommandRow] = [
     container(_scripting("script", -2, "", NO_CONTAINER, "2.6.0", "", "About the scripts that are known.",
                          categories=""),
               "scripting", [
-        _scripting("script|exists", -3, "noscript", parse_exists, "2.6.0", "O(N) over the digests",
-                   "Which scripts the cluster knows.", "<sha1> [<sha1> ...]",
+        _scripting("script|exists", -3, "noscript", Arguments(commands.ScriptExists, rest=bytes), "2.6.0",
+                   "O(N) over the digests", "Which scripts the cluster knows.", "<sha1> [<sha1> ...]",
                    tips="request_policy:all_shards response_policy:agg_logical_and"),
         _scripting("script|flush", -2, "noscript", parse_flush, "2.6.0", "O(N) over the scripts",
                    "Let all nodes forget all scripts.", "[ASYNC|SYNC]",
@@ -68,8 +61,8 @@ SCRIPTS: list[CommandRow] = [
         _scripting("script|kill", 2, "noscript allow_busy", always(commands.ScriptKill()), "2.6.0", "O(1)",
                    "Stop the script that this node runs; nothing of it is carried out.",
                    tips="request_policy:all_shards response_policy:one_succeeded"),
-        _scripting("script|load", 3, "noscript stale", parse_load, "2.6.0", "O(N) over the script's bytes",
-                   "Let all nodes know a script, for EVALSHA.", "<script>",
+        _scripting("script|load", 3, "noscript stale", Arguments(commands.ScriptLoad, bytes), "2.6.0",
+                   "O(N) over the script's bytes", "Let all nodes know a script, for EVALSHA.", "<script>",
                    tips="request_policy:all_nodes response_policy:all_succeeded"),
     ]),
 ]

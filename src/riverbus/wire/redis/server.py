@@ -8,17 +8,10 @@ from riverbus import commands
 from riverbus.commands import Answered, Command
 from riverbus.messages import OK
 from riverbus.wire.redis import introspection
+from riverbus.wire.redis.grammar import Arguments
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import SYNTAX_ERROR, CommandError, integer, timeout_ms, wrong_subcommand_use
 from riverbus.wire.redis.row import CommandRow
-
-
-def parse_info(args: list[bytes]) -> Command:
-    return commands.Info(tuple(section.lower() for section in args[1:]))
-
-
-def parse_config_get(args: list[bytes]) -> Command:
-    return commands.ConfigGet(tuple(args[2:]))
 
 
 def parse_config_set(args: list[bytes]) -> Command:
@@ -26,11 +19,6 @@ def parse_config_set(args: list[bytes]) -> Command:
     if len(args) % 2:
         raise CommandError(SYNTAX_ERROR)
     return commands.ConfigSet(tuple(zip(args[2::2], args[3::2], strict=True)))
-
-
-def parse_wait(args: list[bytes]) -> Command:
-    """WAIT numreplicas timeout"""
-    return commands.Wait(integer(args[1]), timeout_ms(args[2]))
 
 
 def parse_function_flush(args: list[bytes]) -> Command:
@@ -49,7 +37,7 @@ _server = partial(row, group="server")
 _scripting = partial(row, group="scripting")
 
 SERVER: list[CommandRow] = [
-    row("wait", 3, "noscript", parse_wait, "3.0.0", "O(1)",
+    row("wait", 3, "noscript", Arguments(commands.Wait, integer, timeout_ms), "3.0.0", "O(1)",
         "Wait until so many other nodes hold what was written; how many do.", "<numreplicas> <timeout>",
         group="generic", categories="connection", tips="request_policy:all_shards response_policy:agg_min"),
     container(_server("config", -2, "", NO_CONTAINER, "2.0.0", "", "About the configuration."), "", [
@@ -63,12 +51,12 @@ SERVER: list[CommandRow] = [
                 "O(N) over the parameters", "Change parameters, for all nodes and for good.",
                 "<parameter> <value> [<parameter> <value> ...]",
                 tips="request_policy:all_nodes response_policy:all_succeeded"),
-        _server("config|get", -3, "admin noscript loading stale", parse_config_get, "2.0.0",
+        _server("config|get", -3, "admin noscript loading stale", Arguments(commands.ConfigGet, rest=bytes), "2.0.0",
                 "O(N) over the parameters", "Parameters that match, and their values.", "<pattern> [<pattern> ...]"),
     ]),
     _server("monitor", 1, "admin noscript loading stale", always(commands.Monitor()), "1.0.0", "O(1)",
             "Show every command that arrives at this node."),
-    _server("info", -1, "loading stale", parse_info, "1.0.0", "O(1)",
+    _server("info", -1, "loading stale", Arguments(commands.Info, rest=bytes.lower), "1.0.0", "O(1)",
             "How this node is and what it has done.", categories="dangerous",
             tips="nondeterministic_output request_policy:all_shards response_policy:special"),
     _server("time", 1, "loading stale fast", always(commands.Time()), "2.6.0", "O(1)", "The node's clock.",

@@ -11,7 +11,8 @@ from typing import TypeAlias
 from riverbus import commands
 from riverbus.commands import ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX, Command, RangeEnd
 from riverbus.limits import SCORE_BYTES_MAX
-from riverbus.wire.redis.collections import SCAN_USAGE, parse_picks, parse_scan_of
+from riverbus.wire.redis.collections import SCAN_USAGE, parse_picks, parse_scan_of, pop_count
+from riverbus.wire.redis.grammar import Option, Options
 from riverbus.wire.redis.makers import ONE, row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
@@ -75,7 +76,10 @@ def _by_member(text: bytes, is_high: bool) -> RangeEnd:
     return RangeEnd(checked_body(text[1:]), is_high != text.startswith(b"("))
 
 
-_ORDERS = {b"BYSCORE": _by_score, b"BYLEX": _by_member}
+_ORDERS = {"byscore": _by_score, "bylex": _by_member}
+_RANGE_OPTIONS = Option("LIMIT <offset> <count>", read=lambda values: [*map(integer, values)]), Option("WITHSCORES")
+_RANGE = Options(*_RANGE_OPTIONS)
+_ZRANGE = Options(Option("BYSCORE|BYLEX", "by", is_once=True), Option("REV", is_once=True), *_RANGE_OPTIONS)
 
 # --- commands ---------------------------------------------------------------------------------------------------------
 
@@ -108,21 +112,10 @@ def _parse_ends(command: Callable[..., Command], by: ParseEnd, args: list[bytes]
 def _parse_range(by: ParseEnd, args: list[bytes]) -> Command:
     """key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]. Only ZRANGE has the first three."""
     name = args[0].lower().decode()
-    is_reversed, with_scores, offset, limit, at = name.startswith("zrev"), False, 0, -1, 4
-    while at < len(args):
-        option = args[at].upper()
-        if option == b"WITHSCORES":
-            with_scores = True
-        elif option == b"LIMIT" and at + 2 < len(args):
-            offset, limit = integer(args[at + 1]), integer(args[at + 2])
-            at += 2
-        elif option == b"REV" and name == "zrange" and not is_reversed:
-            is_reversed = True
-        elif option in _ORDERS and name == "zrange" and by is _by_rank:
-            by = _ORDERS[option]
-        else:
-            raise CommandError(SYNTAX_ERROR)
-        at += 1
+    given = (_ZRANGE if name == "zrange" else _RANGE).read(args, 4)
+    by = _ORDERS[given["by"]] if "by" in given else by
+    is_reversed, with_scores = name.startswith("zrev") or "rev" in given, "withscores" in given
+    offset, limit = given.get("limit", (0, -1))
     if by is _by_rank and limit != -1:
         raise CommandError(f"{SYNTAX_ERROR}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
     if by is _by_member and with_scores:
@@ -150,7 +143,7 @@ def parse_zpop(args: list[bytes]) -> Command:
     """ZPOPMIN | ZPOPMAX key [count]"""
     if len(args) > 3:
         raise CommandError(SYNTAX_ERROR)
-    limit = integer(args[2], "ERR value is out of range, must be positive", at_least=0) if len(args) == 3 else None
+    limit = pop_count(args[2]) if len(args) == 3 else None
     return commands.ZPop(checked_channel(args[1]), limit, args[0].lower().decode())
 
 
@@ -208,7 +201,7 @@ SORTED_SETS: list[CommandRow] = [
               f"<key> {usage}")
         for name, by, since, summary, usage in (
             ("zrange", _by_rank, "1.2.0", "The members in a range of ranks, scores or names.",
-             f"<start> <stop> [BYSCORE|BYLEX] [REV] {_LIMIT} [WITHSCORES]"),
+             f"<start> <stop> {_ZRANGE.usage}"),
             ("zrevrange", _by_rank, "1.2.0", "ZRANGE with REV.", "<start> <stop> [WITHSCORES]"),
             ("zrangebyscore", _by_score, "1.0.5", "ZRANGE with BYSCORE.", f"<min> <max> [WITHSCORES] {_LIMIT}"),
             ("zrevrangebyscore", _by_score, "2.2.0", "ZRANGE with BYSCORE REV.", f"<max> <min> [WITHSCORES] {_LIMIT}"),

@@ -7,6 +7,7 @@ from functools import partial
 from riverbus import commands
 from riverbus.commands import Command
 from riverbus.commands.bounds import I64_MAX, I64_MIN
+from riverbus.wire.redis.grammar import Arguments, Option, Options
 from riverbus.wire.redis.makers import ONE, row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
@@ -15,18 +16,20 @@ from riverbus.wire.redis.parsing import (
     checked_body,
     checked_channel,
     integer,
-    options_of,
     writable_key,
     wrong_arity,
 )
 from riverbus.wire.redis.row import CommandRow
 
 _SECOND_MS = 1000
-_EXPIRY = {b"EX": (_SECOND_MS, False), b"PX": (1, False), b"EXAT": (_SECOND_MS, True), b"PXAT": (1, True)}
-_LIFETIMES = frozenset([*_EXPIRY, b"KEEPTTL", b"PERSIST"])  # they exclude each other
+_EXPIRY = {"ex": (_SECOND_MS, False), "px": (1, False), "exat": (_SECOND_MS, True), "pxat": (1, True)}
+_LIFETIMES = frozenset([*_EXPIRY, "keepttl", "persist"])  # they exclude each other
+_TIMES = [Option(f"{name.upper()} <time>") for name in _EXPIRY]
+_SET = Options(*_TIMES, Option("NX"), Option("XX"), Option("GET"), Option("KEEPTTL"))
+_GETEX = Options(*_TIMES, Option("PERSIST"))
 
 
-def _expiry(given: dict[bytes, bytes], command: str) -> tuple[int | None, bool]:
+def _expiry(given: dict[str, bytes], command: str) -> tuple[int | None, bool]:
     """What the options of SET or GETEX say: (milliseconds, whether that is Unix time)."""
     lifetimes = _LIFETIMES.intersection(given)
     if len(lifetimes) > 1:
@@ -48,12 +51,12 @@ def _positive_ms(value: bytes, unit_ms: int, command: str) -> int:
 def parse_set(args: list[bytes]) -> Command:
     """SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]"""
     key, value = writable_key(args[1]), checked_body(args[2])
-    given = dict(options_of(args[3:], _EXPIRY, (b"NX", b"XX", b"GET", b"KEEPTTL")))
-    nx, xx = b"NX" in given, b"XX" in given
+    given = _SET.read(args, 3)
+    nx, xx = "nx" in given, "xx" in given
     if nx and xx:
         raise CommandError(SYNTAX_ERROR)
     expire_ms, is_absolute = _expiry(given, "set")
-    return commands.SetString(key, value, expire_ms, is_absolute, b"KEEPTTL" in given, nx, xx, b"GET" in given)
+    return commands.SetString(key, value, expire_ms, is_absolute, "keepttl" in given, nx, xx, "get" in given)
 
 
 def parse_setex(args: list[bytes]) -> Command:
@@ -88,17 +91,13 @@ def parse_incr(args: list[bytes]) -> Command:
     return commands.Increase(writable_key(args[1]), by, command)
 
 
-def parse_incrbyfloat(args: list[bytes]) -> Command:
-    return commands.IncreaseFloat(writable_key(args[1]), args[2])
-
-
 def parse_getex(args: list[bytes]) -> Command:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]"""
-    given = dict(options_of(args[2:], _EXPIRY, (b"PERSIST",)))
+    given = _GETEX.read(args, 2)
     expire_ms, is_absolute = _expiry(given, "getex")
     if not given:
         return commands.GetString(checked_channel(args[1]), "getex")
-    return commands.GetEx(checked_channel(args[1]), expire_ms, is_absolute, b"PERSIST" in given)
+    return commands.GetEx(checked_channel(args[1]), expire_ms, is_absolute, "persist" in given)
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -137,8 +136,8 @@ STRINGS: list[CommandRow] = [
             ("decrby", 3, " <decrement>", "Take from a number."),
         )
     ],
-    _string("incrbyfloat", 3, "write denyoom fast", parse_incrbyfloat, "2.6.0", "O(1)", "Add a number with decimals.",
-            "<key> <increment>", keys=ONE, key_flags="RW access update"),
+    _string("incrbyfloat", 3, "write denyoom fast", Arguments(commands.IncreaseFloat, writable_key, bytes), "2.6.0",
+            "O(1)", "Add a number with decimals.", "<key> <increment>", keys=ONE, key_flags="RW access update"),
     row_of(_string, commands.Append, "denyoom fast", "2.0.0", "O(N) over the string's bytes",
            "Add to the end of a string.", key_flags="RW insert"),
     row_of(_string, commands.GetDel, "fast", "6.2.0", "O(1)", "A string, which is deleted.",

@@ -18,10 +18,10 @@ from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis import introspection
 from riverbus.wire.redis.channels import CHANNELS
+from riverbus.wire.redis.collections import HASHES, SETS
 from riverbus.wire.redis.connection import CONNECTION
 from riverbus.wire.redis.figures import FIGURES
 from riverbus.wire.redis.groups import GROUPS
-from riverbus.wire.redis.hashes import HASHES
 from riverbus.wire.redis.keys import KEYS
 from riverbus.wire.redis.lists import LISTS
 from riverbus.wire.redis.parsing import RESERVED_PREFIX, CommandError, LimitError, text_of, wrong_arity
@@ -31,7 +31,6 @@ from riverbus.wire.redis.row import CommandRow, Parse
 from riverbus.wire.redis.rules import RULES
 from riverbus.wire.redis.scripts import SCRIPTS
 from riverbus.wire.redis.server import SERVER, command_rows
-from riverbus.wire.redis.sets import SETS
 from riverbus.wire.redis.sorted_sets import SORTED_SETS
 from riverbus.wire.redis.streams import STREAMS
 from riverbus.wire.redis.strings import STRINGS

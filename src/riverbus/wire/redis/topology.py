@@ -8,17 +8,10 @@ from riverbus import commands
 from riverbus.commands import Answered, Command
 from riverbus.limits import SLOTS
 from riverbus.messages import OK
+from riverbus.wire.redis.grammar import Arguments
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import CommandError, checked_channel, integer
 from riverbus.wire.redis.row import CommandRow
-
-
-def parse_keyslot(args: list[bytes]) -> Command:
-    return commands.ClusterKeySlot(checked_channel(args[2]))
-
-
-def parse_count_keys(args: list[bytes]) -> Command:
-    return commands.ClusterKeys("countkeysinslot", _slot(args[2]))
 
 
 def parse_get_keys(args: list[bytes]) -> Command:
@@ -68,10 +61,11 @@ TOPOLOGY: list[CommandRow] = [
         _about_nodes("shards", "7.0.0", "The nodes, and the slots that each one leads."),
         _about_nodes("slaves", "3.0.0", "Empty: every node takes writes.", 3, "<node-id>"),
         _about_nodes("slots", "3.0.0", "Which node leads which slots."),
-        _cluster("cluster|keyslot", 3, "stale", parse_keyslot, "3.0.0", "O(N) over the name", "The slot of a key.",
-                 "<key>"),
-        _cluster("cluster|countkeysinslot", 3, "stale", parse_count_keys, "3.0.0", "O(N) over the shard's keys",
-                 "How many keys a slot has.", "<slot>"),
+        _cluster("cluster|keyslot", 3, "stale", Arguments(commands.ClusterKeySlot, checked_channel), "3.0.0",
+                 "O(N) over the name", "The slot of a key.", "<key>"),
+        _cluster("cluster|countkeysinslot", 3, "stale",
+                 Arguments(partial(commands.ClusterKeys, "countkeysinslot"), _slot), "3.0.0",
+                 "O(N) over the shard's keys", "How many keys a slot has.", "<slot>"),
         _cluster("cluster|getkeysinslot", 4, "stale", parse_get_keys, "3.0.0", "O(N) over the shard's keys",
                  "Keys of a slot.", "<slot> <count>"),
     ]),

@@ -1,21 +1,14 @@
-"""The parser of WATCH, and the rows of all commands about transactions. The others have no arguments."""
+"""The rows of the commands about transactions."""
 
 from __future__ import annotations
 
 from functools import partial
 
 from riverbus import commands
-from riverbus.commands import Command
+from riverbus.wire.redis.grammar import Arguments
 from riverbus.wire.redis.makers import always, row
-from riverbus.wire.redis.parsing import (
-    checked_channel,
-)
+from riverbus.wire.redis.parsing import checked_channel
 from riverbus.wire.redis.row import CommandRow
-
-
-def parse_watch(args: list[bytes]) -> Command:
-    return commands.Watch(tuple(map(checked_channel, args[1:])))
-
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
 # fmt: off
@@ -29,8 +22,9 @@ TRANSACTIONS: list[CommandRow] = [
                   "As the queued commands", "Run the queued commands."),
     _transactions("discard", 1, "noscript loading stale fast allow_busy", always(commands.Discard()), "2.0.0",
                   "O(N) over the queued commands", "Forget the queued commands."),
-    _transactions("watch", -2, "noscript loading stale fast allow_busy", parse_watch, "2.2.0",
-                  "O(1) for each key", "Let EXEC fail if a key changes before it.", keys=(1, -1, 1), key_flags="RO"),
+    _transactions("watch", -2, "noscript loading stale fast allow_busy",
+                  Arguments(commands.Watch, rest=checked_channel), "2.2.0", "O(1) for each key",
+                  "Let EXEC fail if a key changes before it.", keys=(1, -1, 1), key_flags="RO"),
     _transactions("unwatch", 1, "noscript loading stale fast allow_busy", always(commands.Unwatch()), "2.2.0",
                   "O(1)", "Forget the watched keys."),
 ]

@@ -14,6 +14,7 @@ from riverbus import commands
 from riverbus.commands import Answered, Command, Described, Unwatch
 from riverbus.commands.users import KEY_FIRST
 from riverbus.messages import ErrorReply
+from riverbus.wire.redis.grammar import Arguments
 from riverbus.wire.redis.introspection import Rows, find_for, names_in
 from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
 from riverbus.wire.redis.parsing import (
@@ -33,24 +34,11 @@ GENPASS_BITS, GENPASS_BITS_MAX = 256, 4096
 LOG_COUNT = 10
 
 
-def parse_setuser(args: list[bytes]) -> Command:
-    """ACL SETUSER name [rule ...]"""
-    return commands.AclSetUser(args[2], tuple(_without_password(rule) for rule in args[3:]))
-
-
 def _without_password(rule: bytes) -> bytes:
     """Replaces `>secret` and `<secret` by the digest to add or remove. core/access/rules.py reads these."""
     if rule[:1] in (b">", b"<"):
         return (b"#" if rule[:1] == b">" else b"!") + hashlib.sha256(rule[1:]).hexdigest().encode()
     return rule
-
-
-def parse_deluser(args: list[bytes]) -> Command:
-    return commands.AclDelUser(tuple(args[2:]))
-
-
-def parse_getuser(args: list[bytes]) -> Command:
-    return commands.AclGetUser(args[2])
 
 
 def parse_log(args: list[bytes]) -> Command:
@@ -123,14 +111,14 @@ def acl_rows(rows: Rows, command_of: Callable[[list[bytes]], Command]) -> Comman
     return container(_server("acl", -2, "", NO_CONTAINER, "6.0.0", "", "Users, and what they may do."), "", [
         _server("acl|cat", -2, _FREE, partial(parse_cat, rows), "6.0.0", "O(N) over the commands",
                 "The categories of commands, or the commands of one.", "[<category>]"),
-        _server("acl|deluser", -3, _ADMIN, parse_deluser, "6.0.0", "O(1) for each user",
+        _server("acl|deluser", -3, _ADMIN, Arguments(commands.AclDelUser, rest=bytes), "6.0.0", "O(1) for each user",
                 "Delete users; their connections are closed.", "<username> [<username> ...]"),
         _server("acl|dryrun", -4, _ADMIN, partial(parse_dryrun, rows, command_of), "7.0.0", "O(1)",
                 "May a user run a command?", "<username> <command> [<arg> ...]"),
         _server("acl|genpass", -2, _FREE, parse_genpass, "6.0.0", "O(1)",
                 "A random password, in hexadecimal digits.", "[<bits>]"),
-        _server("acl|getuser", 3, _ADMIN, parse_getuser, "6.0.0", "O(1)", "The rules of a user.",
-                "<username>"),
+        _server("acl|getuser", 3, _ADMIN, Arguments(commands.AclGetUser, bytes), "6.0.0", "O(1)",
+                "The rules of a user.", "<username>"),
         _server("acl|list", 2, _ADMIN, always(commands.AclList()), "6.0.0", "O(N) over the users",
                 "All users' rules, one line each."),
         _server("acl|load", 2, _ADMIN, always(Answered(NO_ACL_FILE, "acl|load")), "6.0.0", "O(1)",
@@ -139,8 +127,8 @@ def acl_rows(rows: Rows, command_of: Callable[[list[bytes]], Command]) -> Comman
                 "What this node refused lately, and whom.", "[<count> | RESET]"),
         _server("acl|save", 2, _ADMIN, always(Answered(NO_ACL_FILE, "acl|save")), "6.0.0", "O(1)",
                 "Refused: the cluster stores its users itself."),
-        _server("acl|setuser", -3, _ADMIN, parse_setuser, "6.0.0", "O(N) over the rules",
-                "Make or change a user, on all nodes.", "<username> [<rule> ...]"),
+        _server("acl|setuser", -3, _ADMIN, Arguments(commands.AclSetUser, bytes, rest=_without_password), "6.0.0",
+                "O(N) over the rules", "Make or change a user, on all nodes.", "<username> [<rule> ...]"),
         _server("acl|users", 2, _ADMIN, always(commands.AclUsers()), "6.0.0", "O(N) over the users",
                 "The names of all users."),
         _server("acl|whoami", 2, _FREE, always(commands.AclWhoAmI()), "6.0.0", "O(1)",
