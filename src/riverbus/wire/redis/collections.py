@@ -11,7 +11,7 @@ from riverbus.commands.bounds import I64_MAX
 from riverbus.limits import REPEATED_PICKS_MAX
 from riverbus.wire.redis.grammar import Arguments, at_least
 from riverbus.wire.redis.keys import SCAN_OPTIONS, scan_cursor
-from riverbus.wire.redis.makers import ONE, row, row_of
+from riverbus.wire.redis.makers import row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -80,8 +80,8 @@ _PER_FIELD = "O(log N) for each field"
 
 HASHES: list[CommandRow] = [
     *[
-        _hash(name, -4, "write denyoom fast", parse_hset, "2.0.0", _PER_FIELD, summary,
-              "<key> <field> <value> [<field> <value> ...]", keys=ONE, key_flags="RW update", layout="key pairs")
+        _hash(name, "write denyoom fast", parse_hset, "2.0.0", _PER_FIELD, summary,
+              "<key> <field> <value> [<field> <value> ...]", key_flags="RW update", layout="key pairs")
         for name, summary in (("hset", "Set fields of a hash."), ("hmset", "HSET that answers OK."))
     ],
     row_of(_hash, commands.HSetNx, "denyoom fast", "2.0.0", "O(log N)", "Set a field unless it exists.",
@@ -101,10 +101,10 @@ HASHES: list[CommandRow] = [
     row_of(_hash, commands.HLen, "fast", "2.0.0", "O(1)", "The number of fields.", key_flags="RO"),
     row_of(_hash, commands.HExists, "fast", "2.0.0", "O(log N)", "Whether a field exists.", key_flags="RO"),
     row_of(_hash, commands.HStrLen, "fast", "3.2.0", "O(log N)", "The length of a field's value.", key_flags="RO"),
-    _hash("hrandfield", -2, "readonly", parse_hrandfield, "6.2.0", _PER_FIELD, "Random fields.",
-          "<key> [<count> [WITHVALUES]]", keys=ONE, key_flags="RO access", tips="nondeterministic_output"),
-    _hash("hscan", -3, "readonly", parse_scan_of(commands.HScan), "2.8.0", "O(log N + count)",
-          "Iterate over a hash.", SCAN_USAGE, keys=ONE, key_flags="RO access", tips="nondeterministic_output"),
+    _hash("hrandfield", "readonly", parse_hrandfield, "6.2.0", _PER_FIELD, "Random fields.",
+          "<key> [<count> [WITHVALUES]]", key_flags="RO access", tips="nondeterministic_output"),
+    _hash("hscan", "readonly", parse_scan_of(commands.HScan), "2.8.0", "O(log N + count)", "Iterate over a hash.",
+          SCAN_USAGE, key_flags="RO access", tips="nondeterministic_output"),
 ]
 
 _set = partial(row, group="set", categories="set")
@@ -113,9 +113,9 @@ _PER_MEMBER = "O(log N) for each member"
 SETS: list[CommandRow] = [
     row_of(_set, commands.SAdd, "denyoom fast", "1.0.0", _PER_MEMBER, "Add members to a set.", key_flags="RW insert"),
     row_of(_set, commands.SRem, "fast", "1.0.0", _PER_MEMBER, "Remove members.", key_flags="RW delete"),
-    _set("spop", -2, "write fast", parse_spop, "1.0.0", _PER_MEMBER, "Remove and return random members.",
-         "<key> [<count>]", keys=ONE, key_flags="RW access delete", tips="nondeterministic_output"),
-    _set("smove", 4, "write fast", Arguments(commands.SMove, checked_channel, writable_key, checked_body), "1.0.0",
+    _set("spop", "write fast", parse_spop, "1.0.0", _PER_MEMBER, "Remove and return random members.",
+         "<key> [<count>]", key_flags="RW access delete", tips="nondeterministic_output"),
+    _set("smove", "write fast", Arguments(commands.SMove, checked_channel, writable_key, checked_body), "1.0.0",
          "O(log N)", "Move a member to a set of the same shard.", "<source> <destination> <member>", keys=(1, 2, 1),
          key_flags="RW access delete", layout="key key value", destination_flags="RW insert"),
     row_of(_set, commands.SMembers, "", "1.0.0", "O(N)", "All members of a set.", key_flags="RO access",
@@ -124,8 +124,8 @@ SETS: list[CommandRow] = [
     row_of(_set, commands.SIsMember, "fast", "1.0.0", "O(log N)", "Whether a set has a member.", key_flags="RO"),
     row_of(_set, commands.SMIsMember, "fast", "6.2.0", _PER_MEMBER, "SISMEMBER for several members.",
            key_flags="RO access"),
-    _set("srandmember", -2, "readonly", parse_srandmember, "1.0.0", _PER_MEMBER, "Random members.", "<key> [<count>]",
-         keys=ONE, key_flags="RO access", tips="nondeterministic_output"),
-    _set("sscan", -3, "readonly", parse_scan_of(commands.SScan), "2.8.0", "O(log N + count)", "Iterate over a set.",
-         SCAN_USAGE, keys=ONE, key_flags="RO access", tips="nondeterministic_output"),
+    _set("srandmember", "readonly", parse_srandmember, "1.0.0", _PER_MEMBER, "Random members.", "<key> [<count>]",
+         key_flags="RO access", tips="nondeterministic_output"),
+    _set("sscan", "readonly", parse_scan_of(commands.SScan), "2.8.0", "O(log N + count)", "Iterate over a set.",
+         SCAN_USAGE, key_flags="RO access", tips="nondeterministic_output"),
 ]

@@ -9,7 +9,7 @@ from riverbus.commands import Answered, Command
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.messages import SEQ_MAX, ErrorReply
 from riverbus.wire.redis.grammar import Arguments, Option, Options
-from riverbus.wire.redis.makers import NO_CONTAINER, ONE, SECOND, always, container, row, row_of
+from riverbus.wire.redis.makers import always, container, row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -42,8 +42,6 @@ _MATCH = Option("MATCH <pattern>", "pattern", checked_pattern)
 _COUNT = Option("COUNT <count>", "limit", lambda it: in_range(it, 1, SYNTAX_ERROR))
 SCAN_OPTIONS = Options(_MATCH, _COUNT)  # of HSCAN, SSCAN and ZSCAN
 _SCAN = Options(_MATCH, _COUNT, Option("TYPE <type>", "type", bytes.lower))
-
-
 _FLUSH = Options(Option("ASYNC|SYNC", "mode", is_once=True))
 
 
@@ -104,47 +102,43 @@ KEYS: list[CommandRow] = [
            "How many of the keys there are; no access times are kept.", fixed={"command": "touch"}, key_flags="RO",
            tips=_SUM),
     row_of(_key, commands.Type, "fast", "1.0.0", "O(1)", "A key's type.", key_flags="RO"),
-    _key("keys", 2, "readonly", Arguments(commands.Keys, checked_pattern), "1.0.0", "O(N) over all keys",
+    _key("keys", "readonly", Arguments(commands.Keys, checked_pattern), "1.0.0", "O(N) over all keys",
          "Keys that match.", "<pattern>", categories="keyspace dangerous",
          tips="request_policy:all_shards nondeterministic_output_order"),
-    _key("scan", -2, "readonly", Arguments(commands.Scan, scan_cursor, options=_SCAN), "2.8.0",
-         "O(1) for each call", "All keys, step by step.", f"<cursor> {_SCAN.usage}",
+    _key("scan", "readonly", Arguments(commands.Scan, scan_cursor, options=_SCAN), "2.8.0", "O(1) for each call",
+         "All keys, step by step.", f"<cursor> {_SCAN.usage}",
          tips="nondeterministic_output request_policy:special response_policy:special"),
-    _key("randomkey", 1, "readonly", always(commands.RandomKey(0)), "1.0.0", "O(1)", "Any key.",
+    _key("randomkey", "readonly", always(commands.RandomKey(0)), "1.0.0", "O(1)", "Any key.",
          tips="request_policy:all_shards response_policy:special nondeterministic_output"),
-    _key("dbsize", 1, "readonly fast", always(commands.DbSize()), "1.0.0", "O(1)", "How many keys there are.",
+    _key("dbsize", "readonly fast", always(commands.DbSize()), "1.0.0", "O(1)", "How many keys there are.",
          group="server", tips="request_policy:all_shards response_policy:agg_sum"),
-    _key("rename", 3, "write", Arguments(commands.Rename, checked_channel, writable_key), "1.0.0", "O(1)",
+    _key("rename", "write", Arguments(commands.Rename, checked_channel, writable_key), "1.0.0", "O(1)",
          "Give a key another name; both must be of one shard.", "<key> <newkey>", keys=(1, 2, 1),
          key_flags="RW access delete", destination_flags="OW update"),
-    _key("renamenx", 3, "write fast", Arguments(commands.Rename, checked_channel, writable_key, nx=True), "1.0.0",
-         "O(1)", "RENAME if the new name is free.", "<key> <newkey>", keys=(1, 2, 1), key_flags="RW access delete",
+    _key("renamenx", "write fast", Arguments(commands.Rename, checked_channel, writable_key, nx=True), "1.0.0", "O(1)",
+         "RENAME if the new name is free.", "<key> <newkey>", keys=(1, 2, 1), key_flags="RW access delete",
          destination_flags="OW insert"),
-    _key("move", 3, "write fast", parse_move, "1.0.0", "O(1)", "Put a key into another database, if it is free there.",
-         "<key> <db>", keys=ONE, key_flags="RW access update"),
-    _key("swapdb", 3, "write fast", always(Answered(ErrorReply(SWAPDB_REFUSED), "swapdb")), "4.0.0", "O(1)",
+    _key("move", "write fast", parse_move, "1.0.0", "O(1)", "Put a key into another database, if it is free there.",
+         "<key> <db>", key_flags="RW access update"),
+    _key("swapdb", "write fast", always(Answered(ErrorReply(SWAPDB_REFUSED), "swapdb")), "4.0.0", "O(1)",
          "Refused: databases have keys in several shards.", "<index1> <index2>", group="server",
          categories="keyspace dangerous"),
-    container(_key("object", -2, "", NO_CONTAINER, "2.2.3", "", "About the inner form of keys.", categories=""),
-              "keyspace", [
-        _key("object|encoding", 3, "readonly", parse_object, "2.2.3", "O(1)", "How a value is kept.",
-             "<key>", keys=SECOND, key_flags="RO"),
-        _key("object|freq", 3, "readonly", parse_object, "4.0.0", "O(1)", "Not kept.", "<key>",
-             keys=SECOND, key_flags="RO"),
-        _key("object|idletime", 3, "readonly", parse_object, "2.2.3", "O(1)", "Not kept.", "<key>",
-             keys=SECOND, key_flags="RO"),
-        _key("object|refcount", 3, "readonly", parse_object, "2.2.3", "O(1)", "Always 1.", "<key>",
-             keys=SECOND, key_flags="RO"),
+    container(_key, "object", "2.2.3", "About the inner form of keys.", [
+        _key("object|encoding", "readonly", parse_object, "2.2.3", "O(1)", "How a value is kept.", "<key>",
+             key_flags="RO"),
+        _key("object|freq", "readonly", parse_object, "4.0.0", "O(1)", "Not kept.", "<key>", key_flags="RO"),
+        _key("object|idletime", "readonly", parse_object, "2.2.3", "O(1)", "Not kept.", "<key>", key_flags="RO"),
+        _key("object|refcount", "readonly", parse_object, "2.2.3", "O(1)", "Always 1.", "<key>", key_flags="RO"),
     ]),
-    _key("flushdb", -1, "write", parse_flush, "1.0.0", "O(N) over all keys", "Delete all keys of the database.",
+    _key("flushdb", "write", parse_flush, "1.0.0", "O(N) over all keys", "Delete all keys of the database.",
          _FLUSH.usage, group="server", categories="keyspace dangerous",
          tips="request_policy:all_shards response_policy:all_succeeded"),
-    _key("flushall", -1, "write", parse_flush, "1.0.0", "O(N) over all keys", "Delete all keys and all history.",
+    _key("flushall", "write", parse_flush, "1.0.0", "O(N) over all keys", "Delete all keys and all history.",
          _FLUSH.usage, group="server", categories="keyspace dangerous",
          tips="request_policy:all_shards response_policy:all_succeeded"),
     *[
-        _key(name, -3, "write fast", parse_expire, since, "O(1)", summary, f"<key> <{unit}> [NX|XX|GT|LT]",
-             keys=ONE, key_flags="RW update")
+        _key(name, "write fast", parse_expire, since, "O(1)", summary, f"<key> <{unit}> [NX|XX|GT|LT]",
+             key_flags="RW update")
         for name, since, unit, summary in (
             ("expire", "1.0.0", "seconds", "Let a key end after seconds."),
             ("pexpire", "2.6.0", "milliseconds", "Let a key end after milliseconds."),
@@ -153,9 +147,9 @@ KEYS: list[CommandRow] = [
         )
     ],
     *[
-        _key(name, 2, "readonly fast",
-             Arguments(commands.Ttl, checked_channel, in_seconds=in_seconds, is_absolute=is_absolute),
-             since, "O(1)", summary, "<key>", keys=ONE, key_flags="RO access", tips=tips)
+        _key(name, "readonly fast",
+             Arguments(commands.Ttl, checked_channel, in_seconds=in_seconds, is_absolute=is_absolute), since, "O(1)",
+             summary, "<key>", key_flags="RO access", tips=tips)
         for name, in_seconds, is_absolute, since, tips, summary in (
             ("ttl", True, False, "1.0.0", "nondeterministic_output", "Seconds until a key ends."),
             ("pttl", False, False, "2.6.0", "nondeterministic_output", "Milliseconds until a key ends."),

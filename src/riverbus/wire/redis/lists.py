@@ -8,7 +8,7 @@ from riverbus import commands
 from riverbus.commands.bounds import I64_MAX
 from riverbus.wire.redis.collections import pop_count
 from riverbus.wire.redis.grammar import Option, Options, at_least, one_of
-from riverbus.wire.redis.makers import ONE, row, row_of
+from riverbus.wire.redis.makers import row, row_of
 from riverbus.wire.redis.parsing import (
     CommandError,
     checked_body,
@@ -75,12 +75,12 @@ LISTS: list[CommandRow] = [
         )
     ],
     *[
-        _list(name, -2, "write fast", parse_pop, "1.0.0", _RETURNED, f"Take elements from the {end} of a list.",
-              "<key> [<count>]", keys=ONE, key_flags="RW access delete")
+        _list(name, "write fast", parse_pop, "1.0.0", _RETURNED, f"Take elements from the {end} of a list.",
+              "<key> [<count>]", key_flags="RW access delete")
         for name, end in (("lpop", "head"), ("rpop", "tail"))
     ],
-    _list("linsert", 5, "write denyoom", parse_linsert, "2.2.0", _SEARCH, "Add an element next to another one.",
-          "<key> BEFORE|AFTER <pivot> <element>", keys=ONE, key_flags="RW insert", layout="key _ value value"),
+    _list("linsert", "write denyoom", parse_linsert, "2.2.0", _SEARCH, "Add an element next to another one.",
+          "<key> BEFORE|AFTER <pivot> <element>", key_flags="RW insert", layout="key _ value value"),
     row_of(_list, commands.LSet, "denyoom", "1.0.0", "O(log N)", "Replace the element at an index.",
            key_flags="RW update"),
     row_of(_list, commands.LRem, "", "1.0.0", _SEARCH, "Remove the elements that equal a value.",
@@ -90,7 +90,6 @@ LISTS: list[CommandRow] = [
     row_of(_list, commands.LLen, "fast", "1.0.0", "O(1)", "A list's length.", key_flags="RO"),
     row_of(_list, commands.LIndex, "", "1.0.0", "O(log N)", "The element at an index.", key_flags="RO access"),
     row_of(_list, commands.LRange, "", "1.0.0", _RETURNED, "A range of a list.", key_flags="RO access"),
-    _list("lpos", -3, "readonly", parse_lpos, "6.0.6", _SEARCH, "The indexes of the elements that equal a value.",
-          f"<key> <element> {_LPOS.usage}", keys=ONE, key_flags="RO access",
-          layout="key value"),
+    _list("lpos", "readonly", parse_lpos, "6.0.6", _SEARCH, "The indexes of the elements that equal a value.",
+          f"<key> <element> {_LPOS.usage}", key_flags="RO access", layout="key value"),
 ]

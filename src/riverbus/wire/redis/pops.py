@@ -64,30 +64,30 @@ _LMOVE = "<source> <destination> LEFT|RIGHT LEFT|RIGHT"
 
 POPS: list[CommandRow] = [
     *[
-        _list(name, -3, "write blocking", partial(parse_blocking_pop, end), "2.0.0", _KEYS,
+        _list(name, "write blocking", partial(parse_blocking_pop, end), "2.0.0", _KEYS,
               f"Pop from the {end} of the first list that exists, or wait for one.", _BLOCKING, keys=(1, -2, 1))
         for name, end in (("blpop", "left"), ("brpop", "right"))
     ],
-    _list("lmpop", -4, "write movablekeys", partial(parse_multi_pop, _list_end), "7.0.0", _KEYS_AND_ELEMENTS,
+    _list("lmpop", "write movablekeys", partial(parse_multi_pop, _list_end), "7.0.0", _KEYS_AND_ELEMENTS,
           "Pop elements from the first list that exists.", _LMPOP, key_count_at=1),
-    _list("blmpop", -5, "write blocking movablekeys", partial(parse_multi_pop, _list_end), "7.0.0", _KEYS_AND_ELEMENTS,
+    _list("blmpop", "write blocking movablekeys", partial(parse_multi_pop, _list_end), "7.0.0", _KEYS_AND_ELEMENTS,
           "LMPOP that waits for a list.", f"<timeout> {_LMPOP}", key_count_at=2),
-    _move("lmove", 5, "write denyoom", parse_move, "6.2.0", "O(1)",
+    _move("lmove", "write denyoom", parse_move, "6.2.0", "O(1)",
           "Move an element from one list to another; both must be of one shard.", _LMOVE),
-    _move("blmove", 6, "write denyoom blocking", parse_move, "6.2.0", "O(1)",
-          "LMOVE that waits for an element.", f"{_LMOVE} <timeout>"),
-    _move("rpoplpush", 3, "write denyoom", parse_move, "1.2.0", "O(1)",
-          "LMOVE with RIGHT LEFT.", "<source> <destination>"),
-    _move("brpoplpush", 4, "write denyoom blocking", parse_move, "2.2.0", "O(1)",
-          "BLMOVE with RIGHT LEFT.", "<source> <destination> <timeout>"),
+    _move("blmove", "write denyoom blocking", parse_move, "6.2.0", "O(1)", "LMOVE that waits for an element.",
+          f"{_LMOVE} <timeout>"),
+    _move("rpoplpush", "write denyoom", parse_move, "1.2.0", "O(1)", "LMOVE with RIGHT LEFT.",
+          "<source> <destination>"),
+    _move("brpoplpush", "write denyoom blocking", parse_move, "2.2.0", "O(1)", "BLMOVE with RIGHT LEFT.",
+          "<source> <destination> <timeout>"),
     *[
-        _sorted(f"bzpop{end}", -3, "write blocking fast", partial(parse_blocking_pop, end), "5.0.0", _KEYS,
+        _sorted(f"bzpop{end}", "write blocking fast", partial(parse_blocking_pop, end), "5.0.0", _KEYS,
                 f"Pop the {which} member of the first sorted set that exists, or wait for one.", _BLOCKING,
                 keys=(1, -2, 1))
         for end, which in (("min", "lowest"), ("max", "highest"))
     ],
-    _sorted("zmpop", -4, "write movablekeys", partial(parse_multi_pop, _sorted_end), "7.0.0", _KEYS_AND_ELEMENTS,
+    _sorted("zmpop", "write movablekeys", partial(parse_multi_pop, _sorted_end), "7.0.0", _KEYS_AND_ELEMENTS,
             "Pop members from the first sorted set that exists.", _ZMPOP, key_count_at=1),
-    _sorted("bzmpop", -5, "write blocking movablekeys", partial(parse_multi_pop, _sorted_end), "7.0.0",
-            _KEYS_AND_ELEMENTS, "ZMPOP that waits for a sorted set.", f"<timeout> {_ZMPOP}", key_count_at=2),
+    _sorted("bzmpop", "write blocking movablekeys", partial(parse_multi_pop, _sorted_end), "7.0.0", _KEYS_AND_ELEMENTS,
+            "ZMPOP that waits for a sorted set.", f"<timeout> {_ZMPOP}", key_count_at=2),
 ]

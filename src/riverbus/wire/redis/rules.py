@@ -24,7 +24,7 @@ from riverbus.commands import (
 from riverbus.limits import MESSAGE_BYTES_MAX, PUBLISH_WINDOW_MS_MAX, PUBLISH_WINDOW_MS_MIN
 from riverbus.units import parse_bytes, parse_duration
 from riverbus.wire.redis.grammar import Option, Options
-from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
+from riverbus.wire.redis.makers import always, container, row
 from riverbus.wire.redis.parsing import (
     CommandError,
     checked_pattern,
@@ -130,14 +130,14 @@ def _amount(given: dict[str, bytes], option: str, units: _Units | None, least: i
 
 _bus = partial(row, group="bus")
 
-RULES = container(_bus("bus.rule", -2, "", NO_CONTAINER, "0.1.0", "", "What holds for channels, by pattern."), "", [
-    _bus("bus.rule|set", -3, "admin write noscript", parse_set, "0.1.0", "O(N) over the rules",
+RULES = container(_bus, "bus.rule", "0.1.0", "What holds for channels, by pattern.", [
+    _bus("bus.rule|set", "admin write noscript", parse_set, "0.1.0", "O(N) over the rules",
          "Set a rule for the channels that match; what is left out is as in the configuration's [history].",
          f"<pattern> {_SET.usage}"),
-    _bus("bus.rule|del", -3, "admin write noscript", parse_del, "0.1.0", "O(N) over the rules",
+    _bus("bus.rule|del", "admin write noscript", parse_del, "0.1.0", "O(N) over the rules",
          "Delete the rule that was set for exactly this pattern.", f"<pattern> {_APP.usage}"),
-    _bus("bus.rule|get", -3, "admin noscript", parse_get, "0.1.0", "O(N) over the rules",
+    _bus("bus.rule|get", "admin noscript", parse_get, "0.1.0", "O(N) over the rules",
          "The rule that was set for exactly this pattern.", f"<pattern> {_APP.usage}"),
-    _bus("bus.rule|list", 2, "admin noscript", always(BusRuleList()), "0.1.0", "O(N) over the rules",
+    _bus("bus.rule|list", "admin noscript", always(BusRuleList()), "0.1.0", "O(N) over the rules",
          "All rules; the first whose pattern matches a channel holds for it."),
 ])

@@ -7,7 +7,7 @@ from functools import partial
 from riverbus import commands
 from riverbus.commands import Command
 from riverbus.wire.redis.grammar import Arguments
-from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
+from riverbus.wire.redis.makers import always, container, row
 from riverbus.wire.redis.parsing import CommandError, checked_channel, integer
 from riverbus.wire.redis.row import CommandRow
 
@@ -40,28 +40,25 @@ _KEYS = "RW access update"
 _USAGE = "<numkeys> [<key> ...] [<arg> ...]"
 
 SCRIPTS: list[CommandRow] = [
-    _eval("eval", -3, _EVAL, parse_eval, "2.6.0", "As the script", "Run a script in Lua.", f"<script> {_USAGE}",
+    _eval("eval", _EVAL, parse_eval, "2.6.0", "As the script", "Run a script in Lua.", f"<script> {_USAGE}",
           key_flags=_KEYS),
-    _eval("evalsha", -3, _EVAL, parse_eval, "2.6.0", "As the script", "Run a script that the cluster knows.",
+    _eval("evalsha", _EVAL, parse_eval, "2.6.0", "As the script", "Run a script that the cluster knows.",
           f"<sha1> {_USAGE}", key_flags=_KEYS),
-    _eval("eval_ro", -3, f"readonly {_EVAL}", parse_eval, "7.0.0", "As the script",
-          "Run a script that changes nothing.", f"<script> {_USAGE}", key_flags="RO access"),
-    _eval("evalsha_ro", -3, f"readonly {_EVAL}", parse_eval, "7.0.0", "As the script",
-          "Run a script that the cluster knows and that changes nothing.", f"<sha1> {_USAGE}",
-          key_flags="RO access"),
-    container(_scripting("script", -2, "", NO_CONTAINER, "2.6.0", "", "About the scripts that are known.",
-                         categories=""),
-              "scripting", [
-        _scripting("script|exists", -3, "noscript", Arguments(commands.ScriptExists, rest=bytes), "2.6.0",
+    _eval("eval_ro", f"readonly {_EVAL}", parse_eval, "7.0.0", "As the script", "Run a script that changes nothing.",
+          f"<script> {_USAGE}", key_flags="RO access"),
+    _eval("evalsha_ro", f"readonly {_EVAL}", parse_eval, "7.0.0", "As the script",
+          "Run a script that the cluster knows and that changes nothing.", f"<sha1> {_USAGE}", key_flags="RO access"),
+    container(_scripting, "script", "2.6.0", "About the scripts that are known.", [
+        _scripting("script|exists", "noscript", Arguments(commands.ScriptExists, rest=bytes), "2.6.0",
                    "O(N) over the digests", "Which scripts the cluster knows.", "<sha1> [<sha1> ...]",
                    tips="request_policy:all_shards response_policy:agg_logical_and"),
-        _scripting("script|flush", -2, "noscript", parse_flush, "2.6.0", "O(N) over the scripts",
+        _scripting("script|flush", "noscript", parse_flush, "2.6.0", "O(N) over the scripts",
                    "Let all nodes forget all scripts.", "[ASYNC|SYNC]",
                    tips="request_policy:all_nodes response_policy:all_succeeded"),
-        _scripting("script|kill", 2, "noscript allow_busy", always(commands.ScriptKill()), "2.6.0", "O(1)",
+        _scripting("script|kill", "noscript allow_busy", always(commands.ScriptKill()), "2.6.0", "O(1)",
                    "Stop the script that this node runs; nothing of it is carried out.",
                    tips="request_policy:all_shards response_policy:one_succeeded"),
-        _scripting("script|load", 3, "noscript stale", Arguments(commands.ScriptLoad, bytes), "2.6.0",
+        _scripting("script|load", "noscript stale", Arguments(commands.ScriptLoad, bytes), "2.6.0",
                    "O(N) over the script's bytes", "Let all nodes know a script, for EVALSHA.", "<script>",
                    tips="request_policy:all_nodes response_policy:all_succeeded"),
     ]),

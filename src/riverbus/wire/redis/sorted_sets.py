@@ -13,7 +13,7 @@ from riverbus.commands import ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZAD
 from riverbus.limits import SCORE_BYTES_MAX
 from riverbus.wire.redis.collections import SCAN_USAGE, parse_picks, parse_scan_of, pop_count
 from riverbus.wire.redis.grammar import Option, Options
-from riverbus.wire.redis.makers import ONE, row, row_of
+from riverbus.wire.redis.makers import row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -154,19 +154,19 @@ def parse_zrandmember(args: list[bytes]) -> Command:
 # --- the rows of the command table ------------------------------------------------------------------------------------
 # fmt: off
 
-_zset = partial(row, group="sorted-set", categories="sortedset", keys=ONE, key_flags="RO access")
+_zset = partial(row, group="sorted-set", categories="sortedset", key_flags="RO access")
 _LOG, _LOG_EACH = "O(log N)", "O(log N) for each member"
 _LIMIT = "[LIMIT <offset> <count>]"
 
 SORTED_SETS: list[CommandRow] = [
-    _zset("zadd", -4, "write denyoom fast", parse_zadd, "1.2.0", _LOG_EACH, "Add members, or change their scores.",
+    _zset("zadd", "write denyoom fast", parse_zadd, "1.2.0", _LOG_EACH, "Add members, or change their scores.",
           "<key> [NX|XX] [GT|LT] [CH] [INCR] <score> <member> [<score> <member> ...]", key_flags="RW update",
           layout="key flags scored"),
-    _zset("zincrby", 4, "write denyoom fast", parse_zadd, "1.2.0", _LOG, "Add to a member's score.",
+    _zset("zincrby", "write denyoom fast", parse_zadd, "1.2.0", _LOG, "Add to a member's score.",
           "<key> <increment> <member>", key_flags="RW access update", layout="key scored"),
     row_of(_zset, commands.ZRem, "fast", "1.2.0", _LOG_EACH, "Remove members.", key_flags="RW delete"),
     *[
-        _zset(name, 4, "write", partial(_parse_ends, commands.ZRemRange, by), since, _LOG_EACH,
+        _zset(name, "write", partial(_parse_ends, commands.ZRemRange, by), since, _LOG_EACH,
               f"Remove the members in a range of {what}.", "<key> <min> <max>", key_flags="RW delete")
         for name, by, since, what in (
             ("zremrangebyrank", _by_rank, "2.0.0", "ranks"),
@@ -175,7 +175,7 @@ SORTED_SETS: list[CommandRow] = [
         )
     ],
     *[
-        _zset(name, -2, "write fast", parse_zpop, "5.0.0", _LOG_EACH,
+        _zset(name, "write fast", parse_zpop, "5.0.0", _LOG_EACH,
               f"Remove and return the members with the {which} scores.", "<key> [<count>]",
               key_flags="RW access delete")
         for name, which in (("zpopmin", "lowest"), ("zpopmax", "highest"))
@@ -184,12 +184,12 @@ SORTED_SETS: list[CommandRow] = [
     row_of(_zset, commands.ZScore, "fast", "1.2.0", _LOG, "A member's score."),
     row_of(_zset, commands.ZMScore, "fast", "6.2.0", _LOG_EACH, "The scores of several members."),
     *[
-        _zset(name, -3, "readonly fast", parse_zrank, "2.0.0", _LOG, f"A member's rank, from the {which} score.",
+        _zset(name, "readonly fast", parse_zrank, "2.0.0", _LOG, f"A member's rank, from the {which} score.",
               "<key> <member> [WITHSCORE]", layout="key value")
         for name, which in (("zrank", "lowest"), ("zrevrank", "highest"))
     ],
     *[
-        _zset(name, 4, "readonly fast", partial(_parse_ends, commands.ZCount, by), since, _LOG,
+        _zset(name, "readonly fast", partial(_parse_ends, commands.ZCount, by), since, _LOG,
               f"The number of members in a range of {what}.", "<key> <min> <max>")
         for name, by, since, what in (
             ("zcount", _by_score, "2.0.0", "scores"),
@@ -197,7 +197,7 @@ SORTED_SETS: list[CommandRow] = [
         )
     ],
     *[
-        _zset(name, -4, "readonly", partial(_parse_range, by), since, "O(log N + M) for M members returned", summary,
+        _zset(name, "readonly", partial(_parse_range, by), since, "O(log N + M) for M members returned", summary,
               f"<key> {usage}")
         for name, by, since, summary, usage in (
             ("zrange", _by_rank, "1.2.0", "The members in a range of ranks, scores or names.",
@@ -209,8 +209,8 @@ SORTED_SETS: list[CommandRow] = [
             ("zrevrangebylex", _by_member, "2.8.9", "ZRANGE with BYLEX REV.", f"<max> <min> {_LIMIT}"),
         )
     ],
-    _zset("zrandmember", -2, "readonly", parse_zrandmember, "6.2.0", _LOG_EACH, "Random members.",
+    _zset("zrandmember", "readonly", parse_zrandmember, "6.2.0", _LOG_EACH, "Random members.",
           "<key> [<count> [WITHSCORES]]", tips="nondeterministic_output"),
-    _zset("zscan", -3, "readonly", parse_scan_of(commands.ZScan), "2.8.0", "O(log N) for each call",
+    _zset("zscan", "readonly", parse_scan_of(commands.ZScan), "2.8.0", "O(log N) for each call",
           "All members with their scores, step by step.", SCAN_USAGE, tips="nondeterministic_output"),
 ]

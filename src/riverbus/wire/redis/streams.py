@@ -12,7 +12,7 @@ from riverbus.limits import IDEMPOTENCY_KEY_BYTES_MAX
 from riverbus.messages import ID_MIN, XADD, MessageId
 from riverbus.wire.redis.grammar import Option, Options
 from riverbus.wire.redis.groups import READ_OPTIONS, REFERENCES, XINFO, keys_and_ids, reference_ids
-from riverbus.wire.redis.makers import NO_CONTAINER, ONE, PER_ID, RETURNED, SECOND, container, row, row_of
+from riverbus.wire.redis.makers import PER_ID, RETURNED, container, row, row_of
 from riverbus.wire.redis.parsing import (
     CommandError,
     LimitError,
@@ -243,41 +243,37 @@ def parse_xinfo_stream(args: list[bytes]) -> Command:
 _stream = partial(row, group="stream", categories="stream")
 
 STREAMS: list[CommandRow] = [
-    _stream("xadd", -5, "write denyoom fast", parse_xadd, "5.0.0", "O(1), and O(N) over what is trimmed",
+    _stream("xadd", "write denyoom fast", parse_xadd, "5.0.0", "O(1), and O(N) over what is trimmed",
             "Append an entry of fields to a channel's log.",
             "<key> [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO <producer>|IDMP <producer> <id>] "
             "[MAXLEN|MINID [=|~] <threshold> [LIMIT <count>]] <*|id> <field> <value> [<field> <value> ...]",
-            keys=ONE, key_flags="RW update", tips="nondeterministic_output", layout="key ..* fields"),
+            key_flags="RW update", tips="nondeterministic_output", layout="key ..* fields"),
     row_of(_stream, commands.XLen, "fast", "5.0.0", "O(1)", "How many messages of a channel are kept.", key_flags="RO"),
-    _stream("xrange", -4, "readonly", parse_xrange, "5.0.0", RETURNED,
-            "Messages of a channel between two ids.", f"<key> <start> <end> {_XRANGE.usage}",
-            keys=ONE, key_flags="RO access"),
-    _stream("xrevrange", -4, "readonly", parse_xrange, "5.0.0", RETURNED,
-            "Messages of a channel between two ids, the newest first.",
-            f"<key> <end> <start> {_XRANGE.usage}",
-            keys=ONE, key_flags="RO access"),
-    _stream("xread", -4, "readonly blocking movablekeys", parse_xread, "5.0.0",
-            RETURNED, "Messages of channels after ids, waiting for the first if asked to.",
+    _stream("xrange", "readonly", parse_xrange, "5.0.0", RETURNED, "Messages of a channel between two ids.",
+            f"<key> <start> <end> {_XRANGE.usage}", key_flags="RO access"),
+    _stream("xrevrange", "readonly", parse_xrange, "5.0.0", RETURNED,
+            "Messages of a channel between two ids, the newest first.", f"<key> <end> <start> {_XRANGE.usage}",
+            key_flags="RO access"),
+    _stream("xread", "readonly blocking movablekeys", parse_xread, "5.0.0", RETURNED,
+            "Messages of channels after ids, waiting for the first if asked to.",
             "[COUNT <count>] [BLOCK <milliseconds>] STREAMS <key> [<key> ...] <id|$|+> [<id|$|+> ...]",
             key_flags="RO access", key_keyword="STREAMS", layout="..STREAMS streams offsets"),
-    _stream("xdel", -3, "write fast", parse_xdel, "5.0.0", PER_ID,
-            "Delete entries of a stream.", "<key> <id> [<id> ...]", keys=ONE, key_flags="RW delete"),
-    _stream("xdelex", -5, "write fast", parse_xdelex, "8.2.0", PER_ID,
+    _stream("xdel", "write fast", parse_xdel, "5.0.0", PER_ID, "Delete entries of a stream.", "<key> <id> [<id> ...]",
+            key_flags="RW delete"),
+    _stream("xdelex", "write fast", parse_xdelex, "8.2.0", PER_ID,
             "Delete entries of a stream, and say what became of each and of who has it pending.",
-            "<key> [KEEPREF|DELREF|ACKED] IDS <numids> <id> [<id> ...]", keys=ONE, key_flags="RW delete"),
-    _stream("xtrim", -4, "write", parse_xtrim, "5.0.0", "O(N) over what is trimmed",
-            "Drop a stream's oldest entries.",
-            "<key> MAXLEN|MINID [=|~] <threshold> [LIMIT <count>] [KEEPREF|DELREF|ACKED]",
-            keys=ONE, key_flags="RW delete", tips="nondeterministic_output"),
-    _stream("xsetid", -3, "write denyoom fast", parse_xsetid, "5.0.0", "O(1)",
-            "Set a stream's last id.", "<key> <last-id> [ENTRIESADDED <entries-added>] [MAXDELETEDID <id>]",
-            keys=ONE, key_flags="RW update"),
-    _stream("xcfgset", -4, "write fast", parse_xcfgset, "8.6.0", "O(1)",
-            "Set the window in which a stream knows XADD's idempotency keys.",
-            f"<key> {_XCFGSET.usage}", keys=ONE, key_flags="RW update"),
-    container(_stream("xinfo", -2, "", NO_CONTAINER, "5.0.0", "", "About channels' logs.", categories=""), "stream", [
+            "<key> [KEEPREF|DELREF|ACKED] IDS <numids> <id> [<id> ...]", key_flags="RW delete"),
+    _stream("xtrim", "write", parse_xtrim, "5.0.0", "O(N) over what is trimmed", "Drop a stream's oldest entries.",
+            "<key> MAXLEN|MINID [=|~] <threshold> [LIMIT <count>] [KEEPREF|DELREF|ACKED]", key_flags="RW delete",
+            tips="nondeterministic_output"),
+    _stream("xsetid", "write denyoom fast", parse_xsetid, "5.0.0", "O(1)", "Set a stream's last id.",
+            "<key> <last-id> [ENTRIESADDED <entries-added>] [MAXDELETEDID <id>]", key_flags="RW update"),
+    _stream("xcfgset", "write fast", parse_xcfgset, "8.6.0", "O(1)",
+            "Set the window in which a stream knows XADD's idempotency keys.", f"<key> {_XCFGSET.usage}", arity=-4,
+            key_flags="RW update"),
+    container(_stream, "xinfo", "5.0.0", "About channels' logs.", [
         *XINFO,
-        _stream("xinfo|stream", -3, "readonly", parse_xinfo_stream, "5.0.0", "O(1)",
-                "The state of a channel's log.", "<key> [FULL [COUNT <count>]]", keys=SECOND, key_flags="RO access"),
+        _stream("xinfo|stream", "readonly", parse_xinfo_stream, "5.0.0", "O(1)", "The state of a channel's log.",
+                "<key> [FULL [COUNT <count>]]", key_flags="RO access"),
     ]),
 ]

@@ -8,7 +8,7 @@ from riverbus import commands
 from riverbus.commands import Command
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.wire.redis.grammar import Arguments, Option, Options
-from riverbus.wire.redis.makers import ONE, row, row_of
+from riverbus.wire.redis.makers import row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -106,13 +106,13 @@ def parse_getex(args: list[bytes]) -> Command:
 _string = partial(row, group="string", categories="string")
 
 STRINGS: list[CommandRow] = [
-    _string("set", -3, "write denyoom", parse_set, "1.0.0", "O(1)", "Set a string, whatever the key held.",
+    _string("set", "write denyoom", parse_set, "1.0.0", "O(1)", "Set a string, whatever the key held.",
             "<key> <value> [NX|XX] [GET] [EX <s>|PX <ms>|EXAT <unix-s>|PXAT <unix-ms>|KEEPTTL]",
-            keys=ONE, key_flags="RW access update variable_flags", layout="key value"),
-    _string("setex", 4, "write denyoom", parse_setex, "2.0.0", "O(1)", "SET with EX.",
-            "<key> <seconds> <value>", keys=ONE, key_flags="OW update", layout="key _ value"),
-    _string("psetex", 4, "write denyoom", parse_psetex, "2.6.0", "O(1)", "SET with PX.",
-            "<key> <milliseconds> <value>", keys=ONE, key_flags="OW update", layout="key _ value"),
+            key_flags="RW access update variable_flags", layout="key value"),
+    _string("setex", "write denyoom", parse_setex, "2.0.0", "O(1)", "SET with EX.", "<key> <seconds> <value>",
+            key_flags="OW update", layout="key _ value"),
+    _string("psetex", "write denyoom", parse_psetex, "2.6.0", "O(1)", "SET with PX.", "<key> <milliseconds> <value>",
+            key_flags="OW update", layout="key _ value"),
     row_of(_string, commands.SetString, "denyoom fast", "1.0.0", "O(1)", "SET with NX.",
            fixed={"nx": True, "command": "setnx"}, key_flags="OW insert"),
     row_of(_string, commands.GetString, "fast", "1.0.0", "O(1)", "A string.", key_flags="RO access"),
@@ -120,30 +120,30 @@ STRINGS: list[CommandRow] = [
            fixed={"get": True, "command": "getset"}, key_flags="RW access update"),
     row_of(_string, commands.MGet, "fast", "1.0.0", "O(N) over the keys", "Several strings.", key_flags="RO access",
            tips="request_policy:multi_shard"),
-    _string("mset", -3, "write denyoom", parse_mset, "1.0.1", "O(N) over the keys", "Set several strings.",
+    _string("mset", "write denyoom", parse_mset, "1.0.1", "O(N) over the keys", "Set several strings.",
             "<key> <value> [<key> <value> ...]", keys=(1, -1, 2), key_flags="OW update",
             tips="request_policy:multi_shard response_policy:all_succeeded"),
-    _string("msetnx", -3, "write denyoom", parse_mset, "1.0.1", "O(N) over the keys",
+    _string("msetnx", "write denyoom", parse_mset, "1.0.1", "O(N) over the keys",
             "Set several strings if there is none of the keys; all must be of one shard.",
             "<key> <value> [<key> <value> ...]", keys=(1, -1, 2), key_flags="OW insert"),
     *[
-        _string(name, arity, "write denyoom fast", parse_incr, "1.0.0", "O(1)", summary, f"<key>{more}",
-                keys=ONE, key_flags="RW access update")
-        for name, arity, more, summary in (
-            ("incr", 2, "", "Add 1 to a number."),
-            ("incrby", 3, " <increment>", "Add to a number."),
-            ("decr", 2, "", "Take 1 from a number."),
-            ("decrby", 3, " <decrement>", "Take from a number."),
+        _string(name, "write denyoom fast", parse_incr, "1.0.0", "O(1)", summary, f"<key>{more}",
+                key_flags="RW access update")
+        for name, more, summary in (
+            ("incr", "", "Add 1 to a number."),
+            ("incrby", " <increment>", "Add to a number."),
+            ("decr", "", "Take 1 from a number."),
+            ("decrby", " <decrement>", "Take from a number."),
         )
     ],
-    _string("incrbyfloat", 3, "write denyoom fast", Arguments(commands.IncreaseFloat, writable_key, bytes), "2.6.0",
-            "O(1)", "Add a number with decimals.", "<key> <increment>", keys=ONE, key_flags="RW access update"),
+    _string("incrbyfloat", "write denyoom fast", Arguments(commands.IncreaseFloat, writable_key, bytes), "2.6.0",
+            "O(1)", "Add a number with decimals.", "<key> <increment>", key_flags="RW access update"),
     row_of(_string, commands.Append, "denyoom fast", "2.0.0", "O(N) over the string's bytes",
            "Add to the end of a string.", key_flags="RW insert"),
     row_of(_string, commands.GetDel, "fast", "6.2.0", "O(1)", "A string, which is deleted.",
            key_flags="RW access delete"),
-    _string("getex", -2, "write fast", parse_getex, "6.2.0", "O(1)", "A string, whose end is set.",
-            "<key> [EX <s>|PX <ms>|EXAT <unix-s>|PXAT <unix-ms>|PERSIST]", keys=ONE, key_flags="RW access update"),
+    _string("getex", "write fast", parse_getex, "6.2.0", "O(1)", "A string, whose end is set.",
+            "<key> [EX <s>|PX <ms>|EXAT <unix-s>|PXAT <unix-ms>|PERSIST]", key_flags="RW access update"),
     row_of(_string, commands.GetRange, "", "2.4.0", "O(N) over the bytes", "A part of a string.",
            key_flags="RO access"),
     row_of(_string, commands.StrLen, "fast", "2.2.0", "O(1)", "A string's length.", key_flags="RO"),

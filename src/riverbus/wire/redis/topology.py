@@ -9,7 +9,7 @@ from riverbus.commands import Answered, Command
 from riverbus.limits import SLOTS
 from riverbus.messages import OK
 from riverbus.wire.redis.grammar import Arguments
-from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
+from riverbus.wire.redis.makers import always, container, row
 from riverbus.wire.redis.parsing import CommandError, checked_channel, integer
 from riverbus.wire.redis.row import CommandRow
 
@@ -39,55 +39,55 @@ _ASKS = "loading stale"
 _FAST = "loading stale fast"
 
 
-def _about_nodes(name: str, since: str, summary: str, arity: int = 2, usage: str = "") -> CommandRow:
+def _about_nodes(name: str, since: str, summary: str, usage: str = "") -> CommandRow:
     flags = "admin stale" if usage else "stale"
-    return _cluster(f"cluster|{name}", arity, flags, always(commands.Cluster(name)), since, "O(N) over the nodes",
-                    summary, usage, tips="nondeterministic_output")
+    return _cluster(f"cluster|{name}", flags, always(commands.Cluster(name)), since, "O(N) over the nodes", summary,
+                    usage, tips="nondeterministic_output")
 
 
 def _about_master(name: str, since: str, summary: str) -> CommandRow:
-    return _cluster(f"sentinel|{name}", 3, _ASKS, parse_sentinel, since, "O(N) over the nodes", summary, "<master>",
+    return _cluster(f"sentinel|{name}", _ASKS, parse_sentinel, since, "O(N) over the nodes", summary, "<master>",
                     tips="nondeterministic_output")
 
 
 TOPOLOGY: list[CommandRow] = [
-    container(_cluster("cluster", -2, "", NO_CONTAINER, "3.0.0", "", "About the cluster."), "", [
+    container(_cluster, "cluster", "3.0.0", "About the cluster.", [
         _about_nodes("info", "3.0.0", "The state of the cluster."),
         _about_nodes("links", "7.0.0", "Empty: links between nodes are not shown."),
         _about_nodes("myid", "3.0.0", "The node's id."),
         _about_nodes("myshardid", "7.2.0", "The node's id."),
         _about_nodes("nodes", "3.0.0", "The nodes, and the slots that each one leads."),
-        _about_nodes("replicas", "5.0.0", "Empty: every node takes writes.", 3, "<node-id>"),
+        _about_nodes("replicas", "5.0.0", "Empty: every node takes writes.", "<node-id>"),
         _about_nodes("shards", "7.0.0", "The nodes, and the slots that each one leads."),
-        _about_nodes("slaves", "3.0.0", "Empty: every node takes writes.", 3, "<node-id>"),
+        _about_nodes("slaves", "3.0.0", "Empty: every node takes writes.", "<node-id>"),
         _about_nodes("slots", "3.0.0", "Which node leads which slots."),
-        _cluster("cluster|keyslot", 3, "stale", Arguments(commands.ClusterKeySlot, checked_channel), "3.0.0",
+        _cluster("cluster|keyslot", "stale", Arguments(commands.ClusterKeySlot, checked_channel), "3.0.0",
                  "O(N) over the name", "The slot of a key.", "<key>"),
-        _cluster("cluster|countkeysinslot", 3, "stale",
+        _cluster("cluster|countkeysinslot", "stale",
                  Arguments(partial(commands.ClusterKeys, "countkeysinslot"), _slot), "3.0.0",
                  "O(N) over the shard's keys", "How many keys a slot has.", "<slot>"),
-        _cluster("cluster|getkeysinslot", 4, "stale", parse_get_keys, "3.0.0", "O(N) over the shard's keys",
+        _cluster("cluster|getkeysinslot", "stale", parse_get_keys, "3.0.0", "O(N) over the shard's keys",
                  "Keys of a slot.", "<slot> <count>"),
     ]),
     *[
-        _cluster(name, 1, flags, always(command), "3.0.0", "O(1)", summary, categories="connection")
+        _cluster(name, flags, always(command), "3.0.0", "O(1)", summary, categories="connection")
         for name, flags, command, summary in (
             ("asking", "fast", Answered(OK, "asking"), "Accepted; no slot is on its way to another node."),
             ("readonly", _FAST, commands.ReadOnly(True), "Accepted; every node answers reads and takes writes."),
             ("readwrite", _FAST, commands.ReadOnly(False), "Accepted; every node answers reads and takes writes."),
         )
     ],
-    _cluster("role", 1, "noscript loading stale fast", always(commands.Role()), "2.8.12", "O(1)",
+    _cluster("role", "noscript loading stale fast", always(commands.Role()), "2.8.12", "O(1)",
              "Master: every node takes writes.", categories="admin dangerous"),
-    container(_cluster("sentinel", -2, "", NO_CONTAINER, "2.8.4", "", "What clients ask Redis Sentinel."), "", [
+    container(_cluster, "sentinel", "2.8.4", "What clients ask Redis Sentinel.", [
         _about_master("ckquorum", "2.8.4", "Whether a majority of the nodes is in reach."),
         _about_master("get-master-addr-by-name", "2.8.4", "The node to use, whatever the name is."),
         _about_master("master", "2.8.4", "The same, with details."),
         _about_master("replicas", "5.0.0", "The other nodes."),
         _about_master("sentinels", "2.8.4", "The other nodes."),
         _about_master("slaves", "2.8.0", "The other nodes."),
-        _cluster("sentinel|masters", 2, _ASKS, always(commands.Sentinel("masters")), "2.8.4", "O(N) over the names",
+        _cluster("sentinel|masters", _ASKS, always(commands.Sentinel("masters")), "2.8.4", "O(N) over the names",
                  "The master of each name of CONFIG GET sentinel-masters.", tips="nondeterministic_output"),
-        _cluster("sentinel|myid", 2, _ASKS, always(commands.Sentinel("myid")), "6.2.0", "O(1)", "The node's id."),
+        _cluster("sentinel|myid", _ASKS, always(commands.Sentinel("myid")), "6.2.0", "O(1)", "The node's id."),
     ]),
 ]

@@ -16,7 +16,7 @@ from riverbus.commands.users import KEY_FIRST
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.grammar import Arguments
 from riverbus.wire.redis.introspection import Rows, find_for, names_in
-from riverbus.wire.redis.makers import NO_CONTAINER, always, container, row
+from riverbus.wire.redis.makers import always, container, row
 from riverbus.wire.redis.parsing import (
     CommandError,
     integer,
@@ -108,29 +108,28 @@ _server = partial(row, group="server")
 
 def acl_rows(rows: Rows, command_of: Callable[[list[bytes]], Command]) -> CommandRow:
     """`rows` and `command_of` are those of table.py."""
-    return container(_server("acl", -2, "", NO_CONTAINER, "6.0.0", "", "Users, and what they may do."), "", [
-        _server("acl|cat", -2, _FREE, partial(parse_cat, rows), "6.0.0", "O(N) over the commands",
+    return container(_server, "acl", "6.0.0", "Users, and what they may do.", [
+        _server("acl|cat", _FREE, partial(parse_cat, rows), "6.0.0", "O(N) over the commands",
                 "The categories of commands, or the commands of one.", "[<category>]"),
-        _server("acl|deluser", -3, _ADMIN, Arguments(commands.AclDelUser, rest=bytes), "6.0.0", "O(1) for each user",
+        _server("acl|deluser", _ADMIN, Arguments(commands.AclDelUser, rest=bytes), "6.0.0", "O(1) for each user",
                 "Delete users; their connections are closed.", "<username> [<username> ...]"),
-        _server("acl|dryrun", -4, _ADMIN, partial(parse_dryrun, rows, command_of), "7.0.0", "O(1)",
+        _server("acl|dryrun", _ADMIN, partial(parse_dryrun, rows, command_of), "7.0.0", "O(1)",
                 "May a user run a command?", "<username> <command> [<arg> ...]"),
-        _server("acl|genpass", -2, _FREE, parse_genpass, "6.0.0", "O(1)",
-                "A random password, in hexadecimal digits.", "[<bits>]"),
-        _server("acl|getuser", 3, _ADMIN, Arguments(commands.AclGetUser, bytes), "6.0.0", "O(1)",
-                "The rules of a user.", "<username>"),
-        _server("acl|list", 2, _ADMIN, always(commands.AclList()), "6.0.0", "O(N) over the users",
+        _server("acl|genpass", _FREE, parse_genpass, "6.0.0", "O(1)", "A random password, in hexadecimal digits.",
+                "[<bits>]"),
+        _server("acl|getuser", _ADMIN, Arguments(commands.AclGetUser, bytes), "6.0.0", "O(1)", "The rules of a user.",
+                "<username>"),
+        _server("acl|list", _ADMIN, always(commands.AclList()), "6.0.0", "O(N) over the users",
                 "All users' rules, one line each."),
-        _server("acl|load", 2, _ADMIN, always(Answered(NO_ACL_FILE, "acl|load")), "6.0.0", "O(1)",
+        _server("acl|load", _ADMIN, always(Answered(NO_ACL_FILE, "acl|load")), "6.0.0", "O(1)",
                 "Refused: use `riverbus config reload`."),
-        _server("acl|log", -2, _ADMIN, parse_log, "6.0.0", "O(N) over the entries returned",
+        _server("acl|log", _ADMIN, parse_log, "6.0.0", "O(N) over the entries returned",
                 "What this node refused lately, and whom.", "[<count> | RESET]"),
-        _server("acl|save", 2, _ADMIN, always(Answered(NO_ACL_FILE, "acl|save")), "6.0.0", "O(1)",
+        _server("acl|save", _ADMIN, always(Answered(NO_ACL_FILE, "acl|save")), "6.0.0", "O(1)",
                 "Refused: the cluster stores its users itself."),
-        _server("acl|setuser", -3, _ADMIN, Arguments(commands.AclSetUser, bytes, rest=_without_password), "6.0.0",
+        _server("acl|setuser", _ADMIN, Arguments(commands.AclSetUser, bytes, rest=_without_password), "6.0.0",
                 "O(N) over the rules", "Make or change a user, on all nodes.", "<username> [<rule> ...]"),
-        _server("acl|users", 2, _ADMIN, always(commands.AclUsers()), "6.0.0", "O(N) over the users",
+        _server("acl|users", _ADMIN, always(commands.AclUsers()), "6.0.0", "O(N) over the users",
                 "The names of all users."),
-        _server("acl|whoami", 2, _FREE, always(commands.AclWhoAmI()), "6.0.0", "O(1)",
-                "The user of this connection."),
+        _server("acl|whoami", _FREE, always(commands.AclWhoAmI()), "6.0.0", "O(1)", "The user of this connection."),
     ])
