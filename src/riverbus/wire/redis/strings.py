@@ -7,7 +7,8 @@ from functools import partial
 from riverbus import commands
 from riverbus.commands import Command
 from riverbus.commands.bounds import I64_MAX, I64_MIN
-from riverbus.wire.redis.makers import ONE, row, row_of
+from riverbus.wire.redis.grammar import Arguments, Option, Options
+from riverbus.wire.redis.makers import row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -15,18 +16,20 @@ from riverbus.wire.redis.parsing import (
     checked_body,
     checked_channel,
     integer,
-    options_of,
     writable_key,
     wrong_arity,
 )
 from riverbus.wire.redis.row import CommandRow
 
 _SECOND_MS = 1000
-_EXPIRY = {b"EX": (_SECOND_MS, False), b"PX": (1, False), b"EXAT": (_SECOND_MS, True), b"PXAT": (1, True)}
-_LIFETIMES = frozenset([*_EXPIRY, b"KEEPTTL", b"PERSIST"])  # they exclude each other
+_EXPIRY = {"ex": (_SECOND_MS, False), "px": (1, False), "exat": (_SECOND_MS, True), "pxat": (1, True)}
+_LIFETIMES = frozenset([*_EXPIRY, "keepttl", "persist"])  # they exclude each other
+_TIMES = [Option(f"{name.upper()} <time>") for name in _EXPIRY]
+_SET = Options(*_TIMES, Option("NX"), Option("XX"), Option("GET"), Option("KEEPTTL"))
+_GETEX = Options(*_TIMES, Option("PERSIST"))
 
 
-def _expiry(given: dict[bytes, bytes], command: str) -> tuple[int | None, bool]:
+def _expiry(given: dict[str, bytes], command: str) -> tuple[int | None, bool]:
     """What the options of SET or GETEX say: (milliseconds, whether that is Unix time)."""
     lifetimes = _LIFETIMES.intersection(given)
     if len(lifetimes) > 1:
@@ -48,12 +51,12 @@ def _positive_ms(value: bytes, unit_ms: int, command: str) -> int:
 def parse_set(args: list[bytes]) -> Command:
     """SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]"""
     key, value = writable_key(args[1]), checked_body(args[2])
-    given = dict(options_of(args[3:], _EXPIRY, (b"NX", b"XX", b"GET", b"KEEPTTL")))
-    nx, xx = b"NX" in given, b"XX" in given
+    given = _SET.read(args, 3)
+    nx, xx = "nx" in given, "xx" in given
     if nx and xx:
         raise CommandError(SYNTAX_ERROR)
     expire_ms, is_absolute = _expiry(given, "set")
-    return commands.SetString(key, value, expire_ms, is_absolute, b"KEEPTTL" in given, nx, xx, b"GET" in given)
+    return commands.SetString(key, value, expire_ms, is_absolute, "keepttl" in given, nx, xx, "get" in given)
 
 
 def parse_setex(args: list[bytes]) -> Command:
@@ -88,17 +91,13 @@ def parse_incr(args: list[bytes]) -> Command:
     return commands.Increase(writable_key(args[1]), by, command)
 
 
-def parse_incrbyfloat(args: list[bytes]) -> Command:
-    return commands.IncreaseFloat(writable_key(args[1]), args[2])
-
-
 def parse_getex(args: list[bytes]) -> Command:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]"""
-    given = dict(options_of(args[2:], _EXPIRY, (b"PERSIST",)))
+    given = _GETEX.read(args, 2)
     expire_ms, is_absolute = _expiry(given, "getex")
     if not given:
         return commands.GetString(checked_channel(args[1]), "getex")
-    return commands.GetEx(checked_channel(args[1]), expire_ms, is_absolute, b"PERSIST" in given)
+    return commands.GetEx(checked_channel(args[1]), expire_ms, is_absolute, "persist" in given)
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -107,13 +106,13 @@ def parse_getex(args: list[bytes]) -> Command:
 _string = partial(row, group="string", categories="string")
 
 STRINGS: list[CommandRow] = [
-    _string("set", -3, "write denyoom", parse_set, "1.0.0", "O(1)", "Set a string, whatever the key held.",
+    _string("set", "write denyoom", parse_set, "1.0.0", "O(1)", "Set a string, whatever the key held.",
             "<key> <value> [NX|XX] [GET] [EX <s>|PX <ms>|EXAT <unix-s>|PXAT <unix-ms>|KEEPTTL]",
-            keys=ONE, key_flags="RW access update variable_flags", layout="key value"),
-    _string("setex", 4, "write denyoom", parse_setex, "2.0.0", "O(1)", "SET with EX.",
-            "<key> <seconds> <value>", keys=ONE, key_flags="OW update", layout="key _ value"),
-    _string("psetex", 4, "write denyoom", parse_psetex, "2.6.0", "O(1)", "SET with PX.",
-            "<key> <milliseconds> <value>", keys=ONE, key_flags="OW update", layout="key _ value"),
+            key_flags="RW access update variable_flags", layout="key value"),
+    _string("setex", "write denyoom", parse_setex, "2.0.0", "O(1)", "SET with EX.", "<key> <seconds> <value>",
+            key_flags="OW update", layout="key _ value"),
+    _string("psetex", "write denyoom", parse_psetex, "2.6.0", "O(1)", "SET with PX.", "<key> <milliseconds> <value>",
+            key_flags="OW update", layout="key _ value"),
     row_of(_string, commands.SetString, "denyoom fast", "1.0.0", "O(1)", "SET with NX.",
            fixed={"nx": True, "command": "setnx"}, key_flags="OW insert"),
     row_of(_string, commands.GetString, "fast", "1.0.0", "O(1)", "A string.", key_flags="RO access"),
@@ -121,30 +120,30 @@ STRINGS: list[CommandRow] = [
            fixed={"get": True, "command": "getset"}, key_flags="RW access update"),
     row_of(_string, commands.MGet, "fast", "1.0.0", "O(N) over the keys", "Several strings.", key_flags="RO access",
            tips="request_policy:multi_shard"),
-    _string("mset", -3, "write denyoom", parse_mset, "1.0.1", "O(N) over the keys", "Set several strings.",
+    _string("mset", "write denyoom", parse_mset, "1.0.1", "O(N) over the keys", "Set several strings.",
             "<key> <value> [<key> <value> ...]", keys=(1, -1, 2), key_flags="OW update",
             tips="request_policy:multi_shard response_policy:all_succeeded"),
-    _string("msetnx", -3, "write denyoom", parse_mset, "1.0.1", "O(N) over the keys",
+    _string("msetnx", "write denyoom", parse_mset, "1.0.1", "O(N) over the keys",
             "Set several strings if there is none of the keys; all must be of one shard.",
             "<key> <value> [<key> <value> ...]", keys=(1, -1, 2), key_flags="OW insert"),
     *[
-        _string(name, arity, "write denyoom fast", parse_incr, "1.0.0", "O(1)", summary, f"<key>{more}",
-                keys=ONE, key_flags="RW access update")
-        for name, arity, more, summary in (
-            ("incr", 2, "", "Add 1 to a number."),
-            ("incrby", 3, " <increment>", "Add to a number."),
-            ("decr", 2, "", "Take 1 from a number."),
-            ("decrby", 3, " <decrement>", "Take from a number."),
+        _string(name, "write denyoom fast", parse_incr, "1.0.0", "O(1)", summary, f"<key>{more}",
+                key_flags="RW access update")
+        for name, more, summary in (
+            ("incr", "", "Add 1 to a number."),
+            ("incrby", " <increment>", "Add to a number."),
+            ("decr", "", "Take 1 from a number."),
+            ("decrby", " <decrement>", "Take from a number."),
         )
     ],
-    _string("incrbyfloat", 3, "write denyoom fast", parse_incrbyfloat, "2.6.0", "O(1)", "Add a number with decimals.",
-            "<key> <increment>", keys=ONE, key_flags="RW access update"),
+    _string("incrbyfloat", "write denyoom fast", Arguments(commands.IncreaseFloat, writable_key, bytes), "2.6.0",
+            "O(1)", "Add a number with decimals.", "<key> <increment>", key_flags="RW access update"),
     row_of(_string, commands.Append, "denyoom fast", "2.0.0", "O(N) over the string's bytes",
            "Add to the end of a string.", key_flags="RW insert"),
     row_of(_string, commands.GetDel, "fast", "6.2.0", "O(1)", "A string, which is deleted.",
            key_flags="RW access delete"),
-    _string("getex", -2, "write fast", parse_getex, "6.2.0", "O(1)", "A string, whose end is set.",
-            "<key> [EX <s>|PX <ms>|EXAT <unix-s>|PXAT <unix-ms>|PERSIST]", keys=ONE, key_flags="RW access update"),
+    _string("getex", "write fast", parse_getex, "6.2.0", "O(1)", "A string, whose end is set.",
+            "<key> [EX <s>|PX <ms>|EXAT <unix-s>|PXAT <unix-ms>|PERSIST]", key_flags="RW access update"),
     row_of(_string, commands.GetRange, "", "2.4.0", "O(N) over the bytes", "A part of a string.",
            key_flags="RO access"),
     row_of(_string, commands.StrLen, "fast", "2.2.0", "O(1)", "A string's length.", key_flags="RO"),
