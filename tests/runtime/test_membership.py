@@ -181,4 +181,4 @@ async def test_founders_that_wait_for_each_other_ask_around_and_nobody_calls_tha
         await cluster.start(2)
         await asyncio.wait_for(asyncio.gather(*taking), WAIT_S)
         assert {node.identity.cluster_id for node in cluster.nodes.values()} == {cluster[1].identity.cluster_id}
-        assert [cluster[node].identity.life for node in (1, 3)] == [0, 0]
+        assert [cluster[node].identity.disk_number for node in (1, 3)] == [0, 0]

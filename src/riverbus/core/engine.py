@@ -107,7 +107,7 @@ class Engine:
         self.history = self.local = LocalState(settings.shards, self.shard_of, self.time_ms)
         self.query, self.view = self.local.query, self.local.view
         self.registry = Registry(self, HANDLERS, self.local, settings.storage.reads)
-        self.registry.reports.add("groups", Groups(self, self.local).tell)
+        self.registry.reports.add("groups", Groups(self, self.local).report)
         self.pusher = PusherService(self.registry, settings.origin)
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal

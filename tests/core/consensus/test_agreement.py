@@ -23,7 +23,7 @@ def test_facts_are_those_of_the_members_that_have_stated_them_since_they_have_a_
     assert asked.facts == {1: NodeFacts()}
     said: list[bytes] = []
     other._ask = lambda _, question, __: said.append(question)
-    other.tell(1)
+    other.send_to(1)
     asked.on_question(2, said[0])
     assert asked.facts == {1: NodeFacts(), 2: OTHER}
     asked.on_peer_up(2)
@@ -58,7 +58,7 @@ def test_nodes_without_rules_do_not_outvote_a_restored_one():
 
         first = start(1, stated[0], lambda *_: None)
         for peer, rules in enumerate(stated[1:], 2):
-            start(peer, rules, lambda _, question, __, peer=peer: first.on_question(peer, question)).tell(1)
+            start(peer, rules, lambda _, question, __, peer=peer: first.on_question(peer, question)).send_to(1)
         return first.rules
 
     omitted, more, less = Rules(), Rules(default=ChannelRule(count=20_000)), Rules(default=ChannelRule(count=5))

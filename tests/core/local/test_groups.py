@@ -53,7 +53,7 @@ def test_only_the_leader_tells_and_new_groups_are_found_soon(node: FakeNode) -> 
 def test_a_group_that_is_removed_during_the_report_is_left_out(node: FakeNode, client, line) -> None:
     client.do(*[XGroupCreate(b"jobs", name, ID_MIN, mkstream=True) for name in (b"g", b"h")])
     topic = Groups(node.engine, node.local)
-    assert len(whole(topic.tell({}))) == 2
-    next(report := topic.tell({}))
+    assert len(whole(topic.report({}))) == 2
+    next(report := topic.report({}))
     assert ask(client, line) == 1
     assert [each.group for each in whole(report)] == ["g"]

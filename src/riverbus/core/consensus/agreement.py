@@ -1,12 +1,12 @@
-"""The nodes tell each other their configurations. If these differ, this file decides which channel rules hold.
+"""The nodes exchange their configurations. If these differ, this file decides which channel rules hold.
 
-Each node tells the others what its configuration says, and they answer with theirs. The rules that more than half of
+Each node sends the others a statement of its configuration, and gets theirs. The rules that more than half of
 the voters ask for are in force. While there are none, the earlier ones stay. So one file that differs changes nothing,
 and a change that is rolled out node by node takes effect once, for all nodes, when it has reached the majority.
 A restored cluster grows from one node, so it goes back to the default rules only when no voter has others.
 
 A statement travels as a question between nodes (`Ask`). A node of an older version can't read it and answers with
-nothing: it isn't counted. The leaders propose the rules (upkeep.py).
+nothing: it isn't counted. The leaders propose the rules (cluster/maintenance.py).
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ class Agreement:
         self._capacity = capacity or self._capacity
         self._state(settings)
         for peer in settings.members.peers:
-            self.tell(peer)
+            self.send_to(peer)
 
     def on_members(self) -> None:
         """The members have changed. A node that has left has no say."""
@@ -130,7 +130,7 @@ class Agreement:
     def on_peer_up(self, peer: int) -> None:
         """The peer may have been started again, with another release."""
         self._present.discard(peer)
-        self.tell(peer)
+        self.send_to(peer)
 
     def on_peer_down(self, peer: int) -> None:
         self._present.discard(peer)
@@ -149,14 +149,14 @@ class Agreement:
         statement = self._mine if peer == self._settings.node else self._heard.get(peer)
         return 0 if statement is None else statement.started_ms
 
-    def tell(self, peer: int) -> None:
+    def send_to(self, peer: int) -> None:
         self._ask((peer,), _encode(self._mine), partial(self._on_answers, peer))
 
     def send_to_silent(self) -> None:
-        """Tell the peers that have not answered yet: a statement that was sent while a node started is lost."""
+        """Repeats the statement to peers that have not answered: one that arrives while a node starts is lost."""
         for peer in self._settings.members.peers:
             if peer not in self._present:
-                self.tell(peer)
+                self.send_to(peer)
 
     def on_question(self, peer: int, question: bytes) -> bytes | None:
         """The answer, if this is a peer's statement."""

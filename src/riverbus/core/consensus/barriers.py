@@ -20,13 +20,13 @@ _RETRY_S = 0.25
 
 def last_of(count: int, done: Done) -> Done:
     """Returns a callback for `count` barriers. It calls `done` once: when all have passed, or with the first error."""
-    waiting, is_told = count, False
+    waiting, is_done = count, False
 
     def one_done(error: BusError | None) -> None:
-        nonlocal waiting, is_told
+        nonlocal waiting, is_done
         waiting -= 1
-        if not is_told and (error is not None or waiting == 0):
-            is_told = True
+        if not is_done and (error is not None or waiting == 0):
+            is_done = True
             done(error)
 
     if not count:

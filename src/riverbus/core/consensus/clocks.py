@@ -35,7 +35,7 @@ _RESTORED_MS = RESTORE_GAP_AHEAD_MS + CLOCK_APART_MS  # a time that is further a
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
 
 
-class _Told(msgspec.Struct, array_like=True):
+class _ClockReading(msgspec.Struct, array_like=True):
     """A node's answer. `times_ms` is by shard, 0 where the node doesn't know the time."""
 
     asked_at: float  # from the question: the asker's monotonic clock
@@ -45,7 +45,7 @@ class _Told(msgspec.Struct, array_like=True):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_asked = msgspec.msgpack.Decoder(float).decode
-_decode_told = msgspec.msgpack.Decoder(_Told).decode
+_decode_reading = msgspec.msgpack.Decoder(_ClockReading).decode
 
 
 class SteadyTime:
@@ -192,7 +192,7 @@ class Clocks:
         except msgspec.DecodeError:
             return b""
         known = [0 if time is None else self.time_ms(shard) for shard, time in enumerate(self._times)]
-        return _encode(_Told(asked_at, self._timers.wall_ms, known))
+        return _encode(_ClockReading(asked_at, self._timers.wall_ms, known))
 
     def on_answer(self, peer: int, answer: bytes) -> None:
         """The peer read its clock between the question and now: that gives two bounds for the offset."""
@@ -200,17 +200,17 @@ class Clocks:
         if peer not in self._members.peers:
             return  # it was removed since the question
         try:
-            told = _decode_told(answer)
+            reading = _decode_reading(answer)
         except msgspec.DecodeError:
             self._offsets.setdefault(peer, None)
             return
-        trip_ms = (now - told.asked_at) * 1000
+        trip_ms = (now - reading.asked_at) * 1000
         if not 0 <= trip_ms <= _TRIP_MS_MAX:
             return
-        low = told.wall_ms - now * 1000
+        low = reading.wall_ms - now * 1000
         known = self._offsets.get(peer)
         self._offsets[peer] = low + trip_ms / 2 if known is None else min(max(known, low), low + trip_ms)
-        for shard, time, ms in zip(self._shards, self._times, told.times_ms, strict=False):
+        for shard, time, ms in zip(self._shards, self._times, reading.times_ms, strict=False):
             if ms and time is None:
                 self._times[shard.number] = SteadyTime(now, ms + trip_ms / 2)
             elif ms and time is not None and shard.replica.leader == peer:

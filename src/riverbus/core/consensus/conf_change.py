@@ -1,7 +1,7 @@
 """Decides how the members of a shard's Raft group follow what is wanted, one step at a time.
 
 The shard's leader asks `next_step` once a second, and carries out what it says. The answer follows from the present
-group alone. So a new leader goes on where the last one stopped, and a wish may turn back halfway.
+group alone. So a new leader goes on where the last one stopped, and a change may be reversed halfway.
 
 - A newcomer is a learner first. It gets a vote when it is ripe: then it has kept up with the leader for some seconds.
 - Votes are given and taken in one change. Voters that are to go stay until others are ripe, so that three stay three.
@@ -19,7 +19,7 @@ import msgspec
 from riverbus._native import Raft
 
 _CAUGHT_UP_ENTRIES = 100
-_LOOKS = 3  # a peer is ripe when so many looks in a row have found it caught up
+_POLLS = 3  # a peer is ripe once this many consecutive polls have found it caught up
 
 Want = Literal["voter", "learner"]
 
@@ -79,7 +79,7 @@ class Ripeness:
             for peer, progress in group.progress.items()
             if peer in fit and _keeps_up(progress, group.last)
         }
-        return frozenset(peer for peer, looks in self._polls.items() if looks >= _LOOKS)
+        return frozenset(peer for peer, polls in self._polls.items() if polls >= _POLLS)
 
 
 def _keeps_up(progress: Progress, last: int) -> bool:

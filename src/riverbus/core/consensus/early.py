@@ -22,7 +22,7 @@ from riverbus.limits import EARLY_COMMITS_MAX, MEMORY_FLUSH_S
 
 
 class EarlyApplier:
-    """Of one replica."""
+    """Applies one replica's fit entries early."""
 
     def __init__(self, replica: Replica, log: Log) -> None:
         self.replica = replica
@@ -85,7 +85,7 @@ class FlushDelay:
         self._timer: Timer | None = None  # ends the present delay
 
     def holds(self, waiting: Iterable[tuple[int, bool]]) -> bool:
-        """At the end of a turn: is the flush left out? `waiting` is what `Groups.in_batch` tells of the next batch."""
+        """At the end of a turn: is the flush left out? `waiting` comes from `Groups.in_batch`."""
         may_wait = [self._appliers[shard].may_flush_wait and not owes_heartbeat for shard, owes_heartbeat in waiting]
         if may_wait and all(may_wait):
             if self._timer is None:

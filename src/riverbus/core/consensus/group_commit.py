@@ -39,7 +39,7 @@ from riverbus.limits import (
 )
 from riverbus.messages.peer import CheckedForward
 
-_IDLE_TICKS = 10  # of them, a shard without work is looked at in one
+_IDLE_TICKS = 10  # an idle shard is checked once in this many ticks
 
 
 class GroupCommit:
@@ -57,7 +57,7 @@ class GroupCommit:
         self._is_quiet = False  # nothing has arrived while the last commit was in flight
         self._is_in_memory = False  # see `on_begun`: such commits need no flush each, so they may be shorter
         self._is_long = False  # the last linger was for up to LONG_LINGER_S
-        self._backoff_until = 0.0  # such a linger was in vain: there is no other one before this time
+        self._backoff_until = 0.0  # after a long linger that gained nothing, none begins before this time
         self._linger_until: float | None = None  # when the writes that wait now go, however many they are
         self._overdue_at = 0.0  # when the wait for the commit in flight ends
         self._timer: Timer | None = None  # ends the present wait
@@ -122,7 +122,7 @@ class GroupCommit:
         return False
 
     def _are_clients_returning(self, now: float) -> bool:
-        """Some clients of a recent large commit are missing. A client whose pipelines vary in size looks the same."""
+        """Some clients of a recent large commit are missing. Or one client varies the size of its pipelines."""
         is_recent = self._backoff_until <= now < self._overdue_at + COMMIT_WAIT_S
         return is_recent and self._arrivals < self._expected and self._expected >= LONG_LINGER_WRITES_MIN
 
@@ -155,9 +155,9 @@ class ShardTurns:
         self.contact = Contact(links)
         self.deadline = Deadline(CUT_OFF_S)
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
-        self._busy = set(range(len(shards)))  # shards that the next tick has to look at
+        self._busy = set(range(len(shards)))  # shards that the next tick has to check
         self._ticks = 0
-        self._proposed_bytes = 0  # the disk's watch hears of them after all shards, so that none starves
+        self._proposed_bytes = 0  # reported to `DiskWatch` after all shards have proposed, so that none starves
         self._holds_forwards = False  # writes for other leaders wait for the next turn
         self._shards = shards
         self._replicas = replicas

@@ -1,7 +1,7 @@
 """The present members of the cluster, as far as this node knows them, and the voters of a shard.
 
-The two differ while a shard's Raft group is on its way to what the roster says (core/model/membership.py). All parts of
-a node ask the one `Members`; none keeps a copy, which would grow old.
+The two differ while a shard's Raft group is on its way to the membership (core/model/membership.py). All parts of a
+node share one `Members`, because a copy would become stale.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Members:
         return cls(node, founded({voter: f"{voter:032x}" for voter in voters}, {}, LEVEL))
 
     def follow(self, membership: Membership) -> bool:
-        """Takes a roster if it is newer, and says so. A starting node may know more than its log; a peer, even more."""
+        """Adopts a membership if it is newer, and returns whether it was. A log may lag behind what a node knows."""
         is_news = membership.version > self.membership.version
         if is_news:
             self._take(membership)
@@ -57,12 +57,9 @@ class Electorate(NamedTuple):
         """All that the shard's leader sends its log to, itself included."""
         return {peer for half in self.halves for peer in half}.union(self.learners)
 
-    def held(self, places: Mapping[int, int]) -> int:
-        """Up to where a majority has the log.
-
-        `places` says it for each node; a node that is missing there has nothing.
-        """
-        return min(sorted((places.get(peer, 0) for peer in half), reverse=True)[len(half) // 2] for half in self.halves)
+    def held(self, ends: Mapping[int, int]) -> int:
+        """The highest index that a majority has. `ends` gives each node's last index, which is 0 by default."""
+        return min(sorted((ends.get(peer, 0) for peer in half), reverse=True)[len(half) // 2] for half in self.halves)
 
     def is_majority(self, peers: Iterable[int]) -> bool:
         some = set(peers)

@@ -1,7 +1,7 @@
 """Counts which entries of a shard a majority has in memory. Publishes of durability `memory` are answered by that.
 
-Before its flush, each follower tells the leader up to where its log in memory agrees with the leader's (`Received`).
-The leader counts itself and them, and tells the followers (`Held`): they answer their clients, and apply early
+Before its flush, each follower reports how far its log in memory agrees with the leader's (`Received`).
+The leader counts itself and them, and notifies the followers (`Held`): they answer their clients, and apply early
 (early.py). A follower that is a majority together with the leader counts for itself, once a `Held` has shown that the
 leader may be counted. Without a rule of durability `memory`, a shard sends and counts nothing.
 
@@ -21,7 +21,9 @@ from riverbus.core.ports.interfaces import Links
 from riverbus.messages.peer import Held, Received
 
 MARK_KEY = b"memory"  # the key of the mark in the log's meta data of the shard
-_UNTOLD_MAX = 64  # entries without a `Held` for a follower that counts for itself: a snapshot may have voided the last
+_UNREPORTED_MAX = (
+    64  # entries without a `Held` for a follower that counts for itself: a snapshot may have voided the last
+)
 
 
 class MemoryAcks:
@@ -51,7 +53,7 @@ class MemoryAcks:
         self.held = 0  # a majority has the entries up to here, as the leader of `_term` has counted
         self._partners_of: tuple[Electorate | None, dict[int, bool]] = None, {}
         self._on_since = 0  # the entry after which `is_on` became true
-        self._told: dict[int, int] = {}  # by peer: the index of its last `Held`
+        self._notified: dict[int, int] = {}  # by peer: the index of its last `Held`
 
     @property
     def was_counted(self) -> bool:
@@ -62,7 +64,7 @@ class MemoryAcks:
         """Other rules may be in force."""
         if not self.is_on:
             self._on_since = self._replica.applied_index
-            self._told.clear()
+            self._notified.clear()
         self.is_on = self._replica.machine.has_memory_rules
         if self.is_on and not self._is_marked:
             self._is_marked = True
@@ -83,7 +85,7 @@ class MemoryAcks:
     def on_link(self, peer: int) -> None:
         """A link is up or down: the node at its other end may have restarted."""
         self._received.pop(peer, None)
-        self._told.pop(peer, None)
+        self._notified.pop(peer, None)
         self._said = (0, 0)
 
     def on_turn(self) -> int | None:
@@ -126,11 +128,11 @@ class MemoryAcks:
             self._certain_from = max(self._certain_from, self._replica.awaits_batch)
             self._said = (0, 0)
             self._received.clear()
-            self._told.clear()
+            self._notified.clear()
             self.held = 0
 
     def _count(self, last: int) -> None:
-        """Find up to where a majority has the leader's log, which ends at `last`, and tell those who wait for it."""
+        """Find up to where a majority has the leader's log, which ends at `last`, and notify those who wait for it."""
         replica = self._replica
         held = replica.electorate.held({**self._received, replica.node: last})
         if held <= self.held:
@@ -138,9 +140,13 @@ class MemoryAcks:
         self.held = held
         self._route.on_held(replica.term, held)
         for peer, counts in self._partners().items():
-            told = self._told.get(peer)
-            if not counts or told is None or told < max(replica.proposed_for.get(peer, 0), held - _UNTOLD_MAX):
-                self._told[peer] = held
+            notified = self._notified.get(peer)
+            if (
+                not counts
+                or notified is None
+                or notified < max(replica.proposed_for.get(peer, 0), held - _UNREPORTED_MAX)
+            ):
+                self._notified[peer] = held
                 self._links.send(peer, Held(replica.shard, replica.term, held))
 
     def on_held(self, peer: int, term: int, index: int) -> None:

@@ -39,7 +39,7 @@ class Contact:
 def missing_majority(replicas: Iterable[Replica], members: Members, links: Reachable) -> list[int]:
     """The voters out of reach, if a shard has no majority without them; else an empty list.
 
-    A future voter that has not got the data yet is not missed. A node that has no data itself goes by the roster.
+    A future voter that has not got the data yet is not missed. A node that has no data itself goes by the membership.
     """
     missing: set[int] = set()
     for replica in replicas:

@@ -1,6 +1,6 @@
 """Keeps a node from voting after a restart, until it has again the entries that it was counted with (memory_acks.py).
 
-The node asks on every tick where the leader's log ends (`Recall`). Once its own log reaches that place, in the leader's
+The node asks on every tick where the leader's log ends (`Recall`). Once its own log reaches that index, in the leader's
 term, it takes part in elections again. Until then requests for its vote are dropped, as if the network had lost them.
 Source: Viewstamped Replication Revisited (Liskov and Cowling, 2012), section 4.3.
 
@@ -56,7 +56,7 @@ class Recovery:
             self._links.send(peer, Recalled(replica.shard, replica.term, last))
         elif self.is_under_way:
             if peer not in self._others:
-                # Tell it now that this node recovers, too: it may be over before the next tick.
+                # The peer must learn now that this node recovers too: that may end before the next tick.
                 self._links.send(peer, Recall(replica.shard))
             self._others[peer] = self._ticks
             fresh = [each for each, since in self._others.items() if self._ticks - since <= _FRESH_TICKS]

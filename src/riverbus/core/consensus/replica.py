@@ -154,7 +154,7 @@ class Replica:
         self._links = links
         self._host = host
         self._take_restored = take_restored
-        self.electorate = self._look_who_votes()
+        self.electorate = self._read_electorate()
         self._former: set[int] = set()  # its peers before the last change of members
         self._changed_in = 0  # the log's batch that has this change
         self._committed: deque[tuple[int, int, int, bytes]] = deque()  # entries that are not applied yet
@@ -251,8 +251,8 @@ class Replica:
         """The link to a peer is lost. If that leads, the others elect a new leader now, and wait for no time-out.
 
         One after the other becomes a candidate, for two at once would split the votes, and again until there is a
-        leader: another node may notice the loss a little later. If the leader lives, whoever still has a link to it
-        ignores them.
+        leader: another node may notice the loss a little later. If the leader is alive, nodes that still have a
+        link to it ignore the candidates.
         """
         if peer == self.leader:
             others = sorted(self.electorate.peers.difference({peer}, self.electorate.learners))
@@ -331,7 +331,7 @@ class Replica:
             self.has_committed_in_term = False
             self.proposed_for.clear()
         self.role, self.term, self.leader = role, term, leader
-        self._look_at_term()
+        self._check_term()
         self.is_leader = role == LEADER
         self.is_transferring = False
         if self.submitted and (is_new or not self.is_leader):  # a batch is for one term: see route.py
@@ -358,11 +358,11 @@ class Replica:
             self.logged_bytes += len(data) + _ENTRY_FRAMING_BYTES
             if term == self.term:
                 self.has_committed_in_term = True
-            # Look at the kind and not at the data: the conf change that leaves a joint configuration has none.
+            # Check the kind and not the data: the conf change that leaves a joint configuration has none.
             if kind == ENTRY_CONF_CHANGE:
                 self._former, self._changed_in = self.relied_on, host.flushed_batch + 1
                 self.raft.apply_conf(index, kind, data)
-                self.electorate = self._look_who_votes()
+                self.electorate = self._read_electorate()
                 data = b""
             if self.early and self.early[0].term != term:
                 self._rewind(index - 1)
@@ -435,18 +435,18 @@ class Replica:
         self._pause_or_go_on()
         self.raft.applied(index)
         self.applied_index = index
-        self.electorate = self._look_who_votes()
-        self._look_at_term()
+        self.electorate = self._read_electorate()
+        self._check_term()
         assert self.machine.applied_index == index, "a snapshot's state must be at the snapshot's index"
         self._host.on_snapshot_installed(self, old)
 
-    def _look_at_term(self) -> None:
+    def _check_term(self) -> None:
         """The state may come from a snapshot with the term's first entry, and no other entry may follow for long."""
         status = self.raft.status()
         if status["has_committed_in_term"] and status["commit"] == self.applied_index:
             self.has_committed_in_term = True
 
-    def _look_who_votes(self) -> Electorate:
+    def _read_electorate(self) -> Electorate:
         status = self.raft.status()
         voters, outgoing, learners = (
             tuple(sorted(cast("list[int]", status[name]))) for name in ("voters", "voters_outgoing", "learners")

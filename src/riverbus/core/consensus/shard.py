@@ -44,12 +44,12 @@ BOOTSTRAP_INDEX = 5  # the pretended snapshot that all first replicas start from
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The settings that tell an engine about its cluster and its limits."""
+    """What an engine has to know about its cluster and its limits."""
 
     members: Members
     shards: int
     rules: Rules
-    origin: int  # 64 random bits, drawn anew at each start: names this life of the node in the log
+    origin: int  # 64 random bits, drawn anew at each start: the boot id, which marks its batches in the log
     seed: int  # for the random election timeouts
     snapshot_log_bytes: int = limits.LOG_TRAILING_BYTES  # of each shard
     snapshot_log_s: float = limits.LOG_TRAILING_S

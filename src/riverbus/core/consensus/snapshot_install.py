@@ -8,7 +8,7 @@ the same batch of the log.
 The leader sends this replica nothing else until it hears the outcome, so each failure is reported to it.
 
 A damaged replica gets a *copy* in the same way, from any peer (storage/history/repair.py). Raft takes no part in that.
-The new state follows this node's own log until it has reached the old one, and then takes its place.
+The new state follows this node's own log until it has reached the old one, and then replaces it.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ class SnapshotInstall:
         if framed is None:
             self._slices = self._restore = None
             if self._copied_from is None:
-                self._tell_raft()
+                self._hand_to_raft()
         return bool(framed)
 
     def _catch_up(self, copy: StateMachine) -> bool:
@@ -178,7 +178,7 @@ class SnapshotInstall:
         self._on_new_trees()
         replica.take_copy(copy, changes)
 
-    def _tell_raft(self) -> None:
+    def _hand_to_raft(self) -> None:
         assert self._message is not None
         message, leader = self._message, self._leader
         self._message = None

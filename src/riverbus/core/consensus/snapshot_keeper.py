@@ -134,9 +134,9 @@ class SnapshotKeeper:
         return 0 if self._last is None else self._last.index
 
     def take(self, done: Callable[[str | None], None]) -> None:
-        """Have a snapshot with all that is applied now. `done` is told once it is on the disk, or why it can't be."""
+        """Asks for a snapshot of all that is applied. `done` gets None once it is on disk, or else the failure."""
         self._awaited.append((self._replica.applied_index, done))
-        self._tell_awaited()
+        self._notify_awaited()
 
     def cut_behind(self, index: int) -> bool:
         """Goes on to cut the log up to an entry, and to delete all snapshots before it. True once that is on disk."""
@@ -153,7 +153,7 @@ class SnapshotKeeper:
         self._replica.raft.compact(self.last_index)
         return True
 
-    def _tell_awaited(self) -> None:
+    def _notify_awaited(self) -> None:
         awaited, self._awaited = self._awaited, []
         for index, done in awaited:
             if index <= self.last_index:
@@ -288,7 +288,7 @@ class SnapshotKeeper:
         return self._copy
 
     def on_installed(self, index: int) -> None:
-        """A newer state has come from a peer. Its snapshot takes the place of the one that was being taken."""
+        """A newer state has come from a peer. Its snapshot replaces the one that was being taken."""
         self.abort()
         self._marks.clear()
         raft = self._replica.raft
@@ -318,7 +318,7 @@ class SnapshotKeeper:
         known = {*self._snapshots.indexes(self._replica.shard), *self.archives}
         self._obsolete = sorted(index for index in known if index < taken.index)
         self._obsolete_after = None
-        self._tell_awaited()
+        self._notify_awaited()
 
     def _delete_obsolete(self, flushed: int, completed: int) -> None:
         if self._obsolete_after is None:

@@ -61,7 +61,7 @@ class BlockingCommand(BlockedRead):
 
 
 class BlockingWrite(BlockingCommand):
-    """Takes what it waits for, so each attempt is a write. It keeps its place if another node's client was faster.
+    """Takes what it waits for, so each attempt is a write. It stays first in line if another node's client was faster.
 
     An attempt that is under way may have taken something. So a timeout or CLIENT UNBLOCK waits for its result.
     """

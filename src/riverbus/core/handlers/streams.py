@@ -5,7 +5,7 @@ the one field `message`. A reply is bounded: what would be larger is an error th
 
 XREAD BLOCK takes its `$` behind the barrier, and is then a subscriber for one delivery: it gets the entries above its
 offsets from the streams' tails, with no further barrier. Readers with equal offsets share the bytes. In a transaction
-it doesn't wait. Trimmed history is skipped, as in Redis; a client that wants to be told uses BUS.SUBSCRIBE.
+it doesn't wait. Trimmed history is skipped, as in Redis; a client that must notice gaps uses BUS.SUBSCRIBE.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ _new = tuple.__new__  # makes a named tuple in half the time
 
 def _entries(session: Session, view: View, first: MessageId, last: MessageId, limit: int, reverse: bool) -> LazyArray:
     return LazyArray(
-        page if isinstance(page, int) else [_new(EntryRun, (id_, kind, [body])) for id_, kind, body in page]
-        for page in view.pages(session.registry.reads.volume, first, last, limit, reverse)
+        chunk if isinstance(chunk, int) else [_new(EntryRun, (id_, kind, [body])) for id_, kind, body in chunk]
+        for chunk in view.pages(session.registry.reads.volume, first, last, limit, reverse)
     )
 
 

@@ -17,7 +17,7 @@ from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Page
 
-_PARTITION_COST = 4  # an empty one costs as much as a look at so many channels
+_PARTITION_COST = 4  # an empty one costs as much as examining this many channels
 
 
 def _subscriber_lag(

@@ -1,7 +1,7 @@
 """Reports on consumer groups: how many entries wait for them, and for how long.
 
 Only the leader of a stream's shard reports on it, so each group is reported once. To find the streams that have groups,
-all keys in memory are looked at, but no more than EXAMINED_PER_S a second, however often somebody asks.
+all keys in memory are examined, but at most EXAMINED_PER_S a second, however often somebody asks.
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ class Groups:
         self._local = local
         self._backend = backend
         self._streams: list[tuple[int, bytes]] = []  # the shard and name of each stream that has groups
-        self._look_at = float("-inf")
+        self._poll_at = float("-inf")
 
-    def tell(self, given: Given) -> Task[list[GroupReport]]:
-        """The topic `groups`: a list of `GroupReport`, the most entries first. `limit`: at most so many."""
+    def report(self, given: Given) -> Task[list[GroupReport]]:
+        """The report `groups`: a list of `GroupReport`, the most entries first. `limit`: at most so many."""
         limit = limit_of(given)
-        if self._backend.time() >= self._look_at:
+        if self._backend.time() >= self._poll_at:
             yield from self._poll()
         found: list[GroupReport] = []
         volume = self._local.machines[0].catalog.archive.volume
@@ -70,15 +70,15 @@ class Groups:
 
     def _poll(self) -> Task[None]:
         streams: list[tuple[int, bytes]] = []
-        looked_at = 0
+        examined = 0
         for shard in self._local.view.shards:
             for number in range(PARTITIONS):
                 keys = self._local.machines[shard].keyspace.partitions[number].values()
                 streams += [(shard, key.name) for key in keys if isinstance(key, StreamKey) and key.groups]
-                looked_at += len(keys)
+                examined += len(keys)
                 yield 1 + len(keys)
         self._streams = streams
-        self._look_at = self._backend.time() + looked_at / EXAMINED_PER_S
+        self._poll_at = self._backend.time() + examined / EXAMINED_PER_S
 
     def _heads(self, shard: int, name: bytes) -> list[dict[bytes, Any]]:
         heads = self._local.query(shard, XInfoGroups(name))

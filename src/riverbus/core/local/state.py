@@ -76,7 +76,7 @@ class LocalState:
 
 
 def machine_of(registry: Registry, name: bytes) -> StateMachine:
-    """The way past the port, for weighing, rehearsals and scans. A worker without replicas can't run its callers."""
+    """Direct access to the state, for estimates, rehearsals and scans. It needs a process that has replicas."""
     assert isinstance(registry.replicas, LocalState)
     return registry.replicas.machines[registry.replicas.shard_of(name)]
 
@@ -97,7 +97,7 @@ def read_time_ms(registry: Registry, shard: int) -> int:
 
 
 def report_replacement(registry: Registry, shard: int, old: StateMachine, new: StateMachine) -> None:
-    """Tells the sessions which messages a snapshot has brought. It blocks: no later entry may be delivered first."""
+    """Notifies sessions of the messages that a snapshot brought. It blocks: no later entry may be delivered first."""
     known = max(ID_MIN, MessageId(old.time_ms, 0).previous())  # every message published since then has a higher id
     # If a channel's messages came and grew too old meanwhile, only its last id is left: that is a gap.
     names = [name for name, _ in new.forgotten_after(known)]

@@ -1,4 +1,4 @@
-"""Fetches what a write looks at before it is proposed: for its rights, its bounds, its estimate or its rehearsal.
+"""Fetches what a write reads before it is proposed: for its rights, its bounds, its estimate or its rehearsal.
 
 None of these can be repeated after a miss, as a read is. So the command waits beforehand, until a probe misses nothing.
 If a fetch fails or the tries are used up, the command goes on, and reads on the event loop.
@@ -32,7 +32,7 @@ _NEED_THEIR_KEY = (
 )
 _PUBLISHES = frozenset((Publish, commands.PublishOnce, commands.PublishRun, commands.PublishRuns))
 _CLAIMS = (commands.XAutoClaim, commands.XClaim)
-_LOOKING = frozenset((*_NEED_THEIR_KEY, *_CLAIMS, commands.XReadGroup, commands.Erase, commands.Exec))
+_READ_STATE = frozenset((*_NEED_THEIR_KEY, *_CLAIMS, commands.XReadGroup, commands.Erase, commands.Exec))
 
 
 class Warmer:
@@ -52,9 +52,9 @@ class Warmer:
             end = at if self._reads.is_stuck else at + limits.BATCH_COMMANDS_MAX  # each is refused on its own
             batch = takewhile(lambda it: type(it) in _PUBLISHES, islice(behind, at, end))
             return self._task(_names([command, *batch]), session.want_turn)
-        if type(command) not in _LOOKING or is_plain(command) or not session.is_authenticated:
+        if type(command) not in _READ_STATE or is_plain(command) or not session.is_authenticated:
             return None
-        uses = _looked_at(session, command)
+        uses = _uses_to_warm(session, command)
         return self._task(uses, session.want_turn) if uses and self._misses(uses) else None
 
     def then(self, uses: list[Use], done: Callable[[], object], refused: Callable[[BusError], object]) -> None:
@@ -106,7 +106,7 @@ def _names(some: Sequence[Command]) -> list[Use]:
     return [(name, None) for name, _ in uses_of(some)]
 
 
-def _looked_at(session: Session, command: Any) -> list[Use]:
+def _uses_to_warm(session: Session, command: Any) -> list[Use]:
     if type(command) is commands.Erase:
         return [(stored_name(command.channels[0], database), None) for database in range(limits.DATABASES)]
     if (queued := session.transaction) is not None:

@@ -14,7 +14,7 @@ Lane = Literal["apply", "read", "flush", "layers", "segments", "collect", "scrub
 
 
 class Storage:
-    """That of a node without a disk. The runtime and the simulator have subclasses."""
+    """The storage of a node without a disk. The runtime and the simulator have subclasses."""
 
     def __init__(self, volume: Volume | None = None, stored_bytes: int = 0) -> None:
         self.volume = volume or Volume.in_memory(0)

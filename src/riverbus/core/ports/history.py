@@ -1,4 +1,4 @@
-"""How delivery and the edge read the retained messages of channels, wherever those are stored."""
+"""How delivery and the Pusher protocol read the retained messages of channels, wherever those are stored."""
 
 from __future__ import annotations
 

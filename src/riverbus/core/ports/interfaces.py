@@ -41,7 +41,7 @@ class ReplyEncoder(Protocol):
         ...
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
-        """The bytes that tell a subscriber that some messages in (after, until] are gone for ever."""
+        """The notice to a subscriber that some messages in (after, until] are gone for ever."""
         ...
 
 
@@ -181,7 +181,7 @@ class Topology(NamedTuple):
     @property
     def is_led(self) -> bool:
         """Each shard has a leader in reach."""
-        return {self.node, *(place.node for place in self.nodes)}.issuperset(self.leaders)
+        return {self.node, *(each.node for each in self.nodes)}.issuperset(self.leaders)
 
 
 class Cancellable(Protocol):

@@ -137,4 +137,4 @@ class ChangedChannels(Query[Changes]):
     start: Position
     after: MessageId
     pattern: bytes
-    count: int  # about how many channels to look at
+    count: int  # about how many channels to examine

@@ -135,7 +135,7 @@ def messages_in(commands: Iterable[Command]) -> int:
 def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | ErrorReply:
     """What a write waits for under the rule of its channel, or why that rule refuses it.
 
-    An id is told only after the commit, and a stream is always logged.
+    An id is returned only after the commit, and a stream is always logged.
     """
     if not (payloads := payloads_of(command)):
         return QUORUM

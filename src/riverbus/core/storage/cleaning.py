@@ -1,8 +1,8 @@
 """Takes erased messages (BUS.ERASE) off this node's disk.
 
 A message that is out of the state is still in the log and in older snapshots. So a shard in which something was erased
-gets a snapshot, and its log is cut right up to that. Then the log's files are written anew, for all shards share them.
-The log's meta data has which erasures this node has done with, so a restart forgets none.
+gets a snapshot, and its log is cut right up to that. Then the log's files are written anew, because all shards share
+them. The log's metadata records the finished erasures, so a restart forgets none.
 """
 
 from __future__ import annotations

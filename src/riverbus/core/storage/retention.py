@@ -46,7 +46,7 @@ class Retention:
         self.cut = dict.fromkeys(REASONS, 0)
         self.refused = dict.fromkeys(LACKS, 0)
         self._count_at = 0.0
-        # By shard: its state, and the state's counts, when they were looked at last.
+        # By shard: its state, and the state's counts, at the last poll.
         self._seen: dict[int, tuple[StateMachine, tuple[int, ...]]] = {}
         # By lack and shard: when it cut history last, and how many milliseconds the history then reached back.
         self._short: dict[str, dict[int, tuple[float, int]]] = {lack: {} for lack in LACKS}
@@ -116,7 +116,7 @@ class Retention:
         seen = self._seen.get(shard.number)
         self._seen[shard.number] = machine, counts
         if seen is None or seen[0] is not machine or not replica.has_committed_in_term:
-            return  # entries that a start replays were counted in an earlier life
+            return  # entries that a start replays were counted before the restart
         *dropped, by_memory, by_disk = (now - before for now, before in zip(counts, seen[1], strict=True))
         newly = dict(zip(REASONS, dropped, strict=True))
         for reason, count in newly.items():

@@ -20,9 +20,7 @@ class SyncFailed(Exception):
     """fsync failed. The page cache may differ from the disk from now on, so the node must stop."""
 
     def __str__(self) -> str:
-        return (
-            f"{self.args[0]}. What is on the disk is not known any more: have it looked at, then start the node again"
-        )
+        return f"{self.args[0]}. What is on the disk is not known any more: have it checked, then start the node again"
 
 
 @contextmanager

@@ -6,7 +6,7 @@ is a hash of them. The others copy its record if their own incarnation is in it.
 after a crash. Raft runs only after that, and the record is durable before any other node learns it.
 
 A node may also join later (`join`). What a node knows of the members (core/model/membership.py) is written down, too.
-While there is no roster, the file is of the first format, so that an older release can start again. Only one process at
+Until the log has a membership, the file keeps format 1, so that an older release can start again. Only one process at
 a time can use a directory (flock).
 """
 
@@ -40,7 +40,7 @@ NOT_OURS = frozenset(("lost+found",))  # the root of a file system has this fold
 
 
 class IdentityError(Exception):
-    """This node can't use the data directory with this configuration. The text tells the operator why."""
+    """This node can't use the data directory with this configuration. The text explains why to the operator."""
 
 
 class DamagedIdentity(IdentityError):
@@ -64,13 +64,16 @@ class _FirstFile(msgspec.Struct, forbid_unknown_fields=True):
     check: str
 
 
-class _File(msgspec.Struct, forbid_unknown_fields=True, rename={"membership": "roster", "is_caught_up": "is_seated"}):
+_STORED_NAMES = {"disk_number": "life", "membership": "roster", "is_caught_up": "is_seated"}
+
+
+class _File(msgspec.Struct, forbid_unknown_fields=True, rename=_STORED_NAMES):
     """`founders` is empty until the node knows its cluster."""
 
     format: int
     cluster_id: str
     node_id: int
-    life: int
+    disk_number: int
     incarnation: str
     shards: int
     founders: dict[int, str]
@@ -103,7 +106,7 @@ class Identity:
         self.incarnation = incarnation
         self.cluster_id = ""
         self.incarnations: dict[int, str] = {}
-        self.life = 0
+        self.disk_number = 0
         self.membership: Membership | None = None
         self.is_caught_up = True
         self.is_behind = False  # see `adopt`
@@ -115,7 +118,7 @@ class Identity:
     @property
     def peer(self) -> int:
         """This node, as Raft and the other nodes know it."""
-        return peer_of(self.node_id, self.life)
+        return peer_of(self.node_id, self.disk_number)
 
     @property
     def is_bootstrapped(self) -> bool:
@@ -151,7 +154,11 @@ class Identity:
             raise IdentityError(f"the cluster knows another incarnation of node {self.node_id}")
         self.shards = shards
         self._change(
-            replace(self._record(membership.founders, membership), life=disk_number_of(member.peer), is_caught_up=False)
+            replace(
+                self._record(membership.founders, membership),
+                disk_number=disk_number_of(member.peer),
+                is_caught_up=False,
+            )
         )
 
     def adopt(self, membership: Membership) -> None:
@@ -217,7 +224,7 @@ class Identity:
             format=_FORMAT,
             cluster_id=cluster_id_of(founders) if founders else "",
             node_id=self.node_id,
-            life=self.life,
+            disk_number=self.disk_number,
             incarnation=self.incarnation,
             shards=self.shards,
             founders=dict(sorted(founders.items())),
@@ -233,7 +240,7 @@ class Identity:
 
     def _take(self, record: _File) -> None:
         self.cluster_id, self.incarnations = record.cluster_id, record.founders
-        self.life, self.is_caught_up = record.life, record.is_caught_up
+        self.disk_number, self.is_caught_up = record.disk_number, record.is_caught_up
         if record.founders:
             self.membership = _membership_of(record)
 
@@ -309,7 +316,7 @@ def read_identity(path: Path) -> Known:
         raise DamagedIdentity(f"{FILE_NAME} is missing")
     if record is None or not record.founders:
         raise IdentityError(f"{path} is no data directory of a node that belongs to a cluster")
-    return Known(record.cluster_id, peer_of(record.node_id, record.life), record.shards, _membership_of(record))
+    return Known(record.cluster_id, peer_of(record.node_id, record.disk_number), record.shards, _membership_of(record))
 
 
 def _lock(path: Path) -> int:
@@ -365,7 +372,7 @@ def _membership_of(record: _File) -> Membership:
 
 
 def _lasting(membership: Membership) -> tuple[object, ...]:
-    """The parts of a roster that a stopped node has to know."""
+    """The parts of a membership that a stopped node has to know."""
     return membership.listed, membership.founders, membership.level
 
 
@@ -375,7 +382,7 @@ def _of_today(first: _FirstFile) -> _File:
         format=_FORMAT,
         cluster_id=first.cluster_id,
         node_id=first.node_id,
-        life=0,
+        disk_number=0,
         incarnation=first.incarnation,
         shards=first.shards,
         founders=dict(sorted(founders.items())),

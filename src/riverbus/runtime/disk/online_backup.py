@@ -57,7 +57,7 @@ class OnlineBackup:
         give_up_at = self._loop.time() + BACKUP_WAIT_S
         while True:
             fresh: asyncio.Future[BusError | None] = self._loop.create_future()
-            self._take(self._engine.await_read_index, range(len(self._engine.shards)), partial(_tell, fresh))
+            self._take(self._engine.await_read_index, range(len(self._engine.shards)), partial(_resolve, fresh))
             if (error := await fresh) is None:  # it takes at least COMMAND_DEADLINE_S to fail
                 return self._content(on_whole)
             if self._loop.time() > give_up_at:
@@ -115,8 +115,8 @@ class OnlineBackup:
     async def _snapshot_of(self, shard: Shard, writer: BackupWriter) -> tuple[Generator[bytes, None, None], bytes]:
         """The parts of a state of this moment or later, and the first of them. Raises OSError."""
         taken: asyncio.Future[str | None] = self._loop.create_future()
-        self._take(shard.keeper.take, partial(_tell, taken))
-        self._take(self._engine.mark, shard.number)  # the next tick looks also at a shard that was idle
+        self._take(shard.keeper.take, partial(_resolve, taken))
+        self._take(self._engine.mark, shard.number)  # so the next tick checks the shard even if it was idle
         if (failure := await taken) is not None:
             raise OSError(failure)
         while True:
@@ -126,7 +126,7 @@ class OnlineBackup:
             except OSError:
                 if shard.section.index == section.index:
                     raise
-                # A newer one has just taken its place.
+                # A newer one has just replaced it.
 
     def _parts(self, section: Section, writer: BackupWriter) -> Generator[bytes, None, None]:
         """Runs on a thread. From its first part until it is closed, it holds the file and the trees."""
@@ -135,6 +135,6 @@ class OnlineBackup:
         yield from writer.shard(section, chain([next(slices)], slices), rows)
 
 
-def _tell(future: asyncio.Future[T], outcome: T) -> None:
+def _resolve(future: asyncio.Future[T], outcome: T) -> None:
     if not future.done():  # its reader may have gone
         future.set_result(outcome)

@@ -127,7 +127,7 @@ class SnapshotFile:
         self._is_over = True
         self._hand_over()
 
-        def tell(failure: str | None) -> None:
+        def on_committed(failure: str | None) -> None:
             if failure is None:
                 self._store.on_committed(self.shard, self.index)
             if not self._is_aborted:
@@ -135,7 +135,7 @@ class SnapshotFile:
             elif failure is None:
                 self._store.delete(self.shard, self.index)
 
-        self._store.writer.submit_then(lambda: self._commit(expected), tell)
+        self._store.writer.submit_then(lambda: self._commit(expected), on_committed)
 
     def _open(self) -> None:
         self._descriptor = os.open(self.part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)

@@ -1,7 +1,7 @@
 """The sources of a salvage: the data directory of a stopped node, or a backup. Sources stay as they are.
 
 To open a log changes it, so a copy is opened. A damaged source gives what can be read of it, and `faults` says what
-can't. What stood in a damaged identity.json is looked for elsewhere: the state of shard 0 has the members, too.
+can't. If identity.json is damaged, the members come from the state of shard 0.
 """
 
 from __future__ import annotations
@@ -66,9 +66,9 @@ class Scratch(NamedTuple):
 
 class Source(Protocol):
     path: Path
-    cluster: str  # empty if it can't be told any more
+    cluster: str  # empty if it is no longer known
     membership_version: int
-    voters: tuple[int, ...]  # the peers that vote, by this version of the roster
+    voters: tuple[int, ...]  # the peers that vote, by this version of the membership
     salvaged: tuple[int, ...]  # the peers whose directories have gone into it
     guards: tuple[str, ...] | None  # see legacy.py
     lasts: list[Last]  # by shard
@@ -292,7 +292,7 @@ class BackupSource:
 
 
 def _incarnation_in(identity: Path) -> str:
-    """The incarnation that a damaged file still has. The roster has 128 random bits to compare it with."""
+    """The incarnation that a damaged file still has. The membership has 128 random bits to compare it with."""
     found = re.search(rb'"incarnation": "([0-9a-f]{32})"', identity.read_bytes()) if identity.exists() else None
     return "" if found is None else found[1].decode()
 

@@ -31,7 +31,7 @@ def fitting_bytes(data: Path) -> int:
 def stop_at_io_error(loop: asyncio.AbstractEventLoop, error: Exception | None) -> None:
     """Stops the node, from any thread. Other failed writes, as on a full disk, are retried.
 
-    The engine syncs its own files, so a failed fsync can't be told from a failed write. A failed read has no errno.
+    The engine syncs its own files, so a failed fsync looks like a failed write. A failed read has no errno.
     """
     if isinstance(error, OSError) and error.errno == errno.EIO:
         context = {"message": "history failed", "exception": SyncFailed(f"cannot write history: {error}")}
@@ -49,7 +49,7 @@ class DiskStorage(Storage):
         self._jobs: set[Job] = set()
 
     def run(self, job: Job, lane: Lane, done: Callable[[], None]) -> None:
-        def tell(error: Exception | None) -> None:
+        def on_done(error: Exception | None) -> None:
             self._jobs.discard(job)
             stop_at_io_error(asyncio.get_running_loop(), error)
             self._take(done)
@@ -57,7 +57,7 @@ class DiskStorage(Storage):
         if lane not in self._threads:
             self._threads[lane] = FileThread(asyncio.get_running_loop(), f"history {lane}")
         self._jobs.add(job)
-        self._threads[lane].submit_then(job.run, tell)
+        self._threads[lane].submit_then(job.run, on_done)
 
     def close(self) -> None:
         for job in self._jobs:

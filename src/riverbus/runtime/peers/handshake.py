@@ -200,7 +200,7 @@ def hello_of(identity: Identity, role: Role, to: int, process: str, nonce: bytes
         known=tuple(identity.incarnations.items()),
         oldest=levels.low,
         newest=levels.high,
-        life=identity.life,
+        life=identity.disk_number,
         membership=0 if identity.membership is None else identity.membership.version,
     )
 

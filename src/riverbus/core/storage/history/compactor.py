@@ -1,4 +1,4 @@
-"""Compacts the trees of one shard, as policy.py chooses, and has the replaced ones let go.
+"""Compacts the trees of one shard, as policy.py chooses, and releases the replaced ones.
 
 Space comes back in four steps: a flush records what is dead, a sample finds it, a compaction leaves it out, and a
 snapshot names the new trees. Under load the first and the last happen anyway. On an idle node they are started here.

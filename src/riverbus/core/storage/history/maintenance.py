@@ -1,4 +1,4 @@
-"""Drives the upkeep of all shards' trees, shares the disk's room among them, and removes the trees that nobody holds.
+"""Maintains all shards' trees, shares the disk's room among them, and removes the trees that nobody holds.
 
 The node runs one compaction of layers and one of segments at a time. Shards take turns.
 """
@@ -40,10 +40,10 @@ class HistoryMaintenance:
         self._timers = timers
         self._disk = disk
         self._turns = {kind: deque(range(len(shards))) for kind in KINDS}
-        self._look_at = 0.0
+        self._poll_at = 0.0
         self._collect_from: float | None = None
         self._replaced_flushes = 0
-        self._progress = 0  # flushes and compactions, at the last look
+        self._progress = 0  # flushes and compactions, at the last poll
 
     @property
     def is_erasing(self) -> bool:
@@ -77,9 +77,9 @@ class HistoryMaintenance:
     def on_tick(self) -> None:
         self.cache.on_tick()
         now, progress = self._timers.now, self._flushes + sum(each.compactions for each in self._compactors)
-        is_due, is_erasing = now >= self._look_at, self.is_erasing
+        is_due, is_erasing = now >= self._poll_at, self.is_erasing
         if is_due:
-            self._look_at = now + _PERIOD_S
+            self._poll_at = now + _PERIOD_S
             self._poll()
         if is_due or is_erasing:
             with suppress(OSError):  # the folder can't be listed now, as when no descriptor is free

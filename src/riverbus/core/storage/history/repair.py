@@ -19,7 +19,7 @@ from riverbus.core.ports.writes import Write
 from riverbus.core.storage.history.compactor import trees_of
 from riverbus.messages.peer import StateCopy
 
-_PERIOD_S = 1.0  # between two looks at the trees. A halted replica does not wait for that
+_PERIOD_S = 1.0  # between two polls of the trees. A halted replica does not wait for that
 _PAUSE_S_MIN, _PAUSE_S_MAX = 2.0, 60.0  # between two requests: each costs the peer a snapshot
 _WARNING_S = 600.0  # after a repair, which may be too quick for anyone to see the damage
 
@@ -41,7 +41,7 @@ class Repair:
         self._timers = timers
         self._mark = mark
         self._asked: dict[int, tuple[int, float]] = {}  # by shard: how often, and when it may ask again
-        self._look_at = 0.0
+        self._poll_at = 0.0
         self._last_damage, self._warn_until = "", 0.0
 
     @property
@@ -49,8 +49,8 @@ class Repair:
         return any(shard.replica.prefetcher.halt for shard in self._shards)
 
     def on_tick(self) -> None:
-        if is_due := self._timers.now >= self._look_at:
-            self._look_at = self._timers.now + _PERIOD_S
+        if is_due := self._timers.now >= self._poll_at:
+            self._poll_at = self._timers.now + _PERIOD_S
         for shard in self._shards:
             if not (is_due or shard.replica.prefetcher.halt):
                 continue
