@@ -21,9 +21,8 @@ from riverbus.core.ports.interfaces import Links
 from riverbus.messages.peer import Held, Received
 
 MARK_KEY = b"memory"  # the key of the mark in the log's meta data of the shard
-_UNREPORTED_MAX = (
-    64  # entries without a `Held` for a follower that counts for itself: a snapshot may have voided the last
-)
+# A follower that counts for itself still gets a `Held` after so many entries: a snapshot may have voided its last one.
+_UNREPORTED_MAX = 64
 
 
 class MemoryAcks:

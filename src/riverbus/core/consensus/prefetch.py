@@ -1,8 +1,7 @@
 """Fetches what a replica's entries will read from the archive, so that the event loop does not wait for the disk.
 
 It looks ahead in the log, and fetches for many entries in one job, usually during their fsync. Right before an entry is
-applied it probes again (state/probing.py). If something is missing then, the entry waits, and what it has is kept from
-eviction. One job runs at a time.
+applied it probes again. If something is missing then, the entry waits (fetch_rounds.py). One job runs at a time.
 
 An entry that needs a damaged file halts the replica until it has a peer's state (storage/history/repair.py). A lone
 replica goes on without that part (state/quarantine.py).
@@ -15,6 +14,7 @@ from typing import NamedTuple
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Job, Log
+from riverbus.core.consensus.fetch_rounds import FetchRounds
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.entries import DamagedEntry, Entry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
@@ -34,7 +34,7 @@ class _Decoded(NamedTuple):
 
 
 class Prefetcher:
-    """Of one state machine. `start` runs a job, and has the replica go on after it."""
+    """Serves one state machine. `start` runs a job, and wakes the replica after it."""
 
     def __init__(
         self,
@@ -55,15 +55,13 @@ class Prefetcher:
         self.catalog = machine.catalog
         self._decoded: dict[int, _Decoded] = {}  # by index. The log may have replaced them since
         self._step = range(0)  # the entries of the last look ahead
-        self._again: list[Use] = []  # theirs, to be probed for pages once their records are there
+        self._again: list[Use] = []  # their uses: probed for pages once their records are in memory
         self._fetch: Missing | None = None
-        self._is_waiting = False  # the next entry
-        self._jobs = self._bytes = 0  # that it has waited for
-        self._has_failed = False  # one of those jobs
+        self._rounds = FetchRounds()  # of the next entry. They hold its channels while it waits
 
     def look_ahead(self) -> None:
-        """Takes the next entries, once the replica has come to those that it took last."""
-        if self._is_waiting or self.halt or not self.catalog.has_cold or not self._finish():
+        """Probes the next group of entries, once the replica has reached the previous group."""
+        if self._rounds.held is not None or self.halt or not self.catalog.has_cold or not self._finish():
             return
         applied, uses, self._again = self._machine.applied_index, self._again, []
         if uses and applied + 1 < self._step.stop:
@@ -111,9 +109,10 @@ class Prefetcher:
         """False while a job runs."""
         if (fetch := self._fetch) is not None and fetch.job.has_run:
             self._fetch = None
-            self._bytes += fetch.job.bytes_done if self._jobs else 0
-            if not fetch.finish() and self._jobs:
-                self._jobs, self._has_failed = limits.PREFETCH_JOBS_MAX, True
+            if self._rounds.count:
+                self._rounds.take(fetch, fetch.catalog)
+            else:
+                fetch.finish()  # a look ahead counts against no entry
         return self._fetch is None
 
     def is_ready(self, index: int, data: bytes) -> bool:
@@ -122,23 +121,22 @@ class Prefetcher:
             return False
         if not self.catalog.has_cold or (decoded := self._decode(index, data)) is None:
             return True
-        if not self._finish() and self._is_waiting:
+        if not self._finish() and self._rounds.held is not None:
             return False
-        if self._jobs >= limits.PREFETCH_JOBS_MAX or self._bytes >= limits.PREFETCH_BYTES_MAX:
+        if self._rounds.are_over:
             return self._may_go_on(index, decoded.entry)
         time_ms = max(self._machine.time_ms, decoded.entry.time_ms)
-        fetch = probe(self._machine.keyspace, decoded.uses, time_ms, self._jobs)
+        fetch = probe(self._machine.keyspace, decoded.uses, time_ms, self._rounds.count)
         if fetch is None:
             return not (self._failures or self.catalog.quarantine) or self._may_go_on(index, decoded.entry)
-        self._is_waiting = True
-        self.catalog.hold(fetch.needed, 2 * limits.PREFETCH_BYTES_MAX)
+        self._rounds.hold(fetch)
         if self._fetch is None:
-            self._jobs += 1
+            self._rounds.count += 1
             self._begin(fetch)
         return False
 
     def _may_go_on(self, index: int, entry: Entry) -> bool:
-        is_at_risk = self._has_failed or index in self._failures or self.catalog.quarantine is not None
+        is_at_risk = self._rounds.has_failed or index in self._failures or self.catalog.quarantine is not None
         is_checked = is_at_risk and not self._is_alone()
         self.halt = Quarantine.of(self._machine).obstacle(entry, self._failures.get(index, {})) if is_checked else ""
         return not self.halt
@@ -147,7 +145,7 @@ class Prefetcher:
         """Whatever is missing now is read at once. Raises BrokenState."""
         known = self._decoded.pop(index, None)
         entry = known.entry if known is not None and known.data == data else None
-        is_at_risk = self._has_failed or index in self._failures or self.catalog.quarantine is not None
+        is_at_risk = self._rounds.has_failed or index in self._failures or self.catalog.quarantine is not None
         try:
             if is_at_risk and entry is not None and self._is_alone():
                 quarantine, self.halt = Quarantine.of(self._machine), ""
@@ -158,9 +156,8 @@ class Prefetcher:
             if isinstance(error, HistoryDamaged) and note_failure(self._failures, self._machine, index, error):
                 raise BrokenState from error
             raise HistoryDamaged(f"entry {index} of shard {self._shard} cannot be applied: {error}") from error
-        if self._is_waiting:
-            self._is_waiting, self._has_failed, self._jobs, self._bytes = False, False, 0, 0
-            self.catalog.hold((), 0)
+        if self._rounds.held is not None:
+            self._rounds.end()
         if known is not None:
             self.look_ahead()
         return applied

@@ -11,12 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 
-from riverbus import limits
 from riverbus._native import Job, Run
 from riverbus.commands import FlushDatabase, Publish, Transaction, Unreadable
+from riverbus.core.consensus.fetch_rounds import FetchRounds
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.model.levels import REPAIRS
-from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.entries import Batch, check_batch, encode_batch
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.probing import Missing, probe, uses_of
@@ -25,58 +24,57 @@ from riverbus.messages import BusError, unreadable
 
 
 class Screen:
-    """Of one replica. `start` runs a job, and marks the shard after it."""
+    """Serves one replica. `start` runs a job, and marks the shard after it."""
 
     def __init__(self, replica: Replica, start: Callable[[Job], None]) -> None:
         self._replica = replica
         self._start = start
-        self._submitted: list[tuple[int | None, int, bytes]] = []  # the first of the replica's, which are screened now
+        self._submitted: list[tuple[int | None, int, bytes]] = []  # the batches that are being screened
         self._batches: list[Batch] = []
         self._fetch: Missing | None = None
-        self._holding: Catalog | None = None
-        self._jobs = self._bytes = 0
+        self._rounds = FetchRounds()
 
     def passed(self, time_ms: int) -> int | None:
         """How many of the submitted batches may be proposed now. None: ask again when the shard is marked."""
-        replica, fetch = self._replica, self._fetch
+        replica, fetch, rounds = self._replica, self._fetch, self._rounds
         if not replica.has_committed_in_term or (fetch is not None and not fetch.job.has_run):
             return None
-        if fetch is None or self._submitted != replica.submitted[: len(self._submitted)]:
-            self._submitted, self._jobs, self._bytes = replica.submitted.copy(), 0, 0
+        has_changed = self._submitted != replica.submitted[: len(self._submitted)]
+        if fetch is None or has_changed:
+            self._submitted = replica.submitted.copy()
             self._batches = [check_batch(batch) for _, _, batch in self._submitted]
-        self._fetch = None
-        has_failed = fetch is not None and fetch.catalog is replica.machine.catalog and not fetch.finish()
-        self._bytes += 0 if fetch is None else fetch.job.bytes_done
+        if fetch is not None:
+            self._fetch = None
+            if has_changed:
+                rounds.restart()
+            rounds.take(fetch, replica.machine.catalog)
         ahead = replica.prefetcher.unapplied_ops()
         ops = [*ahead, *(op for batch in self._batches for op in batch.ops)]
-        if not has_failed and self._begin_fetch(ops, may_hold=not ahead):
+        if not rounds.are_over and self._begin_fetch(ops, may_hold=not ahead):
             return None
         count = len(self._batches)
-        if has_failed or replica.machine.catalog.quarantine is not None or _may_flush(ops):
-            count = self._refuse(self._damage_for(ops, time_ms, has_failed)[len(ahead) :])
-        if self._holding is not None:
-            self._holding.hold((), 0)
-        self._submitted, self._batches, self._holding = [], [], None
+        if rounds.has_failed or replica.machine.catalog.quarantine is not None or _may_flush(ops):
+            count = self._refuse(self._damage_for(ops, time_ms)[len(ahead) :])
+        if fetch is not None:
+            rounds.end()
+        self._submitted, self._batches = [], []
         return count
 
     def _begin_fetch(self, ops: list[AnyCommand], may_hold: bool) -> bool:
-        """False if nothing is missing, or the limits are reached. An entry that waits may hold names of its own."""
-        if self._jobs >= limits.PREFETCH_JOBS_MAX or self._bytes >= limits.PREFETCH_BYTES_MAX:
-            return False
-        fetch = self._fetch = probe(self._replica.machine.keyspace, uses_of(ops), None, self._jobs)
+        """False if nothing is missing. Without `may_hold`, an earlier entry may be holding its own channels."""
+        fetch = self._fetch = probe(self._replica.machine.keyspace, uses_of(ops), None, self._rounds.count)
         if fetch is None:
             return False
         if may_hold:
-            self._holding = fetch.catalog
-            fetch.catalog.hold(fetch.needed, 2 * limits.PREFETCH_BYTES_MAX)
-        self._jobs += 1
+            self._rounds.hold(fetch)
+        self._rounds.count += 1
         self._start(fetch.job)
         return True
 
-    def _damage_for(self, ops: list[AnyCommand], time_ms: int, has_failed: bool) -> list[str]:
+    def _damage_for(self, ops: list[AnyCommand], time_ms: int) -> list[str]:
         """FLUSHDB reads the whole catalog, which no probe does."""
         machine, found = self._replica.machine, [""] * len(ops)
-        if has_failed or machine.catalog.quarantine is not None:
+        if self._rounds.has_failed or machine.catalog.quarantine is not None:
             with suppress(OSError):  # no damage, but a lack of descriptors, say
                 found = Quarantine.of(machine).damage_for(ops, max(time_ms, machine.time_ms))
         in_catalog = next(filter(None, (layer.damage for layer in machine.catalog.archive.layers)), "")

@@ -1,8 +1,7 @@
 """Fetches what a write reads before it is proposed: for its rights, its bounds, its estimate or its rehearsal.
 
-None of these can be repeated after a miss, as a read is. So the command waits beforehand, until a probe misses nothing.
-If a fetch fails or the tries are used up, the command goes on, and reads on the event loop.
-If the disk is stuck, it is refused.
+None of these can be repeated after a miss, as a read is. So the command waits beforehand
+(consensus/fetch_rounds.py). If the disk is stuck, it is refused.
 """
 
 from __future__ import annotations
@@ -13,8 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus import commands, limits
 from riverbus.commands import Command, Publish, in_database, is_plain, stored_name
+from riverbus.core.consensus.fetch_rounds import FetchRounds
 from riverbus.core.local.state import LocalState
-from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch
+from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch, Wake, waiting_for
 from riverbus.core.loop.steps import Task
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
 from riverbus.messages import BusError
@@ -45,7 +45,7 @@ class Warmer:
     def lacks_for_rights(self, session: Session, command: Any) -> bool:
         if type(command) not in _PUBLISHES or session.rights is None or not session.rights.depends_on_state(command):
             return False
-        return self._misses(_names([command]))
+        return bool(self._probe(_names([command])))
 
     def for_command(self, session: Session, command: Any, behind: Sequence[Command], at: int) -> Task[None] | None:
         if session.rights is not None and self.lacks_for_rights(session, command):
@@ -55,51 +55,49 @@ class Warmer:
         if type(command) not in _READ_STATE or is_plain(command) or not session.is_authenticated:
             return None
         uses = _uses_to_warm(session, command)
-        return self._task(uses, session.want_turn) if uses and self._misses(uses) else None
+        return self._task(uses, session.want_turn) if uses and self._probe(uses) else None
 
     def then(self, uses: list[Use], done: Callable[[], object], refused: Callable[[BusError], object]) -> None:
-        def go_on() -> None:
+        def task() -> Task[None]:
             try:
-                is_warm = next(task, None) is None
+                yield from self._fetching(uses)
             except DiskStuck:
                 refused(STUCK)
-                return
-            if is_warm:
+            else:
                 done()
 
-        if self._misses(uses):
-            task = self._task(uses, go_on)
-            go_on()
+        if self._probe(uses):
+            self._reads.drive(task())
         else:
             done()
 
-    def _misses(self, uses: list[Use]) -> bool:
-        return bool(self._probe(uses, 0))
-
-    def _probe(self, uses: list[Use], tries: int) -> list[Missing]:
+    def _probe(self, uses: list[Use], tries: int = 0) -> dict[int, Missing]:
+        """What is missing, by shard."""
         shards: dict[int, list[Use]] = {}
         for use in uses:
             shards.setdefault(self._state.shard_of(use[0]), []).append(use)
         machines, time_ms = self._state.machines, self._state.time_ms
-        found = [probe(machines[shard].keyspace, some, None, tries, time_ms(shard)) for shard, some in shards.items()]
-        return list(filter(None, found))
+        return {
+            shard: missing
+            for shard, some in shards.items()
+            if (missing := probe(machines[shard].keyspace, some, None, tries, time_ms(shard))) is not None
+        }
 
-    def _task(self, uses: list[Use], wake: Callable[[], object]) -> Task[None]:
-        """Yields only to wait for `wake`. What it has fetched takes effect in its last step, so none is evicted."""
-        size = 0
-        for tries in range(limits.PREFETCH_JOBS_MAX):
-            if size >= limits.PREFETCH_BYTES_MAX or not (missing := self._probe(uses, tries)):
-                return
-            for each in missing:
-                fetch = Fetch()
-                fetch.job = each.job
-                while self._reads.parks(fetch, wake):
-                    yield 0
-                fetch.raise_if_abandoned()
-                size += each.job.bytes_done
-            live = [machine.catalog for machine in self._state.machines]  # a snapshot may have replaced one
-            if False in [each.finish() for each in missing if each.catalog in live]:
-                return
+    def _fetching(self, uses: list[Use]) -> Task[None]:
+        """The results of a round take effect together, after its last wait, so that none is evicted meanwhile."""
+        rounds = FetchRounds()
+        while not rounds.are_over and (missing := self._probe(uses, rounds.count)):
+            rounds.count += 1
+            for each in missing.values():
+                yield from waiting_for(each.job)
+            for shard, each in missing.items():
+                rounds.take(each, self._state.machines[shard].catalog)
+
+    def _task(self, uses: list[Use], wake: Wake) -> Task[None]:
+        """`_fetching` for a pipeline: it yields only to wait for `wake`."""
+        for cost in self._fetching(uses):
+            if type(cost) is Fetch and self._reads.parks(cost, wake):
+                yield 0
 
 
 def _names(some: Sequence[Command]) -> list[Use]:

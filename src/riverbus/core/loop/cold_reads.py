@@ -46,10 +46,6 @@ class Fetch(int):
         if wake is not None:
             wake()
 
-    def raise_if_abandoned(self) -> None:
-        if self.is_abandoned:
-            raise DiskStuck(STUCK.reason)
-
 
 def without_blocking(volume: Volume, read: Callable[[], Made]) -> Made:
     """One try. Raises NotYet."""
@@ -86,16 +82,25 @@ def _tries(volume: Volume, read: Callable[[], Made], pages: list[object], is_pat
         try:
             return without_blocking(volume, read)
         except NotYet as miss:
-            fetch = Fetch(_TRY_US)
-            fetch.job, fetch.is_patient = miss.args[0], is_patient
-        yield fetch
-        if not fetch.is_started:
+            job: Job = miss.args[0]
+        if not (yield from waiting_for(job, is_patient)):
             break
-        while not fetch.is_over:
-            yield fetch
-        fetch.raise_if_abandoned()
-        pages.append(fetch.job.finish())
+        pages.append(job.finish())
     return read()
+
+
+def waiting_for(job: Job, is_patient: bool = False) -> Task[bool]:
+    """Yields a `Fetch` until a thread has run the job. False if the task's driver ignores fetches. Raises DiskStuck."""
+    fetch = Fetch(_TRY_US)
+    fetch.job, fetch.is_patient = job, is_patient
+    yield fetch
+    if not fetch.is_started:
+        return False
+    while not fetch.is_over:
+        yield fetch
+    if fetch.is_abandoned:
+        raise DiskStuck(STUCK.reason)
+    return True
 
 
 class ColdReads:
