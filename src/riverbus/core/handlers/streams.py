@@ -69,14 +69,20 @@ def _reads_channel(session: Session, name: bytes) -> bool:
     return expects_one_log(session, name) and query(session, name, Type(name)) == NO_KEY
 
 
-def _history(session: Session, name: bytes) -> View | ErrorReply | None:
-    """The messages of a name; None if it has none, and an error if its key has another type."""
+def _history(session: Session, name: bytes, after: MessageId | None = None) -> View | ErrorReply | None:
+    """The messages of a name, or an error if its key has another type.
+
+    None if the stream is absent, has expired, or never had an id above `after`. It reads no message.
+    """
     view = machine_of(session.registry, name).stream_view(name)
-    if view is not None and view.channel.is_explicit and view.cut_ms < 0:  # only a flushed stream has a cut
-        return view
-    if query(session, name, Type(name)) != NO_KEY:
-        return WRONG_TYPE
-    return None if view is None or view.channel.is_explicit else view
+    if view is None or not view.channel.is_explicit or view.cut_ms >= 0:  # only a flushed stream has a cut
+        if query(session, name, Type(name)) != NO_KEY:
+            return WRONG_TYPE
+        if view is None or view.channel.is_explicit:
+            return None
+    channel = view.channel
+    has_news = after is None or after < (channel.last_ms, channel.last_seq)
+    return view if has_news and not _has_expired(session, channel) else None
 
 
 def _has_expired(session: Session, channel: Channel) -> bool:
@@ -118,8 +124,6 @@ def xrange(session: Session, command: XRange) -> Reply:
         view = _channel_history(session, name) if _reads_channel(session, name) else _history(session, name)
         if not isinstance(view, View):
             return view or []
-        if _has_expired(session, view.channel):
-            return []
         if limit == 0:
             return query(session, name, command)
         return streamed(_entries(session, view, first, last, limit or SEQ_MAX, reverse))
@@ -141,9 +145,8 @@ def xread(session: Session, command: XRead) -> Reply:
 
         def produce() -> Reply:
             starts = starts_of(session, command)
-            return (
-                _read_cold(session, command, starts) if (reply := _read(session, command, starts)) is NOTHING else reply
-            )
+            reply = _read(session, command, starts)
+            return _read_cold(session, command, starts) if reply is NOTHING else reply
 
         return read_keys(session, command.channels, produce)
     session.backend.await_read_index(
@@ -172,21 +175,19 @@ def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> M
 
 
 def _read(session: Session, command: XRead, starts: _Starts, is_woken: bool = False) -> Reply:
-    """The entries above `starts`, or NULL_ARRAY. NOTHING: that takes `_read_cold`."""
+    """The entries above `starts`, or NULL_ARRAY. NOTHING if they need the disk: then call `_read_cold`."""
     volume = session.registry.reads.volume
     before, volume.may_block = volume.may_block, False
     try:
         tails: list[_Tail] = []
         error = None
         for at, name in enumerate(command.channels):
-            view = _history(session, name)
+            view = _history(session, name, starts[at])
             if not isinstance(view, View):
                 error = error or view
                 continue
             after = starts[at] if starts[at].ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
-            channel = view.channel
-            is_behind = after < (channel.last_ms, channel.last_seq) and Excerpt(channel, after, 1, 0)
-            if is_behind and not _has_expired(session, channel):
+            if Excerpt(view.channel, after, 1, 0):
                 tails.append((name, view, after))
         if not tails:
             return NULL_ARRAY if is_woken else error or NULL_ARRAY  # as in Redis, a wrong type alone wakes nobody
@@ -220,12 +221,9 @@ def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool
 
 def _candidates(session: Session, command: XRead, starts: _Starts) -> tuple[list[_Tail], ErrorReply | None]:
     """It reads no message, and so includes streams whose newer entries were all deleted."""
-    views = [_history(session, name) for name in command.channels]
-    tails = [
-        (name, view, after)
-        for name, view, after in zip(command.channels, views, starts, strict=True)
-        if isinstance(view, View) and after < view.channel.last_id and not _has_expired(session, view.channel)
-    ]
+    views = list(map(partial(_history, session), command.channels, starts))
+    named = zip(command.channels, views, starts, strict=True)
+    tails = [(name, view, after) for name, view, after in named if isinstance(view, View)]
     return tails, WRONG_TYPE if WRONG_TYPE in views else None
 
 
