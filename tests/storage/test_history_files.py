@@ -15,8 +15,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import restore_all
 from riverbus.limits import KIB, MIB
 from riverbus.messages import ID_MAX, ID_MIN, XADD
-from riverbus.runtime.disk.files import make_directory
-from riverbus.runtime.disk.private_files import OTHERS
+from riverbus.runtime.disk.files import OTHERS, make_directory
 from tests.core.state.shard import FOREVER, body
 from tests.core.state.test_on_disk import PLENTY, entry_of, finished
 from tests.storage.fuse_disk import Faults

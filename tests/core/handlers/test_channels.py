@@ -9,7 +9,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import BusChannels, BusErased, BusSubscribe, Erase, Subscribe, XRange
-from riverbus.core.storage.cleaning import Cleaning
+from riverbus.core.storage.reclaiming import Cleaning
 from riverbus.messages import ID_MAX, ID_MIN
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text, publish
 

@@ -8,7 +8,7 @@ import pytest
 
 from riverbus.core.model.levels import ON_DISK
 from riverbus.core.model.rules import ChannelRule, Rules
-from riverbus.core.storage.ages import Ages
+from riverbus.core.storage.sweeper import Ages
 from tests.core.sweeping_node import SweepingNode
 
 KILOBYTE = "x" * 1000

@@ -38,12 +38,11 @@ from riverbus.core.model.levels import LINKS, MEMBERSHIP
 from riverbus.core.model.rules import RULES_SHARD, Rules, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.state.entries import encode_batch
-from riverbus.core.storage.cleaning import Cleaning
-from riverbus.core.storage.disk_budget import DiskBudget
 from riverbus.core.storage.history.maintenance import HistoryMaintenance
 from riverbus.core.storage.history.repair import Repair, damage_of
-from riverbus.core.storage.reclaiming import Reclaiming
+from riverbus.core.storage.reclaiming import Cleaning, Reclaiming
 from riverbus.core.storage.retention import Retention
+from riverbus.core.storage.shares import DiskBudget
 from riverbus.core.storage.sweeper import Sweeper
 from riverbus.messages.peer import Health, Stage
 

@@ -1,7 +1,7 @@
 """Read barriers of one shard: a read on any node sees all writes that were acknowledged before it began.
 
 Source: Raft thesis, section 6.4 (ReadIndex). All reads that arrive in one turn share one barrier and one request. Raft
-drops a request without a word while there is no leader, or when a message is lost, so it is repeated until the reads
+drops a request silently while there is no leader, or when a message is lost, so it is repeated until the reads
 run out of time (deadline.py). An answer holds for every read that began before its request was made.
 """
 

@@ -1,11 +1,11 @@
-"""Decides how the members of a shard's Raft group follow what is wanted, one step at a time.
+"""Moves a shard's Raft group towards the target roles of its members, one step at a time.
 
 The shard's leader asks `next_step` once a second, and carries out what it says. The answer follows from the present
 group alone. So a new leader goes on where the last one stopped, and a change may be reversed halfway.
 
 - A newcomer is a learner first. It gets a vote when it is ripe: then it has kept up with the leader for some seconds.
 - Votes are given and taken in one change. Voters that are to go stay until others are ripe, so that three stay three.
-- The number of voters goes from odd to odd: 1, 3, 5. An even one outlives no more failures than the odd one below it.
+- The number of voters goes from odd to odd: 1, 3, 5. An even number survives no more failures than the odd one below.
 - A leader that is to go hands over first.
 """
 

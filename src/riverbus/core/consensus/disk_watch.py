@@ -1,7 +1,7 @@
-"""Notices that this node's disk is full, or hangs: a batch of the log is on its way to it for DISK_HANGS_S.
+"""Notices that this node's disk is full, or hangs: a write of the log has taken DISK_HANGS_S.
 
-Others have what this node's disk lacks, so publishes go on meanwhile. But a leader may not run far ahead of its own
-disk. So a node whose disk hangs hands over what it leads.
+The other nodes' disks still make a majority, so publishes go on. But a leader may not run far ahead of its own disk.
+So a node whose disk hangs hands over the shards that it leads.
 
 A leader whose disk is full accepts only writes that free space. There are two signs of a full disk. The log waits for
 room: quotas, for one, can't be seen in another way. Or the file system has no *spare* space: none beyond the reserve,
@@ -18,7 +18,8 @@ from math import inf
 from typing import NamedTuple
 
 from riverbus._native import Raft
-from riverbus.core.consensus.freeing import batch_frees_space
+from riverbus.commands import FACTS, Command, Order, Transaction
+from riverbus.core.state.entries import decode_batch
 from riverbus.limits import DISK_HANGS_S, FLUSH_WAIT_S, GIB, KIB, MIB
 from riverbus.messages import BusError, DiskFull, Overloaded
 from riverbus.messages.peer import PeerMessage, RaftMessage
@@ -188,3 +189,15 @@ class DiskWatch:
         if self.is_full:
             return [f"{self.why_full}: publishes are refused"]
         return ["the log's disk does not answer"] if self.is_hanging else []
+
+
+def frees_space(command: Command) -> bool:
+    """Does a leader accept it on a full disk? A transaction counts if it only removes and reads."""
+    if type(command) is Transaction:
+        return all(frees_space(each) or FACTS[type(each)].order is Order.READ for each in command.commands)
+    return FACTS[type(command)].frees_space
+
+
+def batch_frees_space(batch: bytes) -> bool:
+    """Raises DamagedEntry, UnknownEntry."""
+    return all(type(op) in FACTS and frees_space(op) for op in decode_batch(batch).ops)

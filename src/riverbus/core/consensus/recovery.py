@@ -1,4 +1,4 @@
-"""Keeps a node from voting after a restart, until it has again the entries that it was counted with (memory_acks.py).
+"""Keeps a node from voting after a restart, until it has regained the entries that it acknowledged (memory_acks.py).
 
 The node asks on every tick where the leader's log ends (`Recall`). Once its own log reaches that index, in the leader's
 term, it takes part in elections again. Until then requests for its vote are dropped, as if the network had lost them.

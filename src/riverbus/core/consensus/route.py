@@ -5,8 +5,8 @@ seq). The sender learns the outcome from the entry that has this batch.
 
 If a link may have lost batches, they are sent again under their numbers: a leader takes each once, and in order
 (intake.py). It takes only batches of its own term. So once an entry of a later term is applied, what has not appeared
-in the log is lost for certain, and goes to the new leader. Until then that gets nothing from here: later writes would
-overtake earlier ones. Clients notice only a pause. If it is too long (deadline.py), the outcome is unknown.
+in the log is lost for certain, and goes to the new leader. Until then the new leader is sent nothing: later writes
+would overtake earlier ones. Clients notice only a pause. If it is too long (deadline.py), the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import msgspec
 from riverbus import limits
 from riverbus._native import Run, size_of
 from riverbus.commands import Command, Receivers, Transaction, count_of
-from riverbus.core.consensus.freeing import frees_space
+from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.rights_check import UNCHECKED, RightsCheck, StaleRights

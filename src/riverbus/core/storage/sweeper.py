@@ -9,8 +9,9 @@ A scan goes on when its last `Sweep` has been applied, and flushes have kept up.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import pairwise
 
 from riverbus import limits
 from riverbus.commands import Sweep
@@ -25,7 +26,6 @@ from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.quarantine import Quarantine
 from riverbus.core.state.scanning import Page, Scanner
 from riverbus.core.state.sweeping import belongs_on_disk, excess_bytes, is_short
-from riverbus.core.storage.ages import Ages
 from riverbus.core.storage.history.repair import damage_of
 
 _HURRIED_STEP_S = 0.005
@@ -36,6 +36,7 @@ _UNPIN_AGAIN_S = 60.0
 _SLACK_PARTS = 8
 _CUT_READ_BYTES = limits.MIB  # about what a long cut reads: it skips the rest by summaries
 _WAITED, _WORKED = 0, 1  # the cost of a step: only whether there was any matters
+_AGE_BITS = 6  # the significant bits of an age in `Ages`, so it is rounded by at most 3 %
 
 
 class Sweeper:
@@ -309,3 +310,31 @@ def _batches(channels: Iterable[Channel]) -> Iterator[tuple[bytes, ...]]:
 
 def _oldest_ms(channel: Channel) -> int:
     return channel.first_id.ms if channel.length else channel.last_ms
+
+
+class Ages:
+    """A histogram of stored bytes by age, in bounded memory. It takes a channel's bytes as spread evenly in time."""
+
+    def __init__(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+        self._steps: dict[int, float] = defaultdict(float)  # by age: how the bytes per millisecond change there
+
+    def add(self, first_ms: int, last_ms: int, size: int) -> None:
+        oldest, newest = self._rounded(first_ms), self._rounded(last_ms) - 1
+        self._steps[oldest] += size / (oldest - newest)
+        self._steps[newest] -= size / (oldest - newest)
+
+    def _rounded(self, ms: int) -> int:
+        age = max(0, self._now_ms - ms)
+        shift = max(0, age.bit_length() - _AGE_BITS)
+        return age >> shift << shift
+
+    def cut_ms(self, size: int) -> int:
+        """About `size` bytes are of this time or before. If there are fewer, it is the time of the newest; or 0."""
+        ages, rate, left = sorted(self._steps, reverse=True), 0.0, float(max(1, size))
+        for older, newer in pairwise(ages):
+            rate += self._steps[older]
+            if rate * (older - newer) >= left:
+                return self._now_ms - older + int(left / rate)
+            left -= rate * (older - newer)
+        return self._now_ms - ages[-1] if ages else 0

@@ -1,19 +1,30 @@
-"""Writes files and directories durably. After a crash, a file is whole or absent."""
+"""Writes files and directories durably, and keeps them private. After a crash, a file is whole or absent.
+
+A data directory is private because its log has messages and digests of passwords. An earlier version, or somebody who
+restored a copy, may have made it readable for others. So a node corrects its modes when it starts.
+"""
 
 from __future__ import annotations
 
 import errno
 import os
+import stat
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+import structlog
+
 from riverbus import system
-from riverbus.runtime.disk.private_files import DIRECTORY_MODE
+from riverbus.quoting import shell_word
 
 FULL = (errno.ENOSPC, errno.EDQUOT)
+DIRECTORY_MODE = 0o700
+OTHERS = stat.S_IRWXG | stat.S_IRWXO
+
+log = structlog.get_logger("riverbus.data")
 
 
 class SyncFailed(Exception):
@@ -117,3 +128,42 @@ def naming(path: Path) -> Iterator[None]:
     except OSError as error:
         error.filename = str(path)
         raise
+
+
+def make_private(data: Path, names: Iterable[str]) -> None:
+    """Take away the rights of the group and of others, for the directory and for the node's files in it.
+
+    The directory itself may belong to another user, for example if it is the root of a volume. Raises PermissionError
+    if others can read a file and its mode can't be changed.
+    """
+    mode = data.stat().st_mode
+    if mode & OTHERS and not mode & stat.S_ISVTX and _restrict(data):
+        log.warning("the data directory was open to other users of this machine: it is private now", path=str(data))
+    for path in _ours(data, names):
+        if not _restrict(path):
+            raise PermissionError(
+                f"{path} is open to other users of this machine, and its mode can't be changed: "
+                f"as its owner, run chmod -R go= {shell_word(data)}, or give the node another data directory"
+            )
+
+
+def _ours(data: Path, names: Iterable[str]) -> Iterator[Path]:
+    for name in names:
+        if (data / name).exists():
+            yield data / name
+            for folder, folders, files in os.walk(data / name):
+                yield from (Path(folder, each) for each in (*folders, *files))
+
+
+def _restrict(path: Path) -> bool:
+    """True if now only its owner has rights."""
+    try:
+        mode = stat.S_IMODE(path.stat().st_mode)
+        if mode & OTHERS:
+            path.chmod(mode & ~OTHERS)
+            mode = stat.S_IMODE(path.stat().st_mode)  # some file systems ignore chmod
+    except FileNotFoundError:
+        return True
+    except PermissionError:
+        return False
+    return not mode & OTHERS

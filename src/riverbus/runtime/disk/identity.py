@@ -28,8 +28,7 @@ from msgspec.structs import replace
 from riverbus.core.model.membership import Membership, disk_number_of, fault_of, founded, from_bytes, peer_of, to_bytes
 from riverbus.limits import NODES_MAX, SHARDS_DEFAULT, SHARDS_MAX
 from riverbus.runtime.disk.file_thread import FileThread
-from riverbus.runtime.disk.files import FULL, make_directory, naming, write_durably
-from riverbus.runtime.disk.private_files import make_private
+from riverbus.runtime.disk.files import FULL, make_directory, make_private, naming, write_durably
 
 FILE_NAME = "identity.json"
 LOCK_NAME = "lock"

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from riverbus._native import Log, Raft
 from riverbus.limits import MIB
+from riverbus.runtime.disk.files import DIRECTORY_MODE
 from riverbus.runtime.disk.identity import Identity, IdentityError
-from riverbus.runtime.disk.private_files import DIRECTORY_MODE
 
 
 def _file_bytes(path: Path) -> int:

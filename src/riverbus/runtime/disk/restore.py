@@ -23,10 +23,9 @@ from riverbus.core.state.backup import BackupReader, Header, Readable, Section, 
 from riverbus.core.state.machine import StateMachine
 from riverbus.limits import MIB, SNAPSHOT_BACKLOG_BYTES_MAX
 from riverbus.messages import ID_MIN, MessageId
-from riverbus.runtime.disk.files import make_directory, naming_full_disk, sync_directory
+from riverbus.runtime.disk.files import DIRECTORY_MODE, make_directory, naming_full_disk, sync_directory
 from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, NOT_OURS, open_identity
 from riverbus.runtime.disk.legacy import Legacy, write_legacy
-from riverbus.runtime.disk.private_files import DIRECTORY_MODE
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import FOLDER, open_volume
 

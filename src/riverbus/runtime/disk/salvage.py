@@ -4,7 +4,7 @@ For each shard, the source with the latest entry says what the log is, committed
 of the last entries were committed. The newest snapshot that can be read begins the state, and the log is applied to it,
 whichever source has the entries. Trees are copied to a temporary folder, one shard at a time.
 
-An entry that none can read is left out, and what follows is taken. A reader is notified of the gap, as it is where a
+An entry that no source can read is skipped. A reader is notified of the gap, as it is where a
 backup was restored (core/state/channels/restore_gaps.py). Ids stay what they were: a message gets the time of its
 entry. Only what came within a millisecond after the lost part could be numbered otherwise, and is left out, too.
 """

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from riverbus.core.storage.history.policy import Size, layers_to_merge, segment_to_shrink, segments_to_merge
+from riverbus.core.storage.history.compactor import Size, layers_to_merge, segment_to_shrink, segments_to_merge
 from riverbus.limits import LAYERS_MAX, SEGMENTS_MAX
 
 

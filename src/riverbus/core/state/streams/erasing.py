@@ -1,7 +1,7 @@
 """BUS.ERASE: messages go out of the state for good, whoever published them and whatever would keep them.
 
 They leave the disk, too: each node sees from `Keyspace.erased` that its log and snapshots have to be written anew
-(storage/cleaning.py). The groups of a stream stay, and ids are never used again.
+(storage/reclaiming.py). The groups of a stream stay, and ids are never used again.
 """
 
 from __future__ import annotations

@@ -1,24 +1,27 @@
-"""Compacts the trees of one shard, as policy.py chooses, and releases the replaced ones.
+"""Compacts the trees of one shard, and releases the replaced ones.
 
 Space comes back in four steps: a flush records what is dead, a sample finds it, a compaction leaves it out, and a
 snapshot names the new trees. Under load the first and the last happen anyway. On an idle node they are started here.
+
+Only adjacent trees are merged. A lookup probes every layer, so there are few, and their sizes fall geometrically.
+Segments are merged late and many at a time, so that a message is rewritten about once. In the functions that choose,
+lists have the oldest tree first, and `room` is the most that a compaction may write.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from math import inf
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from riverbus import limits
 from riverbus._native import Archive, Tree
 from riverbus.commands import Sweep
-from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.loop.disk_jobs import Storage, Worker
 from riverbus.core.loop.timers import Timers
 from riverbus.core.ports.writes import Write
-from riverbus.core.storage.history import policy
 from riverbus.core.storage.history.flusher import Flusher
-from riverbus.core.storage.history.worker import Worker
+from riverbus.limits import LAYERS_MAX, SEGMENTS_MAX
 
 Kind = Literal["layers", "segments"]
 KINDS: tuple[Kind, ...] = ("layers", "segments")
@@ -26,6 +29,55 @@ KINDS: tuple[Kind, ...] = ("layers", "segments")
 _PERIOD_S = 5.0  # between samples, and before a snapshot that only lets go of trees
 _MERGED_SHARE = 1 / 8  # of a shard's segments may become one. The disk has to keep room for a copy of it
 _MERGED_ROOM_SHARE = 1 / 16  # ... or so much of the room for history, up to SEGMENT_BYTES_TARGET
+_MERGED_MAX = 2 * SEGMENTS_MAX  # each input takes a block of memory, and an open file
+
+
+class Size(NamedTuple):
+    bytes: int
+    live: float  # what a compaction would write of it. Infinite if it is damaged, so that it fits no room
+
+    @property
+    def dead(self) -> float:
+        return max(0, self.bytes - self.live)
+
+
+def layers_to_merge(layers: Sequence[Size], room: float) -> slice | None:
+    """The newest ones, from the first that its successors outweigh. All, if most of their records are dead."""
+    live = [each.live for each in layers]
+    if sum(live) <= room and sum(live) < sum(each.dead for each in layers):
+        return slice(0, len(layers))
+    if len(layers) > LAYERS_MAX:
+        for start in range(len(layers) - 1):
+            newer = sum(live[start + 1 :])
+            if live[start] + newer <= room and (live[start] <= newer or start >= LAYERS_MAX - 1):
+                return slice(start, len(layers))
+    return None
+
+
+def segments_to_merge(segments: Sequence[Size], room: float) -> slice | None:
+    """Those whose largest is the smallest share of the result: a rewrite gains most when it multiplies the size."""
+    if len(segments) <= SEGMENTS_MAX:
+        return None
+    best, best_growth = None, 1.0
+    for start in range(len(segments)):
+        total = largest = 0.0
+        for stop, segment in enumerate(segments[start : start + _MERGED_MAX], start + 1):
+            total, largest = total + segment.live + 1, max(largest, segment.live + 1)
+            if total > room:
+                break
+            if total / largest > best_growth:
+                best, best_growth = slice(start, stop), total / largest
+    return best
+
+
+def segment_to_shrink(segments: Sequence[Size], room: float, dead_share_max: float) -> slice | None:
+    """The emptiest one, if too much of all is dead, or nothing in it is live."""
+    shares = [(each.live / each.bytes, at) for at, each in enumerate(segments) if each.dead and each.live <= room]
+    if not shares:
+        return None
+    live_share, at = min(shares)
+    is_wasteful = sum(each.dead for each in segments) > dead_share_max * sum(each.bytes for each in segments)
+    return slice(at, at + 1) if is_wasteful or not live_share else None
 
 
 def trees_of(*archives: Archive) -> dict[int, Tree]:
@@ -96,8 +148,8 @@ class Compactor:
     def _on_sampled(self, live_shares: dict[int, float]) -> None:
         self._live_shares = live_shares
 
-    def size_of(self, tree: Tree) -> policy.Size:
-        return policy.Size(tree.bytes, inf if tree.damage else self._live_shares.get(tree.id, 1.0) * tree.bytes)
+    def size_of(self, tree: Tree) -> Size:
+        return Size(tree.bytes, inf if tree.damage else self._live_shares.get(tree.id, 1.0) * tree.bytes)
 
     def choose(self, kind: Kind, room: float, is_urgent: bool) -> list[Tree]:
         trees = self.archive.layers if kind == "layers" else self.archive.segments
@@ -105,12 +157,12 @@ class Compactor:
         total = sum(each.bytes for each in sizes)
         room = min(room, 2 * total)  # finite, so that no damaged tree fits
         if kind == "layers":
-            chosen = policy.layers_to_merge(sizes, room)
+            chosen = layers_to_merge(sizes, room)
         else:
             target = min(_MERGED_ROOM_SHARE * self._storage.stored_bytes, limits.SEGMENT_BYTES_TARGET)
-            chosen = policy.segment_to_shrink(sizes, room, _dead_share_max(is_urgent))
+            chosen = segment_to_shrink(sizes, room, _dead_share_max(is_urgent))
             if (chosen is None and not is_urgent) or len(sizes) > 2 * limits.SEGMENTS_MAX:
-                chosen = policy.segments_to_merge(sizes, min(room, max(_MERGED_SHARE * total, target))) or chosen
+                chosen = segments_to_merge(sizes, min(room, max(_MERGED_SHARE * total, target))) or chosen
         return [] if chosen is None else trees[chosen]
 
     def compact(self, kind: Kind, trees: list[Tree], done: Callable[[], None] = lambda: None) -> None:

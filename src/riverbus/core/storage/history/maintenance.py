@@ -12,15 +12,14 @@ from contextlib import suppress
 from riverbus._native import Tree
 from riverbus.core.consensus.disk_watch import DiskWatch, HistoryRoom
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.loop.disk_jobs import Storage
+from riverbus.core.loop.disk_jobs import Storage, Worker
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.status import HistoryStatus
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.storage.history.cache import Cache
 from riverbus.core.storage.history.compactor import KINDS, Compactor, Kind, trees_of
 from riverbus.core.storage.history.erasure import Erasure
-from riverbus.core.storage.history.scrub import Scrub
-from riverbus.core.storage.history.worker import Worker
+from riverbus.core.storage.history.repair import Scrub
 
 _PERIOD_S = 1.0
 _RESUME_S = 30.0  # after a start, the trees of an interrupted transfer wait so long for it to resume

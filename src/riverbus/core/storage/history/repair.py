@@ -1,27 +1,65 @@
-"""A replica whose history is damaged gets a copy of the shard's state from a peer. It keeps its log and its vote.
+"""Finds damage in a node's history, and repairs it from a peer.
 
-It asks one peer after the other. A sound one takes a new snapshot and offers it, and consensus/snapshot_install.py
-fetches that. Meanwhile the replica serves what it can. Only an entry that needs the damaged part halts it
-(consensus/prefetch.py).
+The scrub verifies each tree once a day, so that damage is found while other nodes still have the data. A tree's time of
+day follows from its id. So the work is spread out, and restarts neither repeat nor put off any of it. A tree remembers
+its damage, whichever read has met it. Such a tree is verified at once: only the read may have failed.
+
+A damaged replica gets a copy of the shard's state, and keeps its log and its vote. It asks one peer after the other. A
+sound one takes a new snapshot and offers it, and consensus/snapshot_install.py fetches that. Meanwhile the replica
+serves what it can. Only an entry that needs the damaged part halts it (consensus/prefetch.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from zlib import crc32
 
+from riverbus._native import HistoryDamaged, Tree
 from riverbus.commands import Sweep
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
+from riverbus.core.loop.disk_jobs import Storage, Worker
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.levels import REPAIRS
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.writes import Write
 from riverbus.core.storage.history.compactor import trees_of
+from riverbus.limits import SCRUB_S
 from riverbus.messages.peer import StateCopy
 
 _PERIOD_S = 1.0  # between two polls of the trees. A halted replica does not wait for that
 _PAUSE_S_MIN, _PAUSE_S_MAX = 2.0, 60.0  # between two requests: each costs the peer a snapshot
 _WARNING_S = 600.0  # after a repair, which may be too quick for anyone to see the damage
+
+
+class Scrub:
+    def __init__(self, storage: Storage, timers: Timers) -> None:
+        self._worker = Worker(storage, "scrub", timers)
+        self._timers = timers
+        self._due_at: dict[int, float] = {}
+        self._confirmed: set[int] = set()  # the damaged trees that it has verified
+
+    def poll(self, trees: Mapping[int, Tree]) -> None:
+        now, wall_s = self._timers.now, self._timers.wall_ms / 1000
+        due_at = {each: self._due_at.get(each) or now + (crc32(b"%d" % each) - wall_s) % SCRUB_S for each in trees}
+        damaged = [each for each, tree in trees.items() if tree.damage]
+        self._confirmed.intersection_update(damaged)
+        self._due_at = due_at = due_at | {each: now for each in damaged if each not in self._confirmed}
+        if trees and self._worker.is_free and due_at[first := min(due_at, key=due_at.__getitem__)] <= now:
+            self._verify(trees[first])
+
+    def _verify(self, tree: Tree) -> None:
+        id_ = tree.id
+
+        def on_verified(_: object) -> None:
+            self._due_at[id_] = self._timers.now + SCRUB_S
+
+        def on_failed(error: OSError) -> None:
+            if isinstance(error, HistoryDamaged):
+                self._confirmed.add(id_)
+                on_verified(None)
+
+        self._worker.run(tree.verify(), on_verified, on_failed)
 
 
 def damage_of(shard: Shard) -> str:
