@@ -1,7 +1,7 @@
 """Checks a backup by building the state of each shard, and makes the data directory of a new cluster of it.
 
 The new cluster has one node, and an id of its own, so that no node of the old one can join it by mistake. Its first
-leaders tell that what came after the backup is lost (core/state/channels/restore_gaps.py).
+leaders record that what came after the backup is lost (core/state/channels/restore_gaps.py).
 
 All is made in the folder `restoring` of the directory. The identity is the last thing that leaves it: a directory with
 data and without an identity is refused by every node, so half a restore can't be taken for a whole one.
@@ -23,10 +23,9 @@ from riverbus.core.state.backup import BackupReader, Header, Readable, Section, 
 from riverbus.core.state.machine import StateMachine
 from riverbus.limits import MIB, SNAPSHOT_BACKLOG_BYTES_MAX
 from riverbus.messages import ID_MIN, MessageId
-from riverbus.runtime.disk.files import make_directory, naming_full_disk, sync_directory
+from riverbus.runtime.disk.files import DIRECTORY_MODE, make_directory, naming_full_disk, sync_directory
 from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, NOT_OURS, open_identity
 from riverbus.runtime.disk.legacy import Legacy, write_legacy
-from riverbus.runtime.disk.private_files import DIRECTORY_MODE
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import FOLDER, open_volume
 
