@@ -54,10 +54,10 @@ async def test_snapshots_go_faster_while_nearly_nobody_publishes(tmp_path: Path)
     engine, store, found = node.engine, node._snapshot_store, []
     assert engine is not None
     assert store is not None
-    node._look_around(engine)
+    node._poll(engine)
     for entries in (IDLE_ENTRIES_PER_S + 1, 0, 1000, IDLE_ENTRIES_PER_S):
         engine.applied_entries += entries
-        node._look_around(engine)
+        node._poll(engine)
         found.append(store.bytes_per_s)
     await node.close()
     assert found == [SNAPSHOT_BYTES_PER_S, SNAPSHOT_IDLE_BYTES_PER_S] * 2

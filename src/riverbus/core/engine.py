@@ -144,7 +144,7 @@ class Engine:
         self.regrouping = Regrouping(
             self.members, self.shards, self.maintenance.successors, self.await_read_index, is_caught_up
         )
-        self._look_who_belongs()
+        self._read_membership()
         self.drain = Drain(self.members, self.shards, self.maintenance, self.change_members, self.unready)
         self._addresses = ClientAddresses(settings, self.shards, self.maintenance, self.drain)
         self.listed = MemberFacts(
@@ -345,7 +345,7 @@ class Engine:
         for number in waiting:
             self.shards[number].replica.apply_rest()
 
-    # --- replicas tell (Host) ---------------------------------------------------------------------------------------
+    # --- calls from the replicas (Host) -------------------------------------------------------------------------------
 
     def may_apply(self, shard: int) -> bool:
         if self._apply_room > 0:
@@ -380,7 +380,7 @@ class Engine:
                 (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch)
             self.registry.applied.on_batch(batch)
             if shard.number == MEMBERSHIP_SHARD and MembershipSet in map(type, batch.ops):
-                self._look_who_belongs()
+                self._read_membership()
         self.registry.applied.on_entry(applied)
         if replica.machine.keyspace.users.changed_index == index:
             self.intake.users_changed = index
@@ -423,13 +423,13 @@ class Engine:
         shard.install.free(old)
         self.mark(shard.number)
 
-    def _look_who_belongs(self) -> None:
-        """Shard 0 may have another roster."""
+    def _read_membership(self) -> None:
+        """Shard 0 may have a new membership."""
         if (membership := self.shards[MEMBERSHIP_SHARD].replica.machine.membership) is not None:
             self.follow(membership)
 
     def follow(self, membership: Membership) -> None:
-        """The members are these, unless this node knows a newer roster. A peer may know it before the log does."""
+        """Adopts this membership, unless a newer one is known. A peer may report it before the log has it."""
         if self.members.follow(membership):
             self.maintenance.on_members()
             self.clocks.on_members()
@@ -470,13 +470,13 @@ class Engine:
         shard.route.on_snapshot(replica.applied_index)
         shard.barriers.on_applied()
         self.intake.users_changed = self.shards[USERS_SHARD].replica.applied_index
-        self._look_who_belongs()
+        self._read_membership()
         self._on_memory_rules(shard)
         report_replacement(self.registry, replica.shard, old, replica.machine)
         self.feeds.on_state_replaced(replica, is_rewound=False)
         shard.install.free(old)
 
-    # --- sessions ask (Backend) -------------------------------------------------------------------------------------
+    # --- calls from the sessions (Backend) ----------------------------------------------------------------------------
 
     def submit(self, write: Write, may_park: bool = True) -> None:
         if self._reservations.is_active and may_park and self._reservations.parks(write):
@@ -498,7 +498,7 @@ class Engine:
                 self.mark(number)
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
-        """See `Barriers`. `done` is told once: None when all the shards are fresh, or the first error."""
+        """See `Barriers`. `done` is called once: with None when all shards are current, or with the first error."""
         numbers = sorted(set(numbers))
         one_done = done if len(numbers) == 1 else last_of(len(numbers), done)
         for number in numbers:

@@ -4,7 +4,7 @@ A full collection visits every container in the process. With a million channels
 which the node serves no client. So objects that exist after the start are frozen, and later only the two young
 generations are collected, which is quick.
 
-This is safe because nothing that lives long needs the collector: messages hold no containers, and a session breaks its
+This is safe because no long-lived object needs the collector: messages hold no containers, and a session breaks its
 reference cycles when it ends (core/sessions/session.py).
 """
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 import gc
 
 YOUNG_CONTAINERS = 10_000  # new containers between two collections of the young generation
-YOUNG_PER_MIDDLE = 2  # so the longest pause is for 30,000: thousands of pages or clients may come at once
+YOUNG_PER_MIDDLE = 2  # so the longest pause is for 30,000: thousands of clients may come at once
 NEVER = 2**31 - 1  # collections of the middle generation before one of the old
 KEPT_BYTES = 24 << 20  # of freed memory, which the allocator keeps
 

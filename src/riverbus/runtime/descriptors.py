@@ -23,7 +23,7 @@ _COUNT_AGAIN_S = 1.0
 def descriptor_budget(sessions_wanted: int, processes: int = 1) -> int:
     """Raise this process' limit of open files, and return how many sessions so many processes like it allow.
 
-    As many pages may come, and connections that are no session yet or no more.
+    The budget leaves room for as many web clients, and for connections that are opening or closing.
     """
     system.allow_open_files(2 * sessions_wanted + _STRANGERS + _OWN + for_history() + RESERVED)
     return min(sessions_wanted, processes * max(0, _for_connections() - _OWN))

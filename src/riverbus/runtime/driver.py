@@ -65,8 +65,8 @@ class Driver(Turning):
         self._timed_batch, self._timed_since = 0, 0.0  # one batch at a time, on its way to the disk
         self._opened = AsyncExitStack()
         self._sleep = Sleep()
-        self._look_at = 0.0
-        self._applied_entries = 0  # at the last look
+        self._poll_at = 0.0
+        self._applied_entries = 0  # at the last poll
         self.storage = Storage()
         self._snapshot_store: SnapshotStore | None = None
 
@@ -137,7 +137,7 @@ class Driver(Turning):
         engine.configure(settings.rules, settings.stated, capacity_of(config))
         for peer in filter(links.is_up, engine.members.peers):
             engine.on_peer_up(peer)
-        self._look_around(engine)
+        self._poll(engine)
         self._set_tick()
         self.turn.touch()
 
@@ -266,12 +266,12 @@ class Driver(Turning):
         if engine.disk.is_tight:
             self._measure_disk(engine)
         engine.on_tick()
-        if self.loop.time() >= self._look_at:
-            self._look_around(engine)
+        if self.loop.time() >= self._poll_at:
+            self._poll(engine)
 
-    def _look_around(self, engine: Engine) -> None:
+    def _poll(self, engine: Engine) -> None:
         """Once a second: count the channels' traffic anew, set the pace of snapshots, and see if the disk is full."""
-        self._look_at = self.loop.time() + _POLL_S
+        self._poll_at = self.loop.time() + _POLL_S
         engine.fanout.traffic.poll(self.loop.time())
         engine.registry.gateways.ask_for_reports()
         is_idle = engine.applied_entries - self._applied_entries <= limits.IDLE_ENTRIES_PER_S
@@ -292,7 +292,7 @@ class Driver(Turning):
         if self._snapshot_store is not None:
             self._snapshot_store.log_room_bytes = engine.disk.log_room_bytes
 
-    # --- other nodes tell (PeerHandler) -------------------------------------------------------------------------------
+    # --- calls from the links (PeerHandler) ---------------------------------------------------------------------------
 
     def on_up(self, peer: int) -> None:
         if self.engine is not None:

@@ -1,4 +1,4 @@
-"""Runs a gateway in an event loop, with its Redis clients and its pages. A worker and an edge inherit this.
+"""Runs a gateway in an event loop, with its Redis clients and its web clients. A worker and an edge inherit this.
 
 The subclass gives it a link to a home (`attach`), and clients once the home has answered (`started`): an edge listens,
 and a worker gets sockets from its node. An exception in the gateway stops the process, as one in an engine does.
@@ -91,19 +91,19 @@ class GatewayDriver(Turning):
     async def drain(self, others: Callable[[], Sequence[Address]] | None = None) -> None:
         """Lets nobody in any more, and returns when the clients are gone. The caller sets the deadline.
 
-        `others` are the places that can take them. None: a load balancer knows some, behind the same address.
+        `others` are the addresses that can take them. None: a load balancer knows some, behind the same address.
         """
-        leaving = [send_away(self.clients, others)]
+        draining = [send_away(self.clients, others)]
         if others is None or others():
-            leaving.append(self.pusher.send_away(self.config.http.drain / 1000))
-        await asyncio.gather(*leaving)
+            draining.append(self.pusher.send_away(self.config.http.drain / 1000))
+        await asyncio.gather(*draining)
 
     def stop(self) -> None:
         if not self.stopped.done():
             self.stopped.set_result(None)
 
     async def close(self) -> None:
-        """Idempotent. The link closes last, because the clients' ends have something to tell the home."""
+        """Idempotent. The link closes last, because the clients' ends have something to send to the home."""
         self.stop()
         self.certificates.close()
         if self._is_running:

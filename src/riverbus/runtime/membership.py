@@ -1,11 +1,11 @@
-"""A node's place in its cluster: how it gets in, how it follows the members, and how it lets others in.
+"""A node's own membership: how it joins, how it follows changes of the members, and how it lets other nodes join.
 
-A node founds the cluster together with the others that its configuration names (disk/identity.py), or it knocks at
-members until they let it in (runtime/peers/joining.py). An empty disk does not say which of the two is right: the
-cluster may be there, and have replaced or removed this node. So it also knocks while it waits for the founding. A
-member knocks if it has moved, if it has no links, or if the others have finished an upgrade without it.
+A node either founds the cluster with the others that its configuration names (disk/identity.py), or sends join requests
+to members until one is accepted (runtime/peers/joining.py). An empty disk does not say which is right: the cluster may
+exist, and have replaced or removed this node. So a founder also sends join requests while it waits. A member sends one
+if its address has changed, if it has no links, or if the others have finished an upgrade without it.
 
-Once a second `poll` brings links and disk in line with the roster.
+Once a second `poll` brings the links and the disk in line with the membership.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from riverbus.wire.peers.frame_types import Refusal as Code
 
 log = structlog.get_logger("riverbus.members")
 
-_ALONE_S = 3.0  # without any link a node looks for the others itself
+_ALONE_S = 3.0  # without any link a node sends join requests
 
 
 class LocalMember:
@@ -55,17 +55,17 @@ class LocalMember:
     async def take(self, durable_log: Log) -> Log:
         """Returns when the node belongs to a cluster, with the log to use from then on. Raises Removed, OSError."""
         known = asyncio.ensure_future(self._links.wait_bootstrapped())
-        knocked: asyncio.Future[Membership] | None = None
+        joined: asyncio.Future[Membership] | None = None
         try:
-            if not self._config.node.join:  # a founder has no need to knock: the others dial it, or it dials them
+            if not self._config.node.join:  # a founder needs no join request: the others dial it, or it dials them
                 await asyncio.wait([known], timeout=_ALONE_S)
             if self._identity.is_bootstrapped:
                 return durable_log
-            knocked = asyncio.ensure_future(self._request_to_join())
-            await asyncio.wait([known, knocked], return_when=asyncio.FIRST_COMPLETED)
+            joined = asyncio.ensure_future(self._request_to_join())
+            await asyncio.wait([known, joined], return_when=asyncio.FIRST_COMPLETED)
             if self._identity.is_bootstrapped:
                 return durable_log
-            membership = knocked.result()
+            membership = joined.result()
             durable_log.close()  # it has what a founder begins with
             shutil.rmtree(self._identity.path / "log")
             assert self._joiner is not None
@@ -73,8 +73,8 @@ class LocalMember:
             return open_log(self._identity.path, self._identity, self._identity.shards)
         finally:
             known.cancel()
-            if knocked is not None:
-                knocked.cancel()
+            if joined is not None:
+                joined.cancel()
             self._joiner = None
 
     def on_refused(self, code: int) -> None:
@@ -89,7 +89,7 @@ class LocalMember:
         request_to_join = JoinRequest(self.facts.address, self.facts.client_address, self.facts.release)
         founds = not self._identity.is_bootstrapped and not self._config.node.join
         learns_shards = not self._identity.is_bootstrapped and self._config.node.shards is None
-        self._joiner = Joiner(self._links, request_to_join, self._doors, founds, learns_shards)
+        self._joiner = Joiner(self._links, request_to_join, self._known_addresses, founds, learns_shards)
         return await self._joiner.run()
 
     @property
@@ -108,7 +108,7 @@ class LocalMember:
         configured = self._config.peer.advertise or self._config.node.cluster.get(self._config.node.id)
         return configured if configured is not None and configured.port else self._links.address
 
-    def _doors(self) -> list[Address]:
+    def _known_addresses(self) -> list[Address]:
         """The addresses of all that may be members."""
         config, membership = self._config, self._identity.membership
         others = [address for node, address in config.node.cluster.items() if node != config.node.id]
@@ -122,7 +122,7 @@ class LocalMember:
 
     @property
     def membership(self) -> Membership:
-        """The roster that the node knows when its engine starts."""
+        """The membership that the node knows when its engine starts."""
         membership = self._identity.membership
         assert membership is not None, "it belongs to a cluster"
         if membership.version:
@@ -138,7 +138,7 @@ class LocalMember:
             self._departing = departing
             self._links.follow(membership, departing)
         if engine.regrouping.has_all_shards and not engine.regrouping.is_caught_up:
-            self._take_seat(engine)
+            self._record_caught_up(engine)
         engine.disk.identity_failure = self._identity.failure
         now = self._loop.time()
         if not engine.members.peers or any(map(self._links.is_up, engine.members.peers)):
@@ -147,9 +147,9 @@ class LocalMember:
         has_moved = member is not None and member.address not in ("", str(self._address))
         is_lost = membership.level >= MEMBERSHIP and (has_moved or now - self._linked_at > _ALONE_S)
         if self._task is None and (is_lost or self._is_behind):
-            self._task = self._loop.create_task(self._be_found(), name="knocking")
+            self._task = self._loop.create_task(self._be_found(), name="joining")
 
-    def _take_seat(self, engine: Engine) -> None:
+    def _record_caught_up(self, engine: Engine) -> None:
         """Writes down that the node has all shards. Once that is on the disk, the node may vote."""
         self._identity.seat()
         if self._identity.is_caught_up:
@@ -166,7 +166,7 @@ class LocalMember:
         }
 
     async def _be_found(self) -> None:
-        """Tell the others where this node is now. If it was removed, it learns that here."""
+        """Reports this node's address to the others. If it was removed, it learns that here."""
         try:
             self._links.follow(await self._request_to_join())
         except Removed as removed:
@@ -186,7 +186,7 @@ class LocalMember:
         self, engine: Engine, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
     ) -> None:
         visitors = self._links.visitors
-        is_news = False  # a member that was cut off knocks too, and is where it was
+        is_news = False  # a member that was only cut off also asks, with its old address
         if theirs.is_bootstrapped:
             self._links.addresses.found_at(theirs.peer, parse_address(request_to_join.address))
 

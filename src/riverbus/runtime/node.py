@@ -2,7 +2,7 @@
 
 `Node.start` opens the data directory and links up with the other nodes. Once the cluster is founded, it starts the
 engine (driver.py) and lets clients in. The admin endpoints answer from the beginning, so that a node that waits can
-say what it waits for. A node that is told to stop hands over its shards first, then its clients (`leave`).
+say what it waits for. A node that is asked to stop hands over its shards first, then its clients (`leave`).
 
 An internal error, such as a broken invariant or a failed disk, stops the process. It logs the reason first.
 """
@@ -106,7 +106,7 @@ class Node(Driver):
         self._machine = MachineWatch(self.stalls, config)
         self.certificates = NodeCertificates(config)
         self.links: PeerLinks | None = None
-        self.place: LocalMember | None = None
+        self.member: LocalMember | None = None
         self.pusher: PusherServer | None = None
         self.workers: Workers | None = None
         self._worker_count = workers_of(config)
@@ -115,7 +115,7 @@ class Node(Driver):
         self._opening: asyncio.Future[None] | None = None  # done when the engine can serve clients
         self._snapshots: SnapshotStore | None = None
         self._takes_clients = False
-        self._leaving: asyncio.Task[None] | None = None
+        self._draining: asyncio.Task[None] | None = None
         self._retiring: asyncio.Task[None] | None = None  # this node was removed, and its clients leave
         self._noted_guards: tuple[str, ...] | None = None
         self._backup_at = 0  # in Unix seconds
@@ -172,13 +172,13 @@ class Node(Driver):
         )
         self._opened.push_async_callback(links.wait_closed)
         self._opened.callback(links.close)
-        place = self.place = LocalMember(config, links, self._on_removed)
-        self._opened.callback(place.close)
+        member = self.member = LocalMember(config, links, self._on_removed)
+        self._opened.callback(member.close)
         if peers or identity.others or config.node.secret_file:  # without a secret nobody can join a node that is alone
             await links.start(founds=not config.node.join or config.node.id in config.node.cluster)
             if not identity.is_bootstrapped:
                 self._manager.start()
-            taking = asyncio.ensure_future(place.take(durable_log))
+            taking = asyncio.ensure_future(member.take(durable_log))
             ends: list[asyncio.Future[Any]] = [taking, self._stopped]
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             if self._stopped.done():
@@ -188,9 +188,9 @@ class Node(Driver):
             if taking.result() is not durable_log:
                 durable_log, self._shards = taking.result(), identity.shards
                 self._opened.callback(durable_log.close)
-        members = Members(identity.peer, place.membership)
+        members = Members(identity.peer, member.membership)
         is_joining = not identity.is_caught_up
-        self._open_engine(members, durable_log, links, snapshots, self._secret, is_joining, place.facts)
+        self._open_engine(members, durable_log, links, snapshots, self._secret, is_joining, member.facts)
         self._add_reports()
         self._note_guards()
         self._open_pusher()  # before the feeds, whose first view must have the apps
@@ -275,13 +275,13 @@ class Node(Driver):
 
     def leave(self) -> None:
         """Stop as soon as other nodes have this one's shards and clients. A second call stops at once."""
-        if self.engine is None or not self._takes_clients or self._leaving is not None:
+        if self.engine is None or not self._takes_clients or self._draining is not None:
             self.stop()
         else:
-            self._leaving = self.loop.create_task(self._leave(self.engine), name="leaving")
-            self._leaving.add_done_callback(partial(report_failure, self.loop))
+            self._draining = self.loop.create_task(self._drain(self.engine), name="draining")
+            self._draining.add_done_callback(partial(report_failure, self.loop))
 
-    async def _leave(self, engine: Engine) -> None:
+    async def _drain(self, engine: Engine) -> None:
         has_handed_over = asyncio.Event()
         self.take(engine.drain.begin, self.loop.time(), has_handed_over.set)
         try:
@@ -307,24 +307,24 @@ class Node(Driver):
 
     async def _send_away(self, engine: Engine) -> None:
         assert self.clients is not None
-        leaving = [send_away(self.clients, lambda: self._places(engine))]
-        if self.pusher is not None and self._places(engine):
-            leaving += [self.pusher.send_away(self.config.http.drain / 1000), self._edges.send_away()]
+        draining = [send_away(self.clients, lambda: self._other_addresses(engine))]
+        if self.pusher is not None and self._other_addresses(engine):
+            draining += [self.pusher.send_away(self.config.http.drain / 1000), self._edges.send_away()]
         if self.workers is not None:
-            leaving.append(self.workers.drain(lambda: self._places(engine)))
-        await asyncio.gather(*leaving)
+            draining.append(self.workers.drain(lambda: self._other_addresses(engine)))
+        await asyncio.gather(*draining)
 
-    def _places(self, engine: Engine) -> list[Address]:
+    def _other_addresses(self, engine: Engine) -> list[Address]:
         """Where clients reach the nodes that stay."""
-        own, places, *_ = engine.topology()
-        return [Address(place.host, place.port) for place in places if place.node != own]
+        own, nodes, *_ = engine.topology()
+        return [Address(each.host, each.port) for each in nodes if each.node != own]
 
     def stop(self) -> None:
         if not self._stopped.done():
             self._stopped.set_result(None)
 
     async def close(self) -> None:
-        for task in (self._leaving, self._retiring):
+        for task in (self._draining, self._retiring):
             if task is not None:
                 task.cancel()
         self.stop()
@@ -423,18 +423,18 @@ class Node(Driver):
 
     def _note_guards(self) -> None:
         if (guards := self._guards()) is not None and guards != self._noted_guards:
-            with suppress(OSError):  # a full disk: the next look tries again
+            with suppress(OSError):  # a full disk: the next poll tries again
                 write_guards(self.config.node.data, guards)
                 self._noted_guards = guards
 
     def _on_backup(self) -> None:
         self._backup_at = int(time.time())
 
-    def _look_around(self, engine: Engine) -> None:
-        """Once a second, tell the log what has changed."""
-        super()._look_around(engine)
-        if self.place is not None:
-            self.place.poll(engine)
+    def _poll(self, engine: Engine) -> None:
+        """Once a second, update the watches, which log what has changed."""
+        super()._poll(engine)
+        if self.member is not None:
+            self.member.poll(engine)
         if engine.regrouping.is_removed and self._retiring is None:
             self._retiring = self.loop.create_task(self._retire(engine), name="retiring")
             self._retiring.add_done_callback(partial(report_failure, self.loop))
@@ -447,7 +447,7 @@ class Node(Driver):
         self._patrol.poll(engine)
         self._rule_watch.poll(engine, self.config)
 
-    # --- the links tell (PeerHandler) ---------------------------------------------------------------------------------
+    # --- calls from the links (PeerHandler) ---------------------------------------------------------------------------
 
     def on_bootstrapped(self) -> None:
         log.info("the cluster is founded", node=self.config.node.id)
@@ -455,8 +455,8 @@ class Node(Driver):
     def on_refused(self, code: Refusal, reason: str, fatal: bool) -> None:
         if fatal:
             self._on_removed(Removed(reason))
-        elif self.place is not None:
-            self.place.on_refused(code)
+        elif self.member is not None:
+            self.member.on_refused(code)
 
     def on_membership(self, membership: Membership) -> None:
         if self.engine is not None:
@@ -467,10 +467,10 @@ class Node(Driver):
     def on_join_request(
         self, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
     ) -> None:
-        if self.engine is None or self.place is None:
+        if self.engine is None or self.member is None:
             answer(Waits(f"node {self.config.node.id} is starting"))
         else:
-            self.take(self.place.on_join_request, self.engine, theirs, request_to_join, answer)
+            self.take(self.member.on_join_request, self.engine, theirs, request_to_join, answer)
 
     # --- the admin endpoints ask (StatusSource) -----------------------------------------------------------------------
 
@@ -506,8 +506,8 @@ class Node(Driver):
     def unready(self) -> list[str]:
         if self.engine is None or not self._takes_clients:
             awaited = [] if self.links is None or self.links.identity.is_bootstrapped else self.links.awaited()
-            if self.place is not None and self.place.trouble is not None:
-                awaited = [f"this node is not let into the cluster: {self.place.trouble}"]
+            if self.member is not None and self.member.trouble is not None:
+                awaited = [f"this node is not let into the cluster: {self.member.trouble}"]
             return awaited or ["this node is starting"]
         reasons = self.engine.unready() or ([] if self.workers is None else self.workers.unready())
         return [*reasons, *self.links.troubles()] if reasons and self.links is not None else reasons
@@ -540,8 +540,8 @@ class Node(Driver):
         )
         tracing = Tracing(self.loop, engine.settings.node, lambda: Recorder(engine, clients, self.turn, links))
         self._opened.callback(tracing.close)
-        for step, tell in (("begin", tracing.begin), ("part", tracing.part), ("end", tracing.end)):
-            registry.reports.add(f"trace {step}", tell)
+        for step, report in (("begin", tracing.begin), ("part", tracing.part), ("end", tracing.end)):
+            registry.reports.add(f"trace {step}", report)
         registry.reports.add(
             "machine", lambda _: self._machine.tell(self._engine_status(engine), engine, self.config, links)
         )
@@ -561,24 +561,24 @@ class Node(Driver):
     async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
         engine = self._ready_engine()
         ask, peers = (engine.registry.ask_this, ()) if is_alone else (engine.registry.ask_all, engine.members.peers)
-        told: list[NodeReport] = await self.turn.told(ask, report_name, given)
-        return joined(told, [engine.settings.node, *peers])
+        reports: list[NodeReport] = await self.turn.call(ask, report_name, given)
+        return joined(reports, [engine.settings.node, *peers])
 
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
-        ids: list[MessageId] = await self.turn.told(
+        ids: list[MessageId] = await self.turn.call(
             publishing.publish_one, self._ready_engine().registry, channel, payload, key
         )
         return ids[0]
 
     async def claim(self, given: Mapping[str, str]) -> bool:
         claim = claim_of(given)
-        reply = await self.turn.told(submit_one, self._ready_engine(), None, claim)
+        reply = await self.turn.call(submit_one, self._ready_engine(), None, claim)
         if isinstance(reply, ErrorReply):
             raise ValueError(reply.text.partition(" ")[2])
         return bool(reply)
 
     async def change_members(self, edit: Edit) -> None:
-        await self.turn.told(self.take, self._ready_engine().change_members, edit)
+        await self.turn.call(self.take, self._ready_engine().change_members, edit)
 
     def warnings(self) -> dict[str, str]:
         return {} if self.engine is None else self.engine.warnings()
@@ -589,7 +589,7 @@ def _secret_text(secret: SecretStr | None) -> str | None:
 
 
 async def serve(config: Config, on_started: Callable[[Node], None], reread: Callable[[], Config] | None = None) -> None:
-    """Run a node until it is told to stop. Raises the exceptions of `start` and `run` when the node has closed."""
+    """Run a node until it is asked to stop. Raises the exceptions of `start` and `run` when the node has closed."""
     node = Node(config, reread)
     try:
         await node.start()

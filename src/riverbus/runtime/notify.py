@@ -1,4 +1,4 @@
-"""Tells a service manager, such as systemd, how this node is. The protocol is sd_notify(3).
+"""Reports this node's state to a service manager, such as systemd. The protocol is sd_notify(3).
 
 Once a second the node says that it is ready and alive, and why it can't take writes, if so. Each message has all of
 that, so a lost one does no harm. A manager with a watchdog kills a node that falls silent.

@@ -1,7 +1,7 @@
 """Measures how late the event loop is, and finds out what holds it when it does not turn.
 
-The loop notes every PROBE_S that it lives. A thread looks at these notes. If one is late, the thread takes the stack of
-the loop's thread. When the loop turns again, it decides whether something has held it (`was_held`), and logs the stack.
+The loop records a heartbeat every PROBE_S. A thread checks them, and if one is late, it takes the stack of the loop's
+thread. When the loop turns again, it decides whether something has held it (`was_held`), and logs the stack.
 
 A process that was merely not scheduled is no case for this. The kernel says which it was. A loop that computes uses up
 processor time: a thread gets none while it waits for a processor, while the machine's own processor is away (steal), or
@@ -30,7 +30,7 @@ log = structlog.get_logger("riverbus.node")
 
 PROBE_S = 0.025
 HELD_S = 0.05  # a loop that is so late was held, and that is logged
-_OVERDUE_S = 0.01  # then the thread looks closer
+_OVERDUE_S = 0.01  # then the thread samples the loop
 _KEPT = 64
 _AGAIN_S = 60.0  # between two lines about the same function
 _FRAMES = 12
@@ -38,24 +38,24 @@ _PACKAGE = str(Path(__file__).parents[1]) + os.sep
 
 
 class Stall(msgspec.Struct, frozen=True):
-    """`place` is the innermost line of Python that ran, `stack` has those that led there."""
+    """`location` is the innermost line of Python that ran, `stack` has those that led there."""
 
     at: float  # monotonic seconds: its end
     seconds: float
-    place: str
+    location: str
     stack: tuple[str, ...]
 
 
 class _Suspicion:
-    """The loop should have noted that it lives at `due`, and has not."""
+    """The loop should have recorded a heartbeat at `due`, and has not."""
 
-    __slots__ = ("due", "looks_asleep", "stack", "waited_s")
+    __slots__ = ("due", "samples_asleep", "stack", "waited_s")
 
     def __init__(self, due: float, stack: tuple[str, ...], waited_s: float) -> None:
         self.due = due
         self.stack = stack
         self.waited_s = waited_s
-        self.looks_asleep = 0
+        self.samples_asleep = 0
 
 
 def was_held(late_s: float, ran_s: float, waited_s: float, asleep_s: float) -> bool:
@@ -85,8 +85,8 @@ class StallWatch:
         self._said: dict[str, float] = {}  # when, by function
         self._due = monotonic() + PROBE_S
         self._timer = loop.call_later(PROBE_S, self._note)
-        self._lives = threading.Lock()  # held until the end. To wait for an Event takes several times as long
-        self._lives.acquire()
+        self._running = threading.Lock()  # held until the end. To wait for an Event takes several times as long
+        self._running.acquire()
         self._thread = threading.Thread(
             target=self._watch, args=(threading.get_ident(),), name="stall watch", daemon=True
         )
@@ -106,8 +106,8 @@ class StallWatch:
 
     def stop(self) -> None:
         self._timer.cancel()
-        if self._lives.locked():
-            self._lives.release()
+        if self._running.locked():
+            self._running.release()
             self._thread.join()
 
     # --- the loop -----------------------------------------------------------------------------------------------------
@@ -125,16 +125,16 @@ class StallWatch:
         stack: tuple[str, ...] = ()
         waited_s = asleep_s = 0.0
         if (suspicion := self._suspicion) is not None and suspicion.due == due:
-            stack, asleep_s = suspicion.stack, (suspicion.looks_asleep - 1) * PROBE_S
+            stack, asleep_s = suspicion.stack, (suspicion.samples_asleep - 1) * PROBE_S
             waited_s = system.thread_waited_s(self._native_id) - suspicion.waited_s
         if was_held(late_s, self._ran_s - ran_before, waited_s, asleep_s):
             self._on_held(late_s, stack)
 
     def _on_held(self, seconds: float, stack: tuple[str, ...]) -> None:
-        now, place = monotonic(), stack[0] if stack else "unknown"
+        now, location = monotonic(), stack[0] if stack else "unknown"
         self.count += 1
-        self.recent.append(Stall(now, seconds, place, stack))
-        function = re.sub(r":\d+", "", place)
+        self.recent.append(Stall(now, seconds, location, stack))
+        function = re.sub(r":\d+", "", location)
         if now - self._said.get(function, float("-inf")) >= _AGAIN_S:
             if len(self._said) >= _KEPT:
                 self._said.clear()
@@ -144,13 +144,13 @@ class StallWatch:
     # --- the thread ---------------------------------------------------------------------------------------------------
 
     def _watch(self, loops_thread: int) -> None:
-        while not self._lives.acquire(timeout=PROBE_S):
+        while not self._running.acquire(timeout=PROBE_S):
             due = self._due
             if monotonic() - due < _OVERDUE_S:
                 continue
             if self._suspicion is None or self._suspicion.due != due:
                 self._suspicion = _Suspicion(due, _stack_of(loops_thread), system.thread_waited_s(self._native_id))
-            self._suspicion.looks_asleep += system.is_thread_asleep(self._native_id)
+            self._suspicion.samples_asleep += system.is_thread_asleep(self._native_id)
 
 
 def _stack_of(thread: int) -> tuple[str, ...]:

@@ -52,8 +52,8 @@ class Turn:
             self._begin()
             self.touch()
 
-    async def told(self, act: Callable[..., None], *arguments: object) -> Any:
-        """Give the engine an input, and wait for what it tells: `act(*arguments, tell)`. An error is raised."""
+    async def call(self, act: Callable[..., None], *arguments: object) -> Any:
+        """Calls `act(*arguments, done)` in a turn, and returns what it passes to `done`. An exception is raised."""
         outcome = await self._outcome(act, arguments)
         if not isinstance(outcome, Exception):
             return outcome
@@ -63,15 +63,15 @@ class Turn:
             del outcome  # its traceback has this frame: a cycle, which nobody may ever collect (collector.py)
 
     async def _outcome(self, act: Callable[..., None], arguments: Sequence[object]) -> object:
-        told: asyncio.Future[object] = self._loop.create_future()
+        future: asyncio.Future[object] = self._loop.create_future()
 
-        def tell(outcome: object) -> None:
-            if not told.done():  # else the caller has gone
-                told.set_result(outcome)
+        def done(outcome: object) -> None:
+            if not future.done():  # else the caller has gone
+                future.set_result(outcome)
 
         self.enter()
-        act(*arguments, tell)
-        return await told
+        act(*arguments, done)
+        return await future
 
     def touch(self) -> None:
         """Ask for the end of a turn soon, though there is no input."""

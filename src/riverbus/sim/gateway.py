@@ -152,17 +152,17 @@ class SimGateway(SimProcess):
     def on_sent_away(self, who: str, code: int = 0) -> None:
         self._judge.on_sent_away(self, who, code)
 
-    # --- life and death ---------------------------------------------------------------------------------------------
+    # --- start and end ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         if self.is_alive:
             return
-        self._begin_life()
+        self._begin_boot()
         self.origin = self._random.getrandbits(64)
         self.gateway = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
         gateway.is_worker = self.parent is not None
         self._observe(gateway.registry)
-        self._tick(self.life, self._random.uniform(0.0, self._tick_s))
+        self._tick(self.boot, self._random.uniform(0.0, self._tick_s))
         self._dial_after(0.0)
 
     def _observe(self, registry: Registry) -> None:
@@ -185,12 +185,12 @@ class SimGateway(SimProcess):
 
     def crash(self) -> None:
         self.gateway = self.home = self.link = self.crowd = None
-        self._end_life()
+        self._end_boot()
 
     # --- homes --------------------------------------------------------------------------------------------------------
 
     def _dial_after(self, delay_s: float) -> None:
-        self.clock.after(delay_s, self._in_this_life(self._dial))
+        self.clock.after(delay_s, self._in_this_boot(self._dial))
 
     def _dial(self) -> None:
         homes = self.possible_homes

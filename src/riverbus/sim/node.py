@@ -99,7 +99,7 @@ class SimNode(SimProcess):
 
     @property
     def is_draining(self) -> bool:
-        """The node was told to stop, and may still serve."""
+        """The node was asked to stop, and may still serve."""
         return self.engine is not None and self.engine.drain.is_asked
 
     def configure(self, rules: Rules) -> None:
@@ -108,13 +108,13 @@ class SimNode(SimProcess):
         if self.engine is not None:
             self.while_running(lambda: self.input().configure(rules, {}))
 
-    # --- life and death ---------------------------------------------------------------------------------------------
+    # --- start and end ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        self._begin_life()
+        self._begin_boot()
         self.runs = self.levels
         self._is_syncing = False
-        if self._swarm.nodes == 1 and self.life == 1 and not self.disk.identity.is_founded:
+        if self._swarm.nodes == 1 and self.boot == 1 and not self.disk.identity.is_founded:
             self.disk.identity.found([])
         self.maybe_open()
 
@@ -157,7 +157,7 @@ class SimNode(SimProcess):
         self.engine = engine
         if not engine.members.peers:
             self.while_running(self._campaign)
-        self._tick(self.life, delay)
+        self._tick(self.boot, delay)
 
     def _defer_script(self, engine: ObservedEngine, step: Callable[[], None]) -> None:
         def take() -> None:
@@ -193,7 +193,7 @@ class SimNode(SimProcess):
             self.input().maintenance.on_leave()
 
     def finish_stop(self) -> None:
-        """The process ends, if it was told to. Its disk has everything."""
+        """The process ends, if it was asked to. Its disk has everything."""
         if self.is_stopping or self.is_draining:
             if not self.is_paused and not self.disk.is_stuck:
                 self.disk.sync()
@@ -202,7 +202,7 @@ class SimNode(SimProcess):
     def _end(self) -> None:
         self.is_stopping = False
         self.free()
-        self._end_life()
+        self._end_boot()
 
     def free(self) -> None:
         """Free the memory of the ended process. Channels are in cycles that Python does not collect here."""
@@ -296,10 +296,10 @@ class SimNode(SimProcess):
     def _sync(self) -> None:
         """The writer thread of the log: one flush at a time, in order."""
         self._is_syncing = True
-        life = self.life
+        boot = self.boot
 
         def finish() -> None:
-            if self.life != life or self.engine is None:
+            if self.boot != boot or self.engine is None:
                 return
             if self.disk.is_stuck:
                 self.clock.after(0.05, finish)
@@ -318,7 +318,7 @@ class SimNode(SimProcess):
     def _on_log(self) -> None:
         self.input().on_log()
 
-    # --- peers tell ---------------------------------------------------------------------------------------------------
+    # --- calls from the network ---------------------------------------------------------------------------------------
 
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
         if self.engine is None:
@@ -326,7 +326,7 @@ class SimNode(SimProcess):
         if self.runs.high < MEMBERSHIP and any(
             type(each) is Health and (each.stage or each.linked) for each in messages
         ):
-            self._observer.on_newer(self.id, "a stage of a node's life, or its links,")
+            self._observer.on_newer(self.id, "a node's stage, or its links,")
         if self.runs.high < CLUSTER_COUNTS and any(type(each) in (WatchCounts, SubscriberCounts) for each in messages):
             self._observer.on_newer(self.id, "a frame of subscriber counts")
         self.while_running(lambda: self.input().on_messages(peer, messages))

@@ -1,7 +1,7 @@
 """What a simulated node and a simulated gateway have in common: a process with an event loop, and its clients.
 
 It can pause, and end. A turn of the event loop is one event, and inputs that arrive within `turn_s` share it. Nothing
-that was meant for one life of the process happens in the next.
+that was meant for one boot of the process happens in the next.
 
 The monotonic clock says how long the machine has been up, in whole milliseconds, as uvloop does.
 """
@@ -59,7 +59,7 @@ class SimProcess:
     def __init__(self, number: int, clock: Clock, boots: Random, turn_s: float, tick_s: float) -> None:
         self.id = number
         self.clock = clock
-        self.life = 0
+        self.boot = 0
         self.is_alive = False
         self.is_paused = False
         self.resumed_at = 0.0  # the end of its last pause, or its start
@@ -72,7 +72,7 @@ class SimProcess:
         self._has_turn = False
         self._timer_at: float | None = None
         self._missed: list[Callable[[], None]] = []  # events that came while paused
-        self._turn_event = self._timer_event = _nothing  # the events of this life, for the heap of events
+        self._turn_event = self._timer_event = _nothing  # the events of this boot, for the heap of events
 
     def __str__(self) -> str:
         return f"{self.kind} {self.id}"
@@ -93,7 +93,7 @@ class SimProcess:
         raise AssertionError("each kind of process knows where its history is")
 
     def input(self) -> Core:
-        """Call it before any input. It tells the core the time, and ends the turn afterwards."""
+        """Call it before any input. It gives the core the time, and ends the turn afterwards."""
         raise AssertionError("each kind of process has its own clocks")
 
     def _end_turn(self) -> None:
@@ -113,9 +113,9 @@ class SimProcess:
         return self.resumed_at < since
 
     def on_sent_away(self, who: str, code: int = 0) -> None:
-        """A client that only listens or publishes has lost its connection. `code` is what a page was told."""
+        """A client that only listens or publishes has lost its connection. `code` is what a web client was sent."""
 
-    # --- life and death ---------------------------------------------------------------------------------------------
+    # --- start and end ------------------------------------------------------------------------------------------------
 
     @property
     def is_running(self) -> bool:
@@ -125,18 +125,18 @@ class SimProcess:
     def is_between_turns(self) -> bool:
         return not self._has_turn
 
-    def _begin_life(self) -> None:
+    def _begin_boot(self) -> None:
         assert not self.is_alive
-        self.life += 1
+        self.boot += 1
         self.is_alive = True
         self.is_paused = self._has_turn = False
         self.resumed_at = self.clock.now
         self._booted_at = self.clock.now - 10 ** self._boots.uniform(*_UP_S)
         self._timer_at = None
-        self._turn_event = self._in_this_life(self._end_turn)
-        self._timer_event = self._in_this_life(self._on_timer)
+        self._turn_event = self._in_this_boot(self._end_turn)
+        self._timer_event = self._in_this_boot(self._on_timer)
 
-    def _end_life(self) -> None:
+    def _end_boot(self) -> None:
         assert self.is_alive
         self.is_alive = self.is_paused = False
         self._missed = []
@@ -159,23 +159,23 @@ class SimProcess:
             event()
 
     def while_running(self, event: Callable[[], None]) -> None:
-        """Run it now, or when the pause ends, but never in a later life of the process."""
+        """Run it now, or when the pause ends, but never in a later boot of the process."""
         if not self.is_alive:
             return
         if self.is_paused:
-            self._missed.append(self._in_this_life(event))
+            self._missed.append(self._in_this_boot(event))
             return
         try:
             event()
         except (HistoryDamaged, LogError, RaftError) as error:
             self._on_fault(error)
 
-    def _in_this_life(self, event: Callable[[], None]) -> Callable[[], None]:
+    def _in_this_boot(self, event: Callable[[], None]) -> Callable[[], None]:
         """`event` for repeated use by the clock. It does nothing once the process has ended."""
-        life = self.life
+        boot = self.boot
 
         def happen() -> None:
-            if self.life == life:
+            if self.boot == boot:
                 self.while_running(event)
 
         return happen
@@ -200,17 +200,17 @@ class SimProcess:
         self._timer_at = None
         self.input().timers.fire()
 
-    def _tick(self, life: int, delay: float) -> None:
+    def _tick(self, boot: int, delay: float) -> None:
         def tick() -> None:
-            if self.life != life or self.core is None:
+            if self.boot != boot or self.core is None:
                 return
             if not self.is_paused:
                 self.while_running(self._on_tick)
-            self._tick(life, self._tick_s)
+            self._tick(boot, self._tick_s)
 
         self.clock.after(delay, tick)
 
-    # --- clients tell -----------------------------------------------------------------------------------------------
+    # --- calls from the clients ---------------------------------------------------------------------------------------
 
     def on_client_bytes(self, handle: Callable[[], None]) -> None:
         def event() -> None:

@@ -1,8 +1,8 @@
-"""Carries out a change of the cluster's members, on any node, as one step.
+"""Changes the cluster's membership in one step, from any node.
 
-A change is a function from one roster to the next (core/model/membership.py). It begins with the newest roster, behind
-a read barrier, and its result replaces that one or nothing: if another change came first, it is made again of the new
-one. So a change that was refused has changed nothing, and one whose outcome is unknown may be repeated.
+A change is a function from one membership to the next (core/model/membership.py). It reads the newest one behind a read
+index, and writes its result by compare-and-set. If another change came first, the function runs again on the new
+membership. So a refused change has changed nothing, and one whose outcome is unknown may be repeated.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ MEMBERSHIP_SHARD = 0
 _RETRY_S = 0.1
 
 Edit: TypeAlias = Callable[[Membership], Membership]
-Changed: TypeAlias = Callable[[Membership | Refusal | BusError], None]  # the roster that has the change, or why not
+Changed: TypeAlias = Callable[[Membership | Refusal | BusError], None]  # the new membership, or the failure
 
 
 class Change:
@@ -79,7 +79,7 @@ class Change:
             self._retry(NotAccepted("others change the members at the same time: nothing was changed, try again"))
 
     def _retry(self, error: BusError) -> None:
-        """Look again: perhaps it has happened."""
+        """Read the membership again: the change may have been made after all."""
         now = self._backend.time()
         if isinstance(error, OutcomeUnknown):
             self._unknown = error

@@ -1,11 +1,11 @@
-"""Ends what a node holds in a shard's attendance, and its pages' places, when that life of the node is over.
+"""Removes the presence entries of a dead node, and releases the offsets of its web clients.
 
-The shard's leader looks once a second which lives of nodes hold members, and which of them are in reach (`Health`). One
-that was missing for DEPARTED_S is ended, a bounded part in each tick. Until then its pages can come back at another
-node, and nobody is told that their members were gone.
+Both are stored under the node's boot id (`origin`). Once a second the shard's leader checks which of these ids are in
+reach (`Health`). If one has been missing for DEPARTED_S, the leader removes its entries, a bounded number in each tick.
+Until then its web clients can reconnect to another node, and nobody sees them leave.
 
-Only the leader's own clock counts, from when it began to lead at the earliest. So no clock that is wrong can end
-anybody. A node that was only cut off finds its end in the log when it is back, and says its members again.
+Only the leader's monotonic clock counts, and only since it began to lead, so a wrong clock cannot remove anybody. A
+node that was only cut off finds the removal in the log when it is back, and announces its presence members again.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ class Departed:
         if (origin := self._ending.get(shard.number)) is None:
             return
         presence, web_clients = shard.replica.machine.keyspace.presence, shard.replica.machine.keyspace.web_clients
-        gone, told = [], 0
+        gone, notified = [], 0
         for pair in islice(presence.origins.get(origin, ()), PRESENCE_UPDATE_MAX):
             gone.append(pair)
-            told += notified_count(presence.members(pair[0]), pair[1], origin)
-            if told > PRESENCE_NOTIFIED_MAX:
+            notified += notified_count(presence.members(pair[0]), pair[1], origin)
+            if notified > PRESENCE_NOTIFIED_MAX:
                 break
         if gone:
             self._propose(shard, PresenceUpdate(origin, gone=tuple(gone)))

@@ -1,12 +1,12 @@
 """Takes a node out of its cluster for a while: it hands over what it leads, so that nobody waits for an election.
 
-1. The node tells the others that it was told to stop: from now on they hand no shard to it.
-2. It enters itself in the roster as `away`. There is one roster for all nodes: so of two that are told to stop in the
+1. The node announces that it was asked to stop: from now on the others hand no shard to it.
+2. It marks itself `away` in the membership, which all nodes share. So of two nodes that are asked to stop at the
    same moment, one goes, and the other one waits until the first is back. Both wait for other nodes that are down. But
    if all others are stopping as well, or are out of reach, it is no use to wait.
 3. It hands over one shard after the other. Writes that arrive meanwhile wait at their nodes, and go to the new leader.
 
-Then the node works on while its clients go to others. The world limits the time for all of it. When the node is back
+Then the node works on while its clients go to others. The runtime limits the time for all of it. When the node is back
 and has been ready for READY_S, it takes itself out of `away`, and gets its shards back.
 """
 
@@ -42,15 +42,15 @@ class Drain:
         self._change_members = change_members
         self._unready = unready
         self._on_done: Callable[[], None] | None = None
-        self._ready_since: float | None = None  # looked at only while this node is `away`
-        self._is_changing = False  # the roster
+        self._ready_since: float | None = None  # tracked only while this node is `away`
+        self._is_changing = False  # a change of the membership is under way
         self._obstacle = ""
         self._asked_at = 0.0
-        self.is_asked = False  # this node was told to stop
+        self.is_asked = False  # this node was asked to stop
         self.has_begun = False  # no other node has to come back first
 
     def begin(self, now: float, on_done: Callable[[], None]) -> None:
-        """This node was told to stop. `on_done` is called once, when it leads nothing any more."""
+        """This node was asked to stop. `on_done` is called once, when it leads nothing any more."""
         self._on_done = on_done
         self._asked_at = now
         self.is_asked = True
@@ -87,7 +87,7 @@ class Drain:
         voters, away = self._members.voters, self._members.membership.away
         others = [peer for peer in voters if peer != self._members.node]
         ready = [peer for peer in others if self._successors.is_ready_for(peer, READY_S)]
-        # They have answered since: one that hangs looks well for some seconds.
+        # They have answered since: one that hangs seems healthy for some seconds.
         staying = [peer for peer in ready if peer not in away and self._successors.has_heard(peer, self._asked_at)]
         if self._is_useless_to_wait():
             self.has_begun = True

@@ -7,7 +7,7 @@
 - Channel rules are replicated state, so all replicas trim alike. A leader proposes the rules that most configurations
   ask for (consensus/agreement.py). It also copies rules that a command has set in shard 0 to the other shards.
 - Messages and keys expire when an entry brings a later time. A shard without traffic gets an empty entry for that.
-- The members of a dead node's pages are gone some seconds after it (departed.py).
+- A dead node's presence entries are removed after some seconds (departed.py).
 - A follower may never report what became of a snapshot, and Raft would wait for ever. So it is sent the snapshot again.
 """
 
@@ -97,7 +97,7 @@ class Maintenance:
 
     def on_peer_up(self, peer: int) -> None:
         self.agreement.on_peer_up(peer)
-        self._links.send(peer, self._told_health)
+        self._links.send(peer, self._health_to_send)
 
     def on_peer_down(self, peer: int) -> None:
         self.agreement.on_peer_down(peer)
@@ -105,7 +105,7 @@ class Maintenance:
 
     def on_health(self, peer: int, health: Health) -> None:
         if health.stage == Stage.LEAVES and peer not in self.successors.at(Stage.LEAVES):
-            self._links.send(peer, self._told_health)  # it may leave only if others are well now
+            self._links.send(peer, self._health_to_send)  # it may leave only if others are well now
         self.successors.on_health(peer, health)
 
     def on_leave(self) -> None:
@@ -113,7 +113,7 @@ class Maintenance:
         self._say(self._health._replace(stage=Stage.LEAVES))
 
     @property
-    def _told_health(self) -> Health:
+    def _health_to_send(self) -> Health:
         """Nodes of older releases know no stages, or no links."""
         level = self._settings.members.membership.level
         if level < MEMBERSHIP:
@@ -122,22 +122,22 @@ class Maintenance:
 
     def _say(self, health: Health) -> None:
         self._health = health
-        told = self._told_health
-        # Also some that must leave.
+        message = self._health_to_send
+        # This includes removed nodes that still vote.
         voting = {peer for shard in self._shards for peer in shard.replica.electorate.peers}
         for peer in sorted({*self._settings.members.peers, *voting} - {self._settings.node}):
             if self._links.is_up(peer):
-                self._links.send(peer, told)
+                self._links.send(peer, message)
 
     def on_members(self) -> None:
         self.agreement.on_members()
         self.on_agreement()
 
     def on_leader(self, shard: Shard) -> None:
-        """A new leader first proposes the tear of a restored shard, and the rules that are agreed on."""
+        """A new leader first proposes the restore gap of a restored shard, and the rules that are agreed on."""
         replica = shard.replica
         if replica.leader:
-            self._look_who_led(shard)
+            self._note_leader(shard)
         if replica.is_leader and self._rules_proposed.get(shard.number) != replica.term:
             self._rules_proposed[shard.number] = replica.term
             self._maybe_mark_restore(shard)
@@ -145,8 +145,8 @@ class Maintenance:
             self._maybe_propose_rules(shard)
             self.retention.on_leader(shard)
 
-    def _look_who_led(self, shard: Shard) -> None:
-        """A node that is told to stop is not the preferred leader any more when it hands over its shards."""
+    def _note_leader(self, shard: Shard) -> None:
+        """A node that is asked to stop is not the preferred leader any more when it hands over its shards."""
         before, self._leaders[shard.number] = self._leaders.get(shard.number), shard.replica.leader
         if before == self._settings.members.preferred_leader(shard.number) != shard.replica.leader:
             self.successors.on_lost(before)

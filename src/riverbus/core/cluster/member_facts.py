@@ -1,8 +1,8 @@
-"""Keeps the members' rows in the roster true: addresses, releases, and the levels that the nodes can work at.
+"""Updates each member's addresses, release and supported levels in the membership.
 
-The nodes tell each other (consensus/agreement.py). The leader of the roster's shard compares once a second, and writes
-the rows that differ, all in one change. So nodes that start together cost one entry, and one that tells nothing new
-costs none.
+The nodes report these to each other (consensus/agreement.py). Once a second the leader of the membership's shard
+compares them, and writes all differences in one change. So nodes that start together cost one entry, and a node with
+nothing new costs none.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ class MemberFacts:
     def __init__(
         self, members: Members, shard: Shard, agreement: Agreement, change_members: Callable[[Edit, Changed], None]
     ) -> None:
-        """`shard`: the one that has the roster."""
+        """`shard`: the one that stores the membership."""
         self._members = members
         self._shard = shard
         self._agreement = agreement
         self._change_members = change_members
-        self._look_at = 0.0
+        self._poll_at = 0.0
         self._is_changing = False
 
     def on_tick(self, now: float) -> None:
-        if now < self._look_at or self._is_changing or not self._shard.replica.is_leader:
+        if now < self._poll_at or self._is_changing or not self._shard.replica.is_leader:
             return
-        self._look_at = now + _PERIOD_S
+        self._poll_at = now + _PERIOD_S
         membership = self._members.membership
         if membership.level >= MEMBERSHIP and self._correct(membership) is not membership:
             self._is_changing = True
@@ -44,5 +44,5 @@ class MemberFacts:
         return membership.correct(self._agreement.facts)
 
     def _on_changed(self, _: object) -> None:
-        """If it was refused, the next second looks again."""
+        """A refused change is tried again in the next second."""
         self._is_changing = False

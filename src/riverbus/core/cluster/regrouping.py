@@ -1,8 +1,8 @@
-"""Brings the Raft groups that this node leads in line with the members, a step a second for each.
+"""Brings the Raft groups that this node leads in line with the membership, one step a second for each.
 
-core/consensus/conf_change.py decides the step. A command has happened when the roster has it, and is done when all
-groups agree. What is halfway goes on under the next leader, too. A node that was removed sends its clients to others.
-Until it has said that they are gone, the groups wait: without them it could answer nobody.
+core/consensus/conf_change.py decides the step. An operator's command takes effect when the membership has it, and is
+complete when all groups agree. The next leader continues an unfinished change. A removed node first sends its clients
+to other nodes. The groups wait until it reports that they are gone, because outside the groups it could answer nobody.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ class Regrouping:
     ) -> None:
         """`is_caught_up`: this node's identity says that its disk has all shards.
 
-        An empty log is damage from then on, and
-        the node may vote. A node that joins waits until `has_all_shards`, writes it down, and sets `is_caught_up`.
+        From then on the node may vote, and an empty log means damage. A joining node waits until `has_all_shards`,
+        records that on its disk, and sets `is_caught_up`.
         """
         self._members = members
         self._shards = shards
@@ -43,15 +43,15 @@ class Regrouping:
         self._serving_since: dict[int, float] = {}  # by peer that was removed
         self._fresh_shards = await_read_index
         self._ripeness = [Ripeness() for _ in shards]
-        self._look_at = 0.0
+        self._poll_at = 0.0
         self.is_caught_up = is_caught_up
         self.has_all_shards = False
         self._had_all_shards = False
-        self._seating_batch: int | None = None  # with this batch the log on the disk has all shards
+        self._complete_batch: int | None = None  # with this batch the log on the disk has all shards
         self.refused = ""  # why Raft did not take the last step that it was given
 
     def is_as_wanted(self, shard: Shard) -> bool:
-        """Is the shard's group what the roster wants, as far as this node's replica knows?"""
+        """Is the shard's group what the membership asks for, as far as this node's replica knows?"""
         roles = self._members.membership.roles
         voters, learners = (tuple(sorted(p for p, role in roles.items() if role == it)) for it in ("voter", "learner"))
         return shard.replica.electorate == Electorate((voters,), learners)
@@ -73,16 +73,16 @@ class Regrouping:
         return [] if self.is_caught_up else ["this node has joined, and gets the state of its shards"]
 
     def on_tick(self, now: float, flushed_batch: int, completed_batch: int) -> None:
-        """Look once a second. A step needs the newest roster: an old one would undo what others have done.
+        """Polls once a second. A step needs the newest membership: an old one would undo what others have done.
 
-        Only a node that was removed may go by what it knows. The shard with the roster may do without it already, and
-        nothing brings it back: what it leads must find another leader.
+        Only a node that was removed may go by what it knows. The membership's shard may have dropped it already,
+        and nothing brings it back: the shards that it leads must find another leader.
         """
-        if now < self._look_at:
+        if now < self._poll_at:
             return
-        self._look_at = now + _PERIOD_S
+        self._poll_at = now + _PERIOD_S
         if not self.is_caught_up:
-            self._look_for_seat(flushed_batch, completed_batch)
+            self._check_shards(flushed_batch, completed_batch)
         has_clients = self._have_removed_clients(now)
         for shard in self._shards:
             replica = shard.replica
@@ -98,11 +98,11 @@ class Regrouping:
         self._serving_since = {peer: self._serving_since.get(peer, now) for peer in serving}
         return any(now - since < DRAIN_CLIENTS_S for since in self._serving_since.values())
 
-    def _look_for_seat(self, flushed_batch: int, completed_batch: int) -> None:
-        if self._seating_batch is not None:
-            self.has_all_shards = completed_batch >= self._seating_batch
+    def _check_shards(self, flushed_batch: int, completed_batch: int) -> None:
+        if self._complete_batch is not None:
+            self.has_all_shards = completed_batch >= self._complete_batch
         elif self._had_all_shards:
-            self._seating_batch = flushed_batch  # a turn has ended since
+            self._complete_batch = flushed_batch  # a turn has ended since
         else:
             self._had_all_shards = all(shard.replica.electorate.peers for shard in self._shards)
 

@@ -61,7 +61,7 @@ class Successors:
         self._well_since.pop(peer, None)
 
     def on_lost(self, peer: int) -> None:
-        """Another node leads a shard in its place, and the peer was not told to stop."""
+        """Another node leads a shard in its place, and the peer was not asked to stop."""
         if self.is_trusted(peer):  # otherwise it is one of several shards that it has lost together
             self._lost[peer] = (self._timers.now, min(2 * self._probation_s(peer), _PROBATION_S_MAX) or SETTLED_S)
 
@@ -80,7 +80,7 @@ class Successors:
 
     @property
     def origins(self) -> set[int]:
-        """Which lives of the other nodes are in reach."""
+        """The boot ids of the other nodes that are in reach."""
         return {health.origin for health in self._health.values()}
 
     @property
@@ -106,7 +106,7 @@ class Successors:
         return self._heard_at.get(peer, -1.0) >= max(since, self._timers.now - _SILENT_S)
 
     def is_ready_for(self, peer: int, seconds: float) -> bool:
-        """The peer serves, and has done so for `seconds`, though it may have been told to stop."""
+        """The peer serves, and has done so for `seconds`, though it may have been asked to stop."""
         since = self._well_since.get(peer)
         return since is not None and self._timers.now - since >= seconds and self.has_heard(peer, since)
 

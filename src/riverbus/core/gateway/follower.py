@@ -20,7 +20,7 @@ class Follower:
         self._registry = registry
         self._history = history
         self._rooms = rooms
-        self.positions: dict[int, Position] = {}  # by shard; empty until the first home has told them
+        self.positions: dict[int, Position] = {}  # by shard; empty until the first home has sent them
         # By shard and channel: the last run, at least where it is not older than the position's millisecond.
         self._last_runs: dict[int, dict[bytes, FedRun]] = {}
         history.on_last_id = self._on_last_id

@@ -109,7 +109,7 @@ class Forwarding:
         self._homeless: dict[WaitingClient, float] = {}  # since when
         self.window = SendWindow()
         self.is_held = False  # the gateway is about to leave its home
-        self._look_at = 0.0
+        self._poll_at = 0.0
 
     @property
     def is_busy(self) -> bool:
@@ -155,7 +155,7 @@ class Forwarding:
                 del self.by_client[session.id]
                 self._unconfirmed.pop(forwarder, None)
 
-    # --- the home tells ---------------------------------------------------------------------------------------------
+    # --- records from the home ----------------------------------------------------------------------------------------
 
     def on_replies(self, replies: Replies) -> None:
         if (forwarder := self.by_client.get(replies.client)) is None:
@@ -224,8 +224,8 @@ class Forwarding:
             self.send_receipt(forwarder)
             if forwarder.acknowledged >= forwarder.received_bytes or not forwarder.is_pinned:
                 del self._unconfirmed[forwarder]
-        if now >= self._look_at:
-            self._look_at = now + _IDLE_S
+        if now >= self._poll_at:
+            self._poll_at = now + _IDLE_S
             for each in list(self.by_client.values()):
                 if not each.is_busy and not each.is_pinned and now - each.used_at >= _IDLE_S:
                     self.end(each.session, "release")

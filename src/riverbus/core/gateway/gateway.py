@@ -65,7 +65,7 @@ class Gateway:
         touch: Callable[[], None],
         journal_bytes: int = 0,
     ) -> None:
-        """`origin` is a random number of 64 bits, not 0: it names this life of the gateway in the log."""
+        """`origin` is a random number of 64 bits, not 0: the gateway's boot id in the log."""
         self.origin, self._touch = origin, touch
         self.timers = Timers()
         self.deadline = Deadline(limits.EDGE_CUT_OFF_S)
@@ -141,7 +141,7 @@ class Gateway:
             is_hurried=self._pulse.is_cut_off and not self.deadline.is_cut_off,
             is_behind=self._pulse.is_catching_up,
             is_writing=is_attached and any(route.flying_bytes for route in self.routes),
-            untold_names=0 if is_attached else sum(self.registry.fanout.sizes().values()),
+            unsent_names=0 if is_attached else sum(self.registry.fanout.sizes().values()),
         )
 
     def on_link_up(self, link: FeedLink) -> None:
@@ -221,24 +221,24 @@ class Gateway:
         else:
             self._leave(f"this home is of cluster {welcome.cluster_id}, and the earlier ones of {self._cluster_id}")
 
-    def _on_view(self, told: feed.View) -> None:
+    def _on_view(self, update: feed.View) -> None:
         view, registry = self.view, self.registry
         try:
-            for shard, rules in zip(view.shards, map(rules_from_bytes, told.rules), strict=True):
+            for shard, rules in zip(view.shards, map(rules_from_bytes, update.rules), strict=True):
                 if rules != view.rules[shard]:
                     view.set_rules(shard, rules)
-            view.levels, view.level = told.levels, min(told.levels)
+            view.levels, view.level = update.levels, min(update.levels)
         except ValueError as error:
             raise BadMessage(f"a view that can't be read: {error}") from error
-        self._access.follow(told, registry)
-        registry.monitors.are_on = told.is_monitored
-        registry.settings.slow_usec, registry.settings.slowlog_entries = told.slowlog
+        self._access.follow(update, registry)
+        registry.monitors.are_on = update.is_monitored
+        registry.settings.slow_usec, registry.settings.slowlog_entries = update.slowlog
         registry.pause.end()
-        if told.paused_s:
-            registry.pause.begin(told.paused_s, told.pauses_only_writes)
-        if told.apps != self._apps:
-            self._apps = told.apps
-            self.on_apps(told.apps)
+        if update.paused_s:
+            registry.pause.begin(update.paused_s, update.pauses_only_writes)
+        if update.apps != self._apps:
+            self._apps = update.apps
+            self.on_apps(update.apps)
         if not self._home.is_attached:
             self._home.is_attached = self.is_started = True
             self._forwarding.on_attached()
@@ -345,7 +345,7 @@ class Gateway:
         return self.deadline.wait_s
 
     def query(self, shard: int, query: Any) -> Any:
-        """Only the queries of the commands that a gateway runs, and those of pages."""
+        """Only the queries of the commands that a gateway runs, and those of web clients."""
         match query:
             case queries.PresenceMembers(channel):
                 return self.rooms.members(channel)
@@ -356,7 +356,7 @@ class Gateway:
             case queries.AppliedIndex():
                 return self.follower.positions[shard].index
             case queries.ResumePosition(name):
-                return self.routes[shard].places.get(name)
+                return self.routes[shard].web_offsets.get(name)
             case queries.SubscriberLag(_, after):
                 return max(0, self.time_ms(shard) - after.ms) / 1000, None
             case queries.QueuedHooks():

@@ -1,8 +1,9 @@
-"""`History` at a gateway. It fetches pages from the home, and caches no messages: only the home knows what is retained.
+"""`History` at a gateway. It fetches messages from the home a page at a time, and caches none.
 
-A page goes to the readers that have waited for it, and to no later one. So nothing has to be invalidated when messages
-are erased, trimmed or too old. The home answers at the feed's position, and the feed may bring more before a reader
-gets its turn. That is the page's tail, and its end is where live delivery goes on.
+Only the home knows what is retained. A page goes to the readers that have waited for it, and to no later one. So
+nothing has to be invalidated when messages are erased, trimmed or too old. The home answers at the feed's position, and
+the feed may bring more before a reader gets its turn. That is the page's tail, and its end is where live delivery goes
+on.
 """
 
 from __future__ import annotations
@@ -101,7 +102,7 @@ class RemoteHistory:
             remote = self._remotes[key] = Remote(self.leases, channel, request, _Answer, partial(self._take, channel))
         raise self._reads.miss(remote)
 
-    # --- the home tells ---------------------------------------------------------------------------------------------
+    # --- records from the home ----------------------------------------------------------------------------------------
 
     def _take(self, channel: bytes, answer: _Answer) -> _Fetched:
         last, end, page, newest = answer

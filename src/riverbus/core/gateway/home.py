@@ -87,7 +87,7 @@ class HomeLink:
         """It is dropped if there is no link."""
         if self.link is not None:
             if self._changed:
-                self._tell_interests()
+                self._send_interests()
             self._frame.add(record)
             if len(self._frame.data) >= limits.FEED_FRAME_BYTES_TARGET:
                 self.link.send(self._frame.take())
@@ -96,7 +96,7 @@ class HomeLink:
 
     def flush(self, even_empty: bool = False) -> None:
         if self._changed:
-            self._tell_interests()
+            self._send_interests()
         if self.link is not None and (self._frame.count or even_empty):
             self.link.send(self._frame.take())
 
@@ -115,7 +115,7 @@ class HomeLink:
                 del self._held[name]
             self._changed[name] = None
 
-    def _tell_interests(self) -> None:
+    def _send_interests(self) -> None:
         self.interests_sent += 1
         changed = list(self._changed) if self.link is not None else []
         self._changed.clear()

@@ -1,7 +1,7 @@
-"""Tells a gateway's home what the gateway has counted, whenever the home asks (core/sessions/gateways.py).
+"""Reports a gateway's counters to its home, whenever the home asks (core/sessions/gateways.py).
 
 A report is a record of its own, so it counts even if the home has stopped waiting for it. Its cost does not grow with
-the number of messages, nor with that of pages.
+the number of messages, nor with that of web clients.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ class Reporter:
         self._subscribers = 0
         self._subscribers_of = 0  # `interests_sent` when they were counted
         self._is_stopping = False
-        pusher.registry.reports.add(REPORT_NOW, self._tell)
+        pusher.registry.reports.add(REPORT_NOW, self._report)
 
     def on_stop(self) -> None:
         """The gateway stops on purpose, so its home is not to report it as lost."""
         self._is_stopping = True
-        self._tell({})
+        self._report({})
 
-    def _tell(self, given: Given) -> None:
+    def _report(self, given: Given) -> None:
         if self._home.link is not None:
             self._home.flush()
             self._home.send(Reported(int(given.get("round", 0)), msgspec.msgpack.encode(self._report())))
@@ -75,7 +75,7 @@ class Reporter:
         return report
 
     def _count_subscribers(self) -> int:
-        """It looks at all Redis clients, but only after a subscription has begun or ended."""
+        """It scans all Redis clients, but only after a subscription has begun or ended."""
         registry = self._registry
         if self._subscribers_of != self._home.interests_sent:
             self._subscribers_of = self._home.interests_sent

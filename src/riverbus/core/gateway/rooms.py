@@ -1,4 +1,4 @@
-"""A gateway's copy of the members of the channels that its pages are in, or watch. The feed keeps it current.
+"""A gateway's copy of the presence members of the channels that its web clients use. The feed updates it.
 
 A reader that can wait gets `NotYet` for a channel that is not here. Any other sees no members, and the copy is fetched
 meanwhile. `Presence` compares again when it comes, as it does whenever the log differs from what it has believed.

@@ -40,7 +40,7 @@ class GatewayRoute(BaseRoute):
         self._backend = registry.backend
         self._sent_at = 0.0  # since then the first batch in flight waits
         self.term = 0  # whose leader is in reach
-        self.places: dict[bytes, WebOffset | None] = {}  # what the `WebClientOpen`s that are being answered have found
+        self.web_offsets: dict[bytes, WebOffset | None] = {}  # results of the `WebClientOpen`s being answered
 
     @property
     def _level(self) -> int:
@@ -80,7 +80,7 @@ class GatewayRoute(BaseRoute):
             if runs:
                 self._journal.add_published(self._shard, batch.seq, runs)
             self._finish(batch, results, messages)
-            self.places.clear()
+            self.web_offsets.clear()
 
     def _results(
         self, commands: Sequence[Command], outcomes: list[Any], runs: list[bytes] | None
@@ -122,6 +122,6 @@ class GatewayRoute(BaseRoute):
         if type(outcome) is str:
             return ErrorReply(outcome)
         if type(command) is WebClientOpen:
-            self.places[command.web_client] = outcome and msgspec.convert(outcome, WebOffset)
+            self.web_offsets[command.web_client] = outcome and msgspec.convert(outcome, WebOffset)
             return None
         return [self._result(command, each) for each in outcome] if type(outcome) is list else outcome

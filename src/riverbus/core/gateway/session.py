@@ -184,9 +184,9 @@ class GatewaySession(Session):
         return True
 
     def _subscriptions(self) -> list[Any]:
-        places = {} if self.catch_up is None else dict(self.catch_up.cursors())
+        offsets = {} if self.catch_up is None else dict(self.catch_up.cursors())
         held = self.subscribed.items()
-        return [(space, name, places.get((space, name, None))) for space, names in held for name in names]
+        return [(space, name, offsets.get((space, name, None))) for space, names in held for name in names]
 
     def repeat(self, commands: list[Command]) -> None:
         """Their home is lost. They go to the next one, before all that waits."""

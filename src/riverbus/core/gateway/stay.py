@@ -32,9 +32,9 @@ class Stay:
         return self._silence(limits.ONLY_HOME_SILENT_S)
 
     def poll(
-        self, is_led: bool, is_unfit: bool, is_hurried: bool, is_behind: bool, is_writing: bool, untold_names: int
+        self, is_led: bool, is_unfit: bool, is_hurried: bool, is_behind: bool, is_writing: bool, unsent_names: int
     ) -> str | None:
-        """`is_behind`: a new home says that it is catching up. `untold_names`: the interests it may be learning.
+        """`is_behind`: a new home says that it is catching up. `unsent_names`: the interests it may be learning.
 
         `is_hurried`: the home has no majority, and commands still wait for the edge to find one that has.
         """
@@ -47,7 +47,7 @@ class Stay:
             return reason
         if self._behind_ticks > _BEHIND_TICKS:
             return "the home is catching up"
-        if self._leaderless_ticks > _LEADERLESS_TICKS + untold_names // _NAMES_PER_TICK:
+        if self._leaderless_ticks > _LEADERLESS_TICKS + unsent_names // _NAMES_PER_TICK:
             return "the home is behind, or reaches no leader"
         if self._leaving_ticks or (is_unfit and (is_hurried or self._ticks > _STAY_TICKS)):
             self._forwarding.is_held, self._leaving_ticks = True, self._leaving_ticks + 1

@@ -113,7 +113,7 @@ class MachineWatch:
             disk_full_s=full_in_s(self._free, config.limits.disk_reserve),
             flush_waits_s=self._flush_waits_s(engine),
             held=[
-                Held(round(now - stall.at, 1), round(stall.seconds * 1000), stall.place)
+                Held(round(now - stall.at, 1), round(stall.seconds * 1000), stall.location)
                 for stall in self._stalls.recent
                 if now - stall.at < _HELD_S
             ],

@@ -1,6 +1,6 @@
 """Sends clients to other nodes before their node stops, so that none of them waits for a reply that never comes.
 
-Clients that want to know it are told at once, by the push MOVING, and change over by themselves. A connection of the
+Clients that asked for it are notified at once, by the push MOVING, and change over by themselves. A connection of the
 others ends right behind a reply, because then its client has no command on the way. So a client that is busy is let go
 behind the reply to its next command, and an idle one after IDLE_S. Clients that come back to this node's address find
 nobody there, and go to another node. They leave in slices, so that the other nodes can take them.
@@ -32,11 +32,11 @@ async def send_away(clients: ClientServer, others: Callable[[], Sequence[Address
     """
     loop = clients.loop
     until = loop.time() + NOTICE_S
-    places: Sequence[Address] = ()
-    while (others is None or (places := others())) and (left_s := until - loop.time()) > 0:
+    addresses: Sequence[Address] = ()
+    while (others is None or (addresses := others())) and (left_s := until - loop.time()) > 0:
         clients.turn.enter()
         for connection in clients.connections:
-            _tell(connection, places)
+            _send_moving(connection, addresses)
         if await clients.wait_empty(min(left_s, REPEAT_S)):
             break
     clients.refuse_all()
@@ -53,13 +53,13 @@ async def send_away(clients: ClientServer, others: Callable[[], Sequence[Address
             break
 
 
-def _tell(connection: ClientConnection, places: Sequence[Address]) -> None:
-    """Tell a client that wants to know it where to go. All clients of one machine go to the same node."""
+def _send_moving(connection: ClientConnection, addresses: Sequence[Address]) -> None:
+    """Sends MOVING to a client that asked for it. All clients of one machine go to the same node."""
     session = connection.session
     if session is None or session.moving_endpoint is None:
         return
     here = host_of(session.local_address)
-    fitting = [place for place in places if place.host != here and endpoint_type(place.host) == session.moving_endpoint]
+    fitting = [each for each in addresses if each.host != here and endpoint_type(each.host) == session.moving_endpoint]
     if fitting:
         session.move(MOVED_S, str(fitting[crc32(connection.host.encode()) % len(fitting)]))
     else:

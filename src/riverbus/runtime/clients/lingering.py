@@ -23,7 +23,7 @@ class Lingering:
         self._sinks: Newcomers[_Sink] = Newcomers()
 
     def close(self, transport: asyncio.Transport, host: str) -> None:
-        """Take over the transport. Its protocol will not be told when the connection ends."""
+        """Take over the transport. Its protocol will not be notified when the connection ends."""
         if transport.is_closing():
             return
         if len(self._sinks) >= newcomers_max(limits.LINGERING_MAX):

@@ -3,8 +3,8 @@
 Received bytes become commands (wire/redis/protocol.py), which the session executes. At the end of each turn,
 `ClientServer.flush` writes the output of each session (output.py).
 
-When the transport's buffer passes OUTBOX_HIGH_BYTES, the session is told `on_blocked`, and keeps a cursor instead of
-bytes. Below OUTBOX_LOW_BYTES it is told `on_writable`.
+When the transport's buffer passes OUTBOX_HIGH_BYTES, the session gets `on_blocked`, and keeps a cursor instead of
+bytes. Below OUTBOX_LOW_BYTES it gets `on_writable`.
 """
 
 from __future__ import annotations
@@ -257,7 +257,7 @@ class ClientConnection(ClientSocket):
     def maybe_let_go(self, idle_s: float) -> None:
         """Called again and again when the node stops: end the connection once nothing of its client can be on the way.
 
-        That is behind a reply, or when it only listens, or after `idle_s` without a command. The places of a durable
+        That is behind a reply, or when it only listens, or after `idle_s` without a command. The offsets of a durable
         subscriber are saved first. It then has the time until the next call to read its last messages.
         """
         session = self.session
@@ -361,7 +361,7 @@ class ClientServer:
         return Address(host, port)
 
     async def close(self) -> None:
-        """Accept no more connections, write what is due, save the places of durable subscribers, and close all.
+        """Accept no more connections, write what is due, save the offsets of durable subscribers, and close all.
 
         The node works on meanwhile. Durable subscribers get later messages from another node.
         """
@@ -382,7 +382,7 @@ class ClientServer:
         await asyncio.sleep(0)
 
     async def wait_empty(self, timeout_s: float) -> bool:
-        """Waits until there are no clients, and the places of durable subscribers are saved. False on a timeout."""
+        """Waits until there are no clients, and the offsets of durable subscribers are saved. False on a timeout."""
         if not self._is_empty:
             self._emptied = self.loop.create_future()
             await asyncio.wait([self._emptied], timeout=timeout_s)
@@ -417,7 +417,10 @@ class ClientServer:
         return not self.connections and not self._registry.hung_up.sessions and self._registry.durable.is_settled
 
     def _resume_reading(self) -> None:
-        """Read paused connections again, in the next turn. Those for which it has no time keep their places in line."""
+        """Read paused connections again, in the next turn.
+
+        Those for which it has no time keep their position in line.
+        """
         for connection in list(self._read_paused):
             session = connection.session
             assert session is not None

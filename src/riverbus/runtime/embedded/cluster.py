@@ -124,7 +124,7 @@ class EmbeddedCluster:
         self._ports: dict[int, int] = {}
         self._held: list[EmbeddedConnection] = []
 
-    # --- life ---------------------------------------------------------------------------------------------------------
+    # --- start and end ------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Returns when every node can commit."""
@@ -152,7 +152,7 @@ class EmbeddedCluster:
         self._logs[number] = log.crash(SystemRandom().getrandbits(64))
         log.close()
         for other in self.nodes:
-            self._tell(other, number, is_up=False)
+            self._report_link(other, number, is_up=False)
 
     async def restart(self, number: int) -> None:
         """Start a killed node again, with everything that it had synced."""
@@ -173,7 +173,7 @@ class EmbeddedCluster:
         node.open()
         for other in self.numbers:
             if other != number and self.is_linked(number, other):
-                self._tell(other, number, is_up=True)
+                self._report_link(other, number, is_up=True)
 
     # --- the links ----------------------------------------------------------------------------------------------------
 
@@ -185,15 +185,15 @@ class EmbeddedCluster:
         for one, other in permutations(self.numbers, 2):
             if (one in group) != (other in group) and (one, other) not in self._cut:
                 self._cut.add((one, other))
-                self._tell(one, other, is_up=False)
+                self._report_link(one, other, is_up=False)
 
     def mend(self) -> None:
         cut, self._cut = sorted(self._cut), set()
         for one, other in cut:
             if self.is_linked(one, other):
-                self._tell(one, other, is_up=True)
+                self._report_link(one, other, is_up=True)
 
-    def _tell(self, number: int, peer: int, is_up: bool) -> None:
+    def _report_link(self, number: int, peer: int, is_up: bool) -> None:
         if (node := self.nodes.get(number)) is not None:
             (node.on_up if is_up else node.on_down)(peer)
 

@@ -1,7 +1,7 @@
 """Two asyncio transports that are connected in memory, like a socket pair without sockets.
 
 A protocol receives in a later turn what the other end has written, in one `data_received` for a whole turn. If one end
-pauses reading, the other end's buffer grows until its protocol is told to pause. `close` sends the buffer first, and
+pauses reading, the other end's buffer grows until its protocol is asked to pause. `close` sends the buffer first, and
 `abort` drops it.
 """
 
@@ -121,7 +121,7 @@ class MemoryTransport(asyncio.Transport):
             self._lose()
 
     def _lose(self) -> None:
-        """Tell each end once that the connection has ended."""
+        """Notify each end once that the connection has ended."""
         for end in (self, self._other):
             end._is_closing = True
             if not end._is_lost:

@@ -118,7 +118,7 @@ class Api:
         name, socket_id = exchange.query.get("name", ""), exchange.query.get("socket_id")
         events = [NewEvent(name, data, channel=exchange.params["channel"], socket_id=socket_id)]
         self._admit(exchange, events)
-        ids = await self._turn.told(publishing.publish, self._core.registry, exchange.app, events)
+        ids = await self._turn.call(publishing.publish, self._core.registry, exchange.app, events)
         return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(exchange.app, ids, {}).headers)
 
     def _batch(self, exchange: Exchange) -> Awaitable[Response] | None:
@@ -155,7 +155,7 @@ class Api:
         """Asks the nodes for the attributes of each event's channels meanwhile. If that fails, the events stand."""
         wanted = [(event.targets(), _attributes(event.info or "")) for event in events]
         queries = asyncio.gather(*[self._info.check(app, *each) for each in wanted], return_exceptions=True)
-        ids = await self._turn.told(publishing.publish, self._core.registry, app, events)
+        ids = await self._turn.call(publishing.publish, self._core.registry, app, events)
         found = [{} if isinstance(each, BaseException) else each for each in await queries]
         if is_batch:
             return self._receipt(app, ids, {"batch": [next(iter(each.values()), {}) for each in found]})

@@ -45,7 +45,7 @@ class ChannelInfo:
     async def connections(self, app: App) -> Attributes:
         """The app's connections in the cluster. `uncounted_nodes` names nodes and gateways that gave no count."""
         core = self._core
-        told: list[NodeReport] = await self._turn.told(core.registry.ask_all, _REPORT, {})
+        told: list[NodeReport] = await self._turn.call(core.registry.ask_all, _REPORT, {})
         counts = {}
         for each in told:
             with suppress(msgspec.DecodeError):  # a refusal has no JSON
@@ -85,9 +85,9 @@ class ChannelInfo:
             found[name]["subscription_count"] = count
         for name, channel in zip(names, channels, strict=True):
             if "user_count" in attributes and name.startswith(PRESENCE):
-                found[name]["user_count"] = len(await self._turn.told(self._read, partial(members_of, core, channel)))
+                found[name]["user_count"] = len(await self._turn.call(self._read, partial(members_of, core, channel)))
             if "cache" in attributes:
-                found[name]["cache"] = await self._turn.told(self._read, partial(self._newest, channel))
+                found[name]["cache"] = await self._turn.call(self._read, partial(self._newest, channel))
         return found
 
     def _read(self, read: Callable[[], object], tell: Callable[[object], None]) -> None:
@@ -97,13 +97,13 @@ class ChannelInfo:
     async def users(self, app: App, name: str) -> list[str]:
         channel = app.prefix + name.encode()
         await self._catch_up([channel])
-        users: list[str] = await self._turn.told(self._read, partial(members_of, self._core, channel))
+        users: list[str] = await self._turn.call(self._read, partial(members_of, self._core, channel))
         return users
 
     async def _catch_up(self, channels: list[bytes]) -> None:
         """Waits until this node knows all about these channels that was true when it was asked."""
         if channels:
-            await self._turn.told(self._core.await_read_index, map(self._core.shard_of, channels))
+            await self._turn.call(self._core.await_read_index, map(self._core.shard_of, channels))
 
     async def _subscribers(self, channels: list[bytes]) -> list[int]:
         """How many each channel has."""
@@ -127,7 +127,7 @@ class ChannelInfo:
         self, question: cluster_query.Question, kind: type[cluster_query.AnswerT]
     ) -> list[cluster_query.AnswerT]:
         """This node, and all others in reach."""
-        answers = await self._turn.told(self._core.registry.ask_cluster, cluster_query.encode(question))
+        answers = await self._turn.call(self._core.registry.ask_cluster, cluster_query.encode(question))
         return cluster_query.decode_answers(answers, kind)
 
 

@@ -1,6 +1,6 @@
 """Writes down what a node does and when, as records (records.py).
 
-While it records, functions of the node's parts are replaced by ones that also look at the clock: on these very objects,
+While it records, functions of the node's parts are replaced by ones that also read the clock: on these very objects,
 so that a node that is not traced runs the code as it stands. `stop` puts the old functions back. Only the parser of
 clients' commands, of which each connection has one, is replaced for all nodes of the process: one of them at a time can
 be traced.
@@ -29,10 +29,10 @@ from riverbus.runtime.turn import Turn
 from riverbus.wire.redis.protocol import RedisProtocol
 
 Function: TypeAlias = Callable[..., Any]
-Told: TypeAlias = tuple[int, int, int]  # a record's `amount`, `a` and `b`
+Values: TypeAlias = tuple[int, int, int]  # a record's `amount`, `a` and `b`
 
-_LOOK_NS = 5_000_000  # between two looks at how full the queues are
-_SHORT_NS = 10_000  # a shorter call that has nothing to tell is not worth a record
+_SAMPLE_NS = 5_000_000  # between two samples of the queues' lengths
+_SHORT_NS = 10_000  # a shorter call that has no values is not worth a record
 _plain_parser = RedisProtocol.receive_data
 
 
@@ -59,7 +59,7 @@ class Recorder:
         self._engine = engine
         self._links = links
         self._undo: list[Callable[[], None]] = []
-        self._turn_at = self._look_at = clock()
+        self._turn_at = self._sample_at = clock()
         self._frames_at = 0  # since when frames of another node are worked on: the turn may begin with them
         # Pieces of clients' input that were read one after the other.
         self._pieces = self._parsing_ns = self._bytes = self._read_at = 0
@@ -111,9 +111,12 @@ class Recorder:
         self.records += PACKED.pack(start, end - start, step, shard, count, a, b)
 
     def _time(
-        self, owner: object, name: str, step: Step, shard: int = 0, tell: Callable[..., Told | None] | None = None
+        self, owner: object, name: str, step: Step, shard: int = 0, describe: Callable[..., Values | None] | None = None
     ) -> None:
-        """Record each call. `tell` gets its arguments behind it, and returns None if there is nothing to record."""
+        """Record each call.
+
+        `describe` gets the same arguments afterwards, and returns None if there is nothing to record.
+        """
 
         def make(call: Function) -> Function:
             def timed(*arguments: Any) -> Any:
@@ -121,11 +124,11 @@ class Recorder:
                 if self._pieces:
                     self._end_reading(start)
                 result = call(*arguments)
-                if tell is None:
+                if describe is None:
                     if (end := clock()) - start >= _SHORT_NS:
                         self._add(start, end, step, shard)
-                elif (told := tell(*arguments)) is not None:
-                    self._add(start, clock(), step, shard, *told)
+                elif (values := describe(*arguments)) is not None:
+                    self._add(start, clock(), step, shard, *values)
                 return result
 
             return timed
@@ -152,9 +155,9 @@ class Recorder:
             self._add(turn_at, ended, Step.TURN)
             # Clients that were paused are read again within the end: that is the next turn's.
             self._turn_at, self._read_at = max(self._turn_at, ended), max(self._read_at, ended)
-            if ended >= self._look_at:
-                self._look_at = ended + _LOOK_NS
-                self._look_at_queues(ended)
+            if ended >= self._sample_at:
+                self._sample_at = ended + _SAMPLE_NS
+                self._sample_queues(ended)
 
         return timed
 
@@ -187,7 +190,7 @@ class Recorder:
 
         return timed
 
-    def _look_at_queues(self, now: int) -> None:
+    def _sample_queues(self, now: int) -> None:
         engine, registry = self._engine, self._engine.registry
         levels = {
             Queue.WRITES: sum(shard.route.pending_bytes for shard in engine.shards),
@@ -275,7 +278,7 @@ class Recorder:
         number, replica = shard.number, shard.replica
         applied = replica.machine.applied_index
 
-        def of_applied(*_: object) -> Told | None:
+        def of_applied(*_: object) -> Values | None:
             nonlocal applied
             before, applied = applied, replica.machine.applied_index
             return (applied - before, applied, 0) if applied > before else None

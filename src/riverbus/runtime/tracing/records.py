@@ -94,7 +94,8 @@ class Queue(IntEnum):
     BEHIND = 4
 
 
-# The names of `amount`, `a` and `b`. A place is how many bytes the link has carried so far, which both its ends count.
+# The names of `amount`, `a` and `b`. A position is how many bytes the link has carried so far, which both its ends
+# count.
 FIELDS: dict[int, tuple[str, str, str]] = {
     Step.COMMANDS: ("pieces", "parsing_ns", "bytes"),
     Step.MESSAGES: ("frames", "peer", "place"),

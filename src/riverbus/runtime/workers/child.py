@@ -106,7 +106,7 @@ class Child:
         return bool(self._account.news) and self.is_serving and not self.control.has_backlog
 
     def relay(self) -> None:
-        """Tell it what the other workers have counted."""
+        """Send it what the other workers have counted."""
         if self.has_news:
             self.control.send(News(self._account.news.take()))
 

@@ -47,9 +47,9 @@ class News(_Message):
 
 
 class Drain(_Message):
-    """The node leaves. Clients can go to these hosts and ports; it is sent again when they change."""
+    """The node drains. Clients can go to these hosts and ports; it is sent again when they change."""
 
-    places: list[tuple[str, int]]
+    addresses: list[tuple[str, int]]
 
 
 class Stop(_Message): ...

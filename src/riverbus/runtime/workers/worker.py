@@ -51,7 +51,7 @@ class Worker(GatewayDriver):
         self._tally.is_shared = self.gateway.is_worker = True
         self._tasks: set[asyncio.Task[None]] = set()
         self._arrivals: dict[bool, Callable[[], asyncio.Protocol]] = {}  # by `Deal.is_http`, once it is ready
-        self._places: list[Address] | None = None  # while the node leaves
+        self._addresses: list[Address] | None = None  # of other nodes, while this one drains
         self._is_drained = False
         self._taken = 0
         self._reported = Report(False, False, 0, 0, [])
@@ -100,7 +100,7 @@ class Worker(GatewayDriver):
     def on_home_lost(self, reason: str) -> None:
         self.fail(GatewayFailure(f"its feed has ended: {reason}"))
 
-    # --- the node tells -----------------------------------------------------------------------------------------------
+    # --- messages from the node ---------------------------------------------------------------------------------------
 
     def on_message(self, message: Message) -> None:
         match message:
@@ -112,10 +112,10 @@ class Worker(GatewayDriver):
                 self.certificates.poll(True)
                 self.configure(_config_of(message))
                 _configure_log(self._number, self.config)
-            case Drain(places):
-                if self._places is None:
+            case Drain(addresses):
+                if self._addresses is None:
                     self._spawn(self._drain())
-                self._places = [Address(*place) for place in places]
+                self._addresses = [Address(*each) for each in addresses]
             case Stop():
                 self.stop()
 
@@ -130,11 +130,11 @@ class Worker(GatewayDriver):
         self.turn.enter()
 
     async def _drain(self) -> None:
-        await self.drain(lambda: self._places or ())
+        await self.drain(lambda: self._addresses or ())
         self._is_drained = True
         self.turn.enter()
 
-    # --- the node is told ---------------------------------------------------------------------------------------------
+    # --- messages to the node -----------------------------------------------------------------------------------------
 
     def _on_tick(self) -> None:
         client_memory = self.gateway.registry.client_memory

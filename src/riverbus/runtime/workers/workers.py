@@ -97,7 +97,7 @@ class Workers:
     def unready(self) -> list[str]:
         return [] if any(child.is_serving for child in self._children.values()) else ["no worker takes clients"]
 
-    # --- the life of a worker -----------------------------------------------------------------------------------------
+    # --- start and end of a worker ------------------------------------------------------------------------------------
 
     async def _keep(self, number: int) -> None:
         while not self._is_ending:
@@ -189,12 +189,12 @@ class Workers:
         """Does what a node does with its own clients (runtime/clients/drain.py), and returns when they are gone."""
         self._is_ending = True
         until = self._node.loop.time() + NOTICE_S
-        told: list[tuple[str, int]] | None = None
+        sent: list[tuple[str, int]] | None = None
         while not all(child.report.is_drained for child in self._children.values()):
-            if (places := [(place.host, place.port) for place in others()]) != told:
-                told = places
+            if (addresses := [(each.host, each.port) for each in others()]) != sent:
+                sent = addresses
                 for child in self._children.values():
-                    child.control.send(Drain(places))
+                    child.control.send(Drain(addresses))
             for dealer in self._dealers:
                 if dealer.is_http or self._node.loop.time() >= until:
                     dealer.close()
