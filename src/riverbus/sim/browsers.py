@@ -120,14 +120,14 @@ class Backend:
     def __init__(self, web_clients: WebClients, node: SimProcess, random: Random) -> None:
         self._web_clients = web_clients
         self._node = node
-        self._life = node.life
+        self._life = node.boot
         self._random = random
 
     def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
         delay_s, is_lost = self._random.uniform(0.001, 0.05), self._random.random() < 0.02
 
         def answer(is_taken: bool) -> None:
-            if self._node.life == self._life:
+            if self._node.boot == self._life:
                 self._node.on_client_bytes(lambda: done(is_taken))
 
         def arrive() -> None:

@@ -44,7 +44,7 @@ class SimSocket:
         self._clock = clock
         self._random = random
         self.node = node
-        self.life = node.life
+        self.life = node.boot
         self._on_closed = on_closed
         self._arrival = [0.0, 0.0]  # when the last bytes arrive, to the node and from it: a stream keeps its order
         self._unread: list[bytes] = []
@@ -59,7 +59,7 @@ class SimSocket:
 
     @property
     def has_lost_its_process(self) -> bool:
-        return not self.node.is_alive or self.node.life != self.life
+        return not self.node.is_alive or self.node.boot != self.life
 
     def on_sent(self, data: bytes) -> None:
         """The node gets bytes of the client."""
@@ -87,7 +87,7 @@ class SimSocket:
             self._clock.after(GIVE_UP_S, self._node_learns)
 
     def _node_learns(self) -> None:
-        if self.node.life == self.life and self._forget():
+        if self.node.boot == self.life and self._forget():
             self.node.on_hang_up(self.session)
 
     def _forget(self) -> bool:
@@ -105,7 +105,7 @@ class SimSocket:
         for data in unread:
             if self.is_open:  # else the program has moved on to another connection
                 self._parse(data)
-        if self._is_blocked and self.is_open and self.node.life == self.life:
+        if self._is_blocked and self.is_open and self.node.boot == self.life:
             self._is_blocked = False
             self.node.on_client_bytes(self.session.on_writable)
 
@@ -166,7 +166,7 @@ class SimSocket:
             if not self.session.is_closed:
                 self.on_sent(data)
 
-        if self._is_heard and self.node.life == self.life:
+        if self._is_heard and self.node.boot == self.life:
             self.node.on_client_bytes(handle)
 
     def _arrive_at_client(self, data: bytes) -> None:

@@ -159,10 +159,10 @@ class Faults:
         (self._end if at_once else self._tell_to_leave)(node, 0.01, 0.3)
 
     def _tell_to_leave(self, node: SimNode, closes_s: float, away_s: float) -> str:
-        life = node.life
+        life = node.boot
 
         def end() -> None:
-            if node.life == life and not node.is_stopping:
+            if node.boot == life and not node.is_stopping:
                 node.while_running(lambda: self._end(node, closes_s, away_s))
 
         node.leave(end)

@@ -80,7 +80,7 @@ class GatewayChecker:
             self.say("G5", gateway, f"{end.process} adds to a backlog of {backlog} bytes")
         if FOR_VISITORS in frame and gateway.link is end.other:
             since = self._clock.now - UNWANTED_S
-            until = self._visited_until.get((gateway.id, gateway.life))
+            until = self._visited_until.get((gateway.id, gateway.boot))
             if until is None or (until < since and gateway.was_served(since)):
                 left = "that it never had a subscriber of" if until is None else f"whose subscriber left at {until:.3f}"
                 self.say("G4", gateway, f"{end.process} sends it a channel {left}")

@@ -63,7 +63,7 @@ class _Pair:
     def is_whole(self) -> bool:
         """Do the two processes that made the connection still run?"""
         lives = self.lives
-        return lives[0] == self.first.life and lives[1] == self.second.life
+        return lives[0] == self.first.boot and lives[1] == self.second.boot
 
 
 class Network:
@@ -277,14 +277,14 @@ class Network:
         elif not may_link(first.disk.identity, second.disk.identity):
             return
         if not first.disk.identity.is_founded:
-            pair.met = (first.life, second.life)
+            pair.met = (first.boot, second.boot)
             return
         for node in (first, second):
             node.maybe_open()
         if first.is_serving and second.is_serving:
             pair.is_up = True
             pair.life += 1
-            pair.lives = (first.life, second.life)
+            pair.lives = (first.boot, second.boot)
             for way in ((first.id, second.id), (second.id, first.id)):
                 self._last_arrival.pop(way, None)  # what an earlier connection has in flight delays nothing
             first.on_peer_up(second.id)
@@ -295,7 +295,7 @@ class Network:
         if not founder.is_running or founder.disk.identity.is_founded:
             return
         others = [node for node in self._nodes.values() if node is not founder]
-        if all(self._links[founder.id, other.id].met == (founder.life, other.life) for other in others):
+        if all(self._links[founder.id, other.id].met == (founder.boot, other.boot) for other in others):
             founder.disk.identity.found([other.disk.identity for other in others])
             founder.maybe_open()
 

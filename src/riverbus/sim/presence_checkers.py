@@ -139,8 +139,8 @@ class PresenceChecker:
         now, nodes = self._clock.now, self._nodes
         homes = [(node, node) for node in nodes], [(gateway, gateway.live_home) for gateway in self._gateways]
         for one, home in chain(*homes):
-            for life, other in product(range(one.life + 1), nodes):
-                is_linked = life == one.life and home is not None and self._are_linked(home, other)
+            for life, other in product(range(one.boot + 1), nodes):
+                is_linked = life == one.boot and home is not None and self._are_linked(home, other)
                 if is_linked or not other.is_running:
                     self._linked_at[one.id, life, other.id] = now
                 elif now - self._linked_at.setdefault((one.id, life, other.id), now) >= _UNREACHED_S:

@@ -43,13 +43,13 @@ class SimStorage(Storage):
             self.stored_bytes, self.stored_setting = limits.GIB, swarm.stored_bytes
             self.cache_bytes = random.choice(swarm.cache_sizes)
         self._node = node
-        self._life = node.life
+        self._life = node.boot
         self._random = random
         self._lanes: dict[Lane, deque[tuple[Job, Callable[[], None]]]] = defaultdict(deque)
 
     @property
     def _is_current(self) -> bool:
-        return self._node.life == self._life and self._node.is_alive
+        return self._node.boot == self._life and self._node.is_alive
 
     def run(self, job: Job, lane: Lane, done: Callable[[], None]) -> None:
         self._lanes[lane].append((job, done))
@@ -120,10 +120,10 @@ class SimSnapshots:
 
     def __init__(self, node: SimNode) -> None:
         self._node = node
-        self._life = node.life
+        self._life = node.boot
 
     def _is_current(self) -> bool:
-        return self._node.life == self._life and self._node.is_alive
+        return self._node.boot == self._life and self._node.is_alive
 
     def create(self, shard: int, index: int) -> SimSnapshotFile:
         return SimSnapshotFile(self._node.disk, self._node.clock, (shard, index), self._is_current)
