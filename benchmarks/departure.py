@@ -25,7 +25,7 @@ from riverbus.core.pusher.signatures import sign
 from riverbus.limits import DEPARTED_S
 from riverbus.messages.pusher import App, Join
 from riverbus.sim import cluster as clusters
-from riverbus.sim import node as nodes
+from riverbus.sim import process
 from riverbus.sim.clock import Clock
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import ObservedEngine
@@ -122,7 +122,7 @@ class Cluster:
 
 def run(members: int = MEMBERS) -> dict[str, float]:
     """The figures, by what they are of."""
-    begin_turn, end_turn, clock = ObservedEngine.begin_turn, ObservedEngine.end_turn, Stopwatch()
+    begin_turn, do_work, clock = ObservedEngine.begin_turn, ObservedEngine.do_work, Stopwatch()
 
     def begin(engine: ObservedEngine, *now: float) -> None:
         clock.engine = engine
@@ -130,14 +130,14 @@ def run(members: int = MEMBERS) -> dict[str, float]:
 
     def end(engine: ObservedEngine) -> None:
         clock.has_ended = True
-        end_turn(engine)
+        do_work(engine)
 
     gc.disable()  # as in a node (runtime/collector.py)
     with (
         patch.object(clusters, "Clock", lambda: clock),
-        patch.object(nodes, "TURNS_PER_CHECK", 10**9),
+        patch.object(process, "TURNS_PER_CHECK", 10**9),
         patch.object(ObservedEngine, "begin_turn", begin),
-        patch.object(ObservedEngine, "end_turn", end),
+        patch.object(ObservedEngine, "do_work", end),
     ):
         cluster = Cluster(clock)
         first, second, third = cluster.world.nodes

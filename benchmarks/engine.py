@@ -68,15 +68,15 @@ class LoneEngine:
             self._tick_at = self._now + limits.TICK_S
             engine.on_tick()
         engine.timers.fire()
-        engine.end_turn()
-        engine.end_turn()  # a lone publish waits for one empty turn, and no time passes
+        engine.do_work()
+        engine.do_work()  # a lone publish waits for one empty turn, and no time passes
         while engine.flushed_batch > engine.completed_batch or engine.turns.dirty or engine.registry.queue:
             if engine.flushed_batch == engine.completed_batch:  # a round waits for more to come
                 self._now += limits.LINGER_S
                 self._begin()
             self.log.sync()
             engine.on_log()
-            engine.end_turn()
+            engine.do_work()
         engine.registry.flush()
         while engine.registry.receivers:
             engine.registry.flush()

@@ -87,7 +87,7 @@ class Trio:
         leader = self.engines[LEADER]
         leader.begin_turn(self.now, START_MS + int(self.now * 1000))
         self._client.handle([Publish(channel, int(Kind.PUBLISH), [PAYLOAD], "receivers") for channel in channels])
-        leader.end_turn()
+        leader.do_work()
         self.seconds[LEADER] += time.process_time() - start
         self.settle()
 
@@ -109,7 +109,7 @@ class Trio:
                     engine.on_messages(peer, messages)
                 engine.on_log()
                 engine.timers.fire()
-                engine.end_turn()
+                engine.do_work()
                 engine.registry.flush()
                 self.seconds[node] += time.process_time() - start
 

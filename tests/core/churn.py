@@ -90,7 +90,7 @@ class Node(LoneNode):
 
     def _end_turn(self) -> None:
         self.engine.timers.fire()
-        self.engine.end_turn()
+        self.engine.do_work()
         self.engine.registry.flush()
 
 

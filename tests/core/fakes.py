@@ -243,7 +243,7 @@ class FakeNode(LoneNode):
     def run_engine(self) -> None:
         """The end of a turn, up to where the sockets are written."""
         self.sync_log()
-        self.engine.end_turn()
+        self.engine.do_work()
         self.begin_turn()
 
     def end_turn(self) -> None:

@@ -69,7 +69,7 @@ class LoneNode:
             shard.replica.raft.campaign()
             shard.replica.advance()
         for _ in range(1000):
-            engine.end_turn()
+            engine.do_work()
             self.sync_log()
             if not (self.has_log_work or engine.unready()):
                 return

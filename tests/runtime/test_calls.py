@@ -80,7 +80,7 @@ class _Server:
 
     def _end(self) -> None:
         self.engine.timers.fire()
-        self.engine.end_turn()
+        self.engine.do_work()
         self.clients.flush()
         self.engine.timers.next_at()
 

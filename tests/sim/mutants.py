@@ -31,6 +31,7 @@ from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
+from riverbus.core.turn.peer_inbox import PeerInbox
 from riverbus.limits import LINGER_S
 from riverbus.messages import Message, MessageId, NotAccepted, Repeated
 from riverbus.messages.peer import CheckedForward, PeerMessage, RaftMessage
@@ -172,12 +173,12 @@ def read_without_barrier() -> Iterator[None]:
 @contextmanager
 def forwarded_in_any_term() -> Iterator[None]:
     """A leader proposes what was forwarded to it in an earlier term. Its sender sends it again, for it seems lost."""
-    on_forward = Engine._on_forward
+    on_forward = PeerInbox._on_forward
 
-    def lenient(engine: Engine, peer: int, forward: CheckedForward) -> None:
-        on_forward(engine, peer, forward._replace(term=engine.shards[forward.shard].replica.term))
+    def lenient(inbox: PeerInbox, peer: int, forward: CheckedForward) -> None:
+        on_forward(inbox, peer, forward._replace(term=inbox._shard(forward.shard).replica.term))
 
-    with patch.object(Engine, "_on_forward", lenient):
+    with patch.object(PeerInbox, "_on_forward", lenient):
         yield
 
 

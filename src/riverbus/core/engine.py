@@ -1,10 +1,10 @@
 """One node without its sockets, its clock and its disk: everything between a command and its reply.
 
-`runtime/` runs it in the real world, and `sim/` in the simulator. Both give it inputs, each after `begin_turn`, and
-call `end_turn` when all inputs of a turn are in. The engine calls `touch` when it needs another turn.
+`runtime/` runs it in the real world, and `sim/` in the simulator, in turns (turn/base.py). turn/peer_inbox.py hands
+other nodes' messages to its parts, and observe/readiness.py judges its health.
 
-`end_turn` works in this order: writes go to their shards' leaders; the shards that this node leads propose what has
-come; the other nodes get their messages; the log is flushed once; and clients get what was applied.
+`do_work` has this order: writes go to their shards' leaders; the shards that this node leads propose what has come;
+the other nodes get their messages; the log is flushed once; and clients get what was applied.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 
 from riverbus import limits
-from riverbus._native import BadMessage, Log
+from riverbus._native import Log
 from riverbus.commands import MembershipSet, Transaction
 from riverbus.core.access.users import USERS_SHARD, Access
 from riverbus.core.cluster.addresses import ClientAddresses
@@ -26,7 +26,7 @@ from riverbus.core.cluster.member_facts import MemberFacts
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.barriers import last_of
-from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
+from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.early import FlushDelay
 from riverbus.core.consensus.group_commit import ShardTurns
@@ -43,45 +43,25 @@ from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
 from riverbus.core.local.warming import Warmer
-from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.model.budget import Capacity
-from riverbus.core.model.membership import Membership, name_of
+from riverbus.core.model.membership import Membership
 from riverbus.core.model.rules import NONE, Rules
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
+from riverbus.core.observe import readiness
 from riverbus.core.observe.explain.explain import Explain
-from riverbus.core.observe.health import node_status, snapshot_warnings, unready_reasons
+from riverbus.core.observe.health import node_status
 from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.ports.writes import Write, split_by_shard
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
-from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.streams.apart import mixed_warnings
-from riverbus.messages.peer import (
-    Answer,
-    Ask,
-    CheckedForward,
-    Forward,
-    Health,
-    Held,
-    PeerMessage,
-    Proposed,
-    RaftMessage,
-    Recall,
-    Recalled,
-    Received,
-    Rejected,
-    Relay,
-    SnapshotStatus,
-    StateCopy,
-    SubscriberCounts,
-    WatchCounts,
-)
+from riverbus.core.turn.base import CoreBase
+from riverbus.core.turn.peer_inbox import PeerInbox
 
 
-class Engine:
+class Engine(CoreBase):
     def __init__(
         self,
         settings: Settings,
@@ -91,8 +71,9 @@ class Engine:
         access: Access,
         touch: Callable[[], None],
     ) -> None:
+        super().__init__(touch, links)
         self.settings, self.links, self.log = settings, links, log
-        self._access, self._touch = access, touch
+        self._access = access
         self._apply_room = limits.APPLIED_PER_TURN  # of the present turn
         self.applied_entries = 0
         self.disk = DiskWatch()
@@ -100,7 +81,6 @@ class Engine:
         self.bad_messages = 0
         self.last_bad_message: str | None = None
         self.shard_of = ShardMap(settings.shards).shard_of
-        self.timers = Timers()
         self._reservations = Reservations(settings.origin, self.timers, partial(self.submit, may_park=False), touch)
         self.questions = Questions(links, self.timers)
         self.members = settings.members
@@ -152,6 +132,8 @@ class Engine:
         )
         self._journal.open(settings.journal_bytes, {shard: log.last_index(shard) for shard in range(settings.shards)})
         self.registry.reports.add("explain", Explain(self.registry, self.shards, self.clocks, log).tell)
+        peers = PeerInbox(self, touch)
+        self.on_messages, self.on_peer_up, self.on_peer_down = peers.on_messages, peers.on_peer_up, peers.on_peer_down
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
         self._cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
 
@@ -163,7 +145,6 @@ class Engine:
     # --- inputs -----------------------------------------------------------------------------------------------------
 
     def begin_turn(self, now: float, wall_ms: int) -> None:
-        """Call it before each input. `now` is in monotonic seconds, `wall_ms` in Unix milliseconds."""
         timers = self.timers
         has_gap = now - timers.now > limits.CLOCK_GAP_S
         timers.now, timers.wall_ms = now, wall_ms
@@ -202,98 +183,6 @@ class Engine:
         self.replicas.advance()
         self._touch()
 
-    def on_messages(self, peer: int, messages: Sequence[PeerMessage]) -> None:
-        """Messages of one peer, in order. One that breaks the protocol is counted, and otherwise ignored."""
-        self.turns.contact.silent_ticks[peer] = 0
-        rest = filter(self.disk.takes, messages) if self.disk.is_tight else iter(messages)
-        step = self.replicas.groups.step
-        for _ in messages:  # each step takes at least one
-            try:
-                if (message := step(peer, rest)) is None:
-                    break
-                self._on_message(peer, message)
-            except (BadMessage, DamagedEntry) as error:
-                self.bad_messages += 1
-                self.last_bad_message = f"node {name_of(peer)}: {error}"
-        self.replicas.advance()
-        self._touch()
-
-    def _on_message(self, peer: int, message: PeerMessage) -> None:
-        match message:
-            case Forward() | CheckedForward():
-                self._on_forward(peer, message)
-            case Proposed(number, seq, index):
-                if not feed_of(seq):
-                    self._shard(number).route.on_proposed(seq, index)
-            case Rejected(number, seq, code, reason):
-                self.on_rejected(self._shard(number).number, seq, code, reason)
-            case Ask(asked, question):
-                if asked == CLOCK_ASK:
-                    self.links.send(peer, Answer(asked, self.clocks.answer(question)))
-                elif (statement := self.maintenance.agreement.on_question(peer, question)) is not None:
-                    self.links.send(peer, Answer(asked, statement))
-                else:
-                    self.registry.answer(question, lambda answer: self.questions.answer(peer, asked, answer))
-            case Answer(asked, answer) if asked == CLOCK_ASK:
-                self.clocks.on_answer(peer, answer)
-            case Answer():
-                self.questions.on_answer(peer, message)
-            case SnapshotStatus(number, is_ok):
-                self._shard(number).replica.raft.report(peer, "snapshot_ok" if is_ok else "snapshot_failed")
-                self.replicas.groups.touch(number)
-            case StateCopy(number, index):
-                self.maintenance.repair.on_message(peer, self._shard(number), index)
-            case Received(number, term, index):
-                self._shard(number).memory_acks.on_received(peer, term, index)
-            case Held(number, term, index):
-                self._shard(number).memory_acks.on_held(peer, term, index)
-            case Recall(number):
-                self._shard(number).recovery.on_recall(peer)
-            case Recalled(number):
-                self._shard(number).recovery.on_recalled(peer, message)
-            case Relay():
-                self.relayer.on_relay(message)
-            case WatchCounts():
-                self.count_sender.on_watch(peer, message)
-            case SubscriberCounts():
-                self.count_watcher.on_counts(peer, message)
-            case Health():
-                self.maintenance.on_health(peer, message)
-            case RaftMessage(number, data):
-                if self.shards[number].on_rare_raft(peer, data):
-                    self.mark(number)
-                self.replicas.groups.touch(number)
-
-    def _on_forward(self, peer: int, forward: Forward | CheckedForward) -> None:
-        self._shard(forward.shard)
-        if (refusal := self.intake.take(peer, forward)) is not None:
-            self.links.send(peer, Rejected(forward.shard, forward.seq, refusal.code, refusal.reason))
-
-    def _shard(self, number: int) -> Shard:
-        if not 0 <= number < len(self.shards):
-            raise BadMessage(f"there is no shard {number}")
-        return self.shards[number]
-
-    def on_peer_up(self, peer: int) -> None:
-        self.clocks.ask(peer)
-        for shard in self.shards:
-            shard.memory_acks.on_link(peer)
-        self.turns.on_peer_up(peer)
-        self.maintenance.on_peer_up(peer)
-        self.feeds.has_news = True
-        self.count_watcher.poll()
-
-    def on_peer_down(self, peer: int) -> None:
-        for shard in self.shards:
-            shard.replica.on_peer_down(peer)
-            shard.memory_acks.on_link(peer)
-            self.mark(shard.number)
-        self.maintenance.on_peer_down(peer)
-        self.feeds.has_news = True
-        self.questions.on_peer_down(peer)
-        self.count_sender.forget(peer)
-        self.count_watcher.forget(peer)
-
     def configure(self, rules: Rules, stated: Mapping[str, str], capacity: Capacity | None = None) -> None:
         """This node's configuration has changed. Other rules are in force once most nodes ask for them."""
         self.settings = replace(self.settings, rules=rules, stated=stated)
@@ -302,7 +191,7 @@ class Engine:
 
     # --- the turn's end ---------------------------------------------------------------------------------------------
 
-    def end_turn(self) -> None:
+    def do_work(self) -> None:
         if self.drain.has_begun:
             self.drain.on_turn()
         if self._cache.has_turn:
@@ -333,6 +222,10 @@ class Engine:
             self.count_sender.flush()  # links are written before clients, so no confirmation leaves earlier
         if self._has_relayed:
             self._send_relayed()  # by commands that had to wait for something
+
+    def _write_feeds(self) -> None:
+        if self.feeds.is_on:
+            self.feeds.flush()
 
     def _send_relayed(self) -> None:
         self._has_relayed = False
@@ -506,10 +399,6 @@ class Engine:
             if number not in self.turns.dirty:
                 self.mark(number)
 
-    @property
-    def wait_s(self) -> float:
-        return self.deadline.wait_s
-
     def leads(self, shard: int) -> bool:
         return self.shards[shard].replica.is_leader
 
@@ -526,19 +415,8 @@ class Engine:
     def _ask(self, peers: Sequence[int], question: bytes, done: Callable[[list[bytes]], None]) -> None:
         self.questions.ask(peers, question, self.timers.now + limits.COMMAND_DEADLINE_S, done)
 
-    def time(self) -> float:
-        return self.timers.now
-
-    def wall_ms(self) -> int:
-        return self.timers.wall_ms
-
     def time_ms(self, shard: int) -> int:
         return self.clocks.time_ms(shard)
-
-    def schedule(self, at: float, callback: Callable[[], None]) -> Timer:
-        timer = self.timers.schedule(at, callback)
-        self._touch()
-        return timer
 
     def access(self) -> Access:
         return self._access
@@ -546,7 +424,7 @@ class Engine:
     def status(self) -> Status:
         return node_status(self)
 
-    # --- the world around the engine asks -----------------------------------------------------------------------------
+    # --- calls from the runtime and the simulator ---------------------------------------------------------------------
 
     def machine(self, channel: bytes) -> StateMachine:
         return self.shards[self.shard_of(channel)].replica.machine
@@ -557,36 +435,13 @@ class Engine:
 
     def unready(self) -> list[str]:
         """Why this node cannot serve writes now; empty when it can."""
-        rules, is_fitted = self.maintenance.agreement.expected_rules, self.maintenance.agreement.is_budget_fitted
-        reasons = unready_reasons(self.settings, self.shards, self.links, rules, is_fitted)
-        return [*self.drain.unready(), *self.regrouping.unready(), *self.disk.unready(), *reasons]
+        return readiness.unready(self)
 
     def is_unfit(self) -> bool:
-        """Unlike `unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
-        is_cut_off = self.pusher.reach.is_alone or not self.turns.has_majority
-        is_broken = self.disk.unready() or self.maintenance.repair.is_halted
-        return bool(is_cut_off or self.drain.unready() or self.regrouping.unready() or is_broken)
+        return readiness.is_unfit(self)
 
     def warnings(self) -> dict[str, str]:
-        """What an operator should know, though this node serves. Subjects stay the same while words change."""
-        shortage = self.registry.client_memory.shortage(self.timers.now)
-        return {
-            **({} if shortage is None else {"clients' memory": shortage}),
-            **self.registry.front_warnings,
-            **self.registry.reads.warnings,
-            **self.maintenance.agreement.warnings(),
-            **self.maintenance.retention.warnings(),
-            **self.maintenance.disk_budget.warnings(),
-            **self.clocks.warnings(),
-            **self.count_watcher.warnings(),
-            **self.drain.warnings(),
-            **self.disk.warnings(),
-            **self.maintenance.history.warnings(),
-            **self.maintenance.repair.warnings(),
-            **snapshot_warnings(self.shards),
-            **mixed_warnings((each.replica.machine.keyspace, self.time_ms(each.number)) for each in self.shards),
-            **self.noticed,
-        }
+        return readiness.warnings(self)
 
     def invariants(self) -> None:
         for shard in self.shards:

@@ -125,10 +125,11 @@ class Driver(Turning):
         self.clients = ClientServer(
             engine.registry, self.turn, encoders, self._sessions_max(), new_connection=self._new_connection
         )
+        self._running = engine, self.clients
         self._opened.push_async_callback(self._close_clients, self.clients)
         self._configure_clients(engine, self.clients)
         if is_available():
-            scripts = ScriptProcess(self.loop, self._take_from_script)
+            scripts = ScriptProcess(self.loop, self._take_while_running)
             engine.registry.script_scheduler.interpreter = scripts
             self._opened.push_async_callback(scripts.close)
         if self.data is not None:
@@ -187,14 +188,14 @@ class Driver(Turning):
         if self.engine is not None:
             with suppress(LogError):  # a disk that has failed takes nothing more
                 log.flush()  # entries of durability `memory` may wait for that
-        self.engine = None
+        self.engine = self._running = None
         self._cancel_timers()
         if self.data is not None:
             self.loop.remove_reader(log.fileno())
 
     def abort(self) -> None:
         """Stop like a killed process. From now on the node applies, answers and proposes nothing."""
-        self.engine = None
+        self.engine = self._running = None
         if self.clients is not None:
             self.clients.abort()
 
@@ -204,31 +205,15 @@ class Driver(Turning):
 
     # --- turns --------------------------------------------------------------------------------------------------------
 
-    def _begin_turn(self) -> None:
-        if self.engine is not None:
-            self.engine.begin_turn(*self._now())
-
-    def _end_turn(self) -> None:
-        engine, clients = self.engine, self.clients
-        if engine is None or clients is None:
+    def _after_work(self) -> None:
+        if (engine := self.engine) is None:
             return
-        try:
-            engine.timers.fire()
-            engine.end_turn()
-            if engine.flushed_batch > engine.completed_batch and not self._timed_batch:
-                self._timed_batch, self._timed_since = engine.flushed_batch, time.perf_counter()
-            while self.data is None and engine.flushed_batch > engine.completed_batch:
-                engine.log.sync()  # in memory there is no disk to wait for
-                engine.on_log()
-                engine.end_turn()
-            engine.links.flush()
-            clients.flush()
-            if engine.feeds.is_on:
-                engine.feeds.flush()
-        except BaseException as error:
-            self.fail(error)
-            raise
-        self._set_timer(engine.timers.next_at())
+        if engine.flushed_batch > engine.completed_batch and not self._timed_batch:
+            self._timed_batch, self._timed_since = engine.flushed_batch, time.perf_counter()
+        while self.data is None and engine.flushed_batch > engine.completed_batch:
+            engine.log.sync()  # in memory there is no disk to wait for
+            engine.on_log()
+            engine.do_work()
 
     def _take_commits(self, engine: Engine, act: Callable[..., None], *arguments: object) -> float:
         """Like `take`, for an input that may commit entries. Counts the time if it does, and returns when it began."""
@@ -237,10 +222,6 @@ class Driver(Turning):
         if engine.applied_entries != applied:
             self.applies.observe(time.perf_counter() - started)
         return started
-
-    def _take_from_script(self, act: Callable[..., None], *arguments: object) -> None:
-        if self.engine is not None:
-            self.take(act, *arguments)
 
     def _on_log(self) -> None:
         if (engine := self.engine) is None:

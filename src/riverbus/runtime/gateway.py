@@ -58,11 +58,11 @@ class GatewayDriver(Turning):
         origin, journal_bytes = secrets.randbits(64), config.journal.size // processes
         self.gateway = Gateway(origin, categories_of(ROWS), secrets.token_bytes, self.turn.touch, journal_bytes)
         self.gateway.reporter.usage = usage
-        self._is_running = True
         encoders = Resp2Encoder(), Resp3Encoder()
         self.clients = ClientServer(
             self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection, tally=self.gateway.pusher.tally
         )
+        self._running = self.gateway, self.clients
         self.pusher = PusherServer(self.gateway, self.turn, 0, config.http.proxies, posts_hooks=False)
         self.gateway.on_apps = self.pusher.configure
 
@@ -106,17 +106,17 @@ class GatewayDriver(Turning):
         """Idempotent. The link closes last, because the clients' ends have something to send to the home."""
         self.stop()
         self.certificates.close()
-        if self._is_running:
+        if self._running is not None:
             await asyncio.gather(self.pusher.close(), self.clients.close())
             await asyncio.sleep(0)  # the last turn
-        self._is_running = False
+        self._running = None
         self._cancel_timers()
         if self.link is not None:
             self.link.close("this gateway stops")
         await asyncio.sleep(0)
 
     def fail(self, error: BaseException) -> None:
-        self._is_running = False
+        self._running = None
         self.clients.abort()
         self.pusher.http.drain()
         if not self.stopped.done():
@@ -146,7 +146,7 @@ class GatewayDriver(Turning):
 
     def _on_link_lost(self, reason: str) -> None:
         self.link = None
-        if self._is_running:
+        if self._running is not None:
             self.take(self.gateway.on_link_down)
             self.on_home_lost(reason)
 
@@ -155,34 +155,15 @@ class GatewayDriver(Turning):
 
     # --- turns --------------------------------------------------------------------------------------------------------
 
-    def _take_while_running(self, act: Callable[..., None], *arguments: object) -> None:
-        if self._is_running:
-            self.take(act, *arguments)
-
-    def _begin_turn(self) -> None:
-        self.gateway.begin_turn(*self._now())
+    def _after_work(self) -> None:
+        """Only a worker has something to do here."""
 
     def _end_turn(self) -> None:
-        if not self._is_running:
-            return
-        gateway = self.gateway
-        try:
-            gateway.timers.fire()
-            gateway.end_turn()
-            self._before_writing()
-            self.clients.flush()
-            gateway.flush()
-        except BaseException as error:
-            self.fail(error)
-            raise
-        self._set_timer(gateway.timers.next_at())
-        if not self.started.done() and gateway.is_started:
+        super()._end_turn()
+        if not self.started.done() and self.gateway.is_started and self._running is not None:
             self.started.set_result(None)
 
-    def _before_writing(self) -> None:
-        """The turn's work is done, and no client has heard of it yet."""
-
     def _on_tick(self) -> None:
-        if self._is_running:
+        if self._running is not None:
             self.take(self.gateway.on_tick)
             self._set_tick()

@@ -3,6 +3,7 @@
 `Node.start` opens the data directory and links up with the other nodes. Once the cluster is founded, it starts the
 engine (driver.py) and lets clients in. The admin endpoints answer from the beginning, so that a node that waits can
 say what it waits for. A node that is asked to stop hands over its shards first, then its clients (`leave`).
+What the admin endpoints ask of it is in operated.py.
 
 An internal error, such as a broken invariant or a failed disk, stops the process. It logs the reason first.
 """
@@ -10,10 +11,7 @@ An internal error, such as a broken invariant or a failed disk, stops the proces
 from __future__ import annotations
 
 import asyncio
-import os
-import shutil
-import time
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from random import Random, SystemRandom
@@ -22,35 +20,15 @@ from typing import Any
 import structlog
 from pydantic import SecretStr
 
-import riverbus
 from riverbus import limits
-from riverbus.console.groups import claim_of
-from riverbus.console.pulse import Pulse
-from riverbus.console.reports import add_reports
-from riverbus.console.signs import REPLICAS
-from riverbus.core.cluster.changes import Edit
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import BOOTSTRAP_TERM
-from riverbus.core.delivery.reports import NodeReport, joined
 from riverbus.core.engine import Engine
-from riverbus.core.model.levels import KNOWN_GUARDS
-from riverbus.core.model.membership import Membership, NodeFacts
-from riverbus.core.model.status import BasicStatus, Status
-from riverbus.core.ports.writes import submit_one
-from riverbus.core.pusher import publishing
-from riverbus.messages import ErrorReply, MessageId, NotAccepted
+from riverbus.core.model.membership import Membership
 from riverbus.runtime.admin import logs
-from riverbus.runtime.admin.answers import MembersAnswer, Upgrade
 from riverbus.runtime.admin.guards import Guard
-from riverbus.runtime.admin.logs import WarningLog
-from riverbus.runtime.admin.machine import MachineWatch
-from riverbus.runtime.admin.members import Seen, members_of
 from riverbus.runtime.admin.metrics import Metrics
-from riverbus.runtime.admin.patrol import Patrol, replicas_of
-from riverbus.runtime.admin.rule_watch import RuleWatch
 from riverbus.runtime.admin.server import AdminServer
-from riverbus.runtime.admin.upgrade import upgrade_of
-from riverbus.runtime.admin.watch import Watch
 from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.sentinel import SentinelPort
 from riverbus.runtime.clients.server import ClientServer
@@ -58,17 +36,14 @@ from riverbus.runtime.config.apps import apps_of
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.machine import capacity_of, memory_warnings, workers_of
-from riverbus.runtime.config.restored import completed, guards_of
+from riverbus.runtime.config.restored import completed
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import descriptor_budget, shortage
-from riverbus.runtime.disk.legacy import write_guards
-from riverbus.runtime.disk.online_backup import OnlineBackup
-from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import fitting_bytes
-from riverbus.runtime.driver import Driver
 from riverbus.runtime.feeds.port import FeedPort
 from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.notify import ServiceManager
+from riverbus.runtime.operated import OperatedNode
 from riverbus.runtime.peers.connection import report_failure
 from riverbus.runtime.peers.joining import Removed
 from riverbus.runtime.peers.links import PeerLinks
@@ -76,9 +51,6 @@ from riverbus.runtime.pusher.server import PusherServer
 from riverbus.runtime.reload import Reloaded, changed, merged
 from riverbus.runtime.security.accounts import read_secret
 from riverbus.runtime.security.tls import NodeCertificates
-from riverbus.runtime.stalls import StallWatch
-from riverbus.runtime.tracing.recorder import Recorder
-from riverbus.runtime.tracing.tracing import Tracing
 from riverbus.runtime.workers.workers import Workers
 from riverbus.wire.peers.frame_types import Hello, JoinRequest, Known, Refusal, Waits
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
@@ -93,37 +65,21 @@ class NodeFailure(Exception):
     """Why the node has stopped by itself. The text is for the operator."""
 
 
-class Node(Driver):
+class Node(OperatedNode):
     """`await start()`, then `await run()` until `stop()` or a failure, then `await close()`."""
 
     def __init__(self, config: Config, reread: Callable[[], Config] | None = None) -> None:
         """`reload` calls `reread` to load the configuration again. It raises ConfigError."""
-        super().__init__(config, config.node.data)
+        super().__init__(config)
         self._reread = reread
-        self._stopped: asyncio.Future[None] = self.loop.create_future()
         self.loop.set_exception_handler(self._on_loop_exception)
-        self.stalls = StallWatch(self.loop)
-        self._machine = MachineWatch(self.stalls, config)
         self.certificates = NodeCertificates(config)
-        self.links: PeerLinks | None = None
-        self.member: LocalMember | None = None
         self.pusher: PusherServer | None = None
-        self.workers: Workers | None = None
         self._worker_count = workers_of(config)
         self._edges = FeedPort(self)
-        self._sentinel: SentinelPort | None = None
         self._opening: asyncio.Future[None] | None = None  # done when the engine can serve clients
-        self._snapshots: SnapshotStore | None = None
-        self._takes_clients = False
         self._draining: asyncio.Task[None] | None = None
         self._retiring: asyncio.Task[None] | None = None  # this node was removed, and its clients leave
-        self._noted_guards: tuple[str, ...] | None = None
-        self._backup_at = 0  # in Unix seconds
-        self._warnings = WarningLog(self.loop.time)
-        self._watch = Watch(lambda: shutil.disk_usage(config.node.data).free)
-        self._pulse = Pulse()
-        self._patrol = Patrol(self.loop.time)
-        self._rule_watch = RuleWatch()
         self._manager = ServiceManager(self.loop, self.unready)
         self._secret = b""
         histograms = {
@@ -152,7 +108,6 @@ class Node(Driver):
         self._edges.configure(FeedPort.read_secrets(config, self._secret))
         self.certificates.open()
         identity, durable_log, snapshots = self._open_directory(data, tuple(config.members))
-        self._snapshots = snapshots
         self._opened.push_async_callback(self._close_admin)
         await self._admin.start(config.admin.listen, self.certificates.get("admin.tls"))
         try:
@@ -411,25 +366,6 @@ class Node(Driver):
             self._opening.set_result(None)
             self._opening = None
 
-    async def backup(self) -> AsyncGenerator[bytes, None]:
-        """The content of a backup file. Raises BusError if this node can't know now what was acknowledged."""
-        if self.engine is None or self.links is None or self._snapshots is None:
-            raise NotAccepted("this node is starting")
-        backup = OnlineBackup(self.take, self.engine, self._snapshots, self.links.identity.cluster_id, self._guards())
-        return await backup.begin(self._on_backup)
-
-    def _guards(self) -> tuple[str, ...] | None:
-        return guards_of(self.config) if self._ready_engine().members.membership.level >= KNOWN_GUARDS else None
-
-    def _note_guards(self) -> None:
-        if (guards := self._guards()) is not None and guards != self._noted_guards:
-            with suppress(OSError):  # a full disk: the next poll tries again
-                write_guards(self.config.node.data, guards)
-                self._noted_guards = guards
-
-    def _on_backup(self) -> None:
-        self._backup_at = int(time.time())
-
     def _poll(self, engine: Engine) -> None:
         """Once a second, update the watches, which log what has changed."""
         super()._poll(engine)
@@ -439,13 +375,7 @@ class Node(Driver):
             self._retiring = self.loop.create_task(self._retire(engine), name="retiring")
             self._retiring.add_done_callback(partial(report_failure, self.loop))
         self._note_guards()
-        status, now = self._engine_status(engine), engine.time()
-        self._warnings.poll(status.warnings_by_subject)
-        self._watch.poll(status, now, engine.registry.users.log, engine.registry.counters.last_dropped)
-        self._pulse.poll(status, now, engine.wall_ms())
-        self._machine.poll(status, engine.flushed_batch)
-        self._patrol.poll(engine)
-        self._rule_watch.poll(engine, self.config)
+        self._poll_watches(engine)
 
     # --- calls from the links (PeerHandler) ---------------------------------------------------------------------------
 
@@ -471,117 +401,6 @@ class Node(Driver):
             answer(Waits(f"node {self.config.node.id} is starting"))
         else:
             self.take(self.member.on_join_request, self.engine, theirs, request_to_join, answer)
-
-    # --- the admin endpoints ask (StatusSource) -----------------------------------------------------------------------
-
-    def status(self) -> BasicStatus:
-        if self.engine is not None and self._takes_clients:
-            return self._engine_status(self.engine)
-        config, links = self.config, self.links
-        return BasicStatus(
-            state="stopping" if self._stopped.done() else "starting",
-            version=riverbus.__version__,
-            process=os.getpid(),
-            node=config.node.id,
-            voters=list(config.members),
-            peers_up=[peer for peer in config.members if links is not None and links.is_up(peer)],
-            is_founded=links is not None and links.identity.is_bootstrapped,
-            reasons=self.unready(),
-        )
-
-    def _engine_status(self, engine: Engine) -> Status:
-        status = engine.status()
-        status.version, status.process = riverbus.__version__, os.getpid()
-        status.cluster_id = None if self.links is None else self.links.identity.cluster_id
-        status.reasons = self.unready()
-        status.stalls, status.backup_at = self.stalls.count, self._backup_at
-        status.replicas_differ = REPLICAS in engine.noticed
-        if self.workers is not None:  # the engine knows only what they leave of it
-            status.sessions.memory_bytes_max = self.workers.memory_bytes
-        if self._sentinel is not None:
-            status.sessions.sentinel_connected = len(self._sentinel.registry.by_id)
-            status.sessions.sentinel_rejected = self._sentinel.registry.rejected
-        return status
-
-    def unready(self) -> list[str]:
-        if self.engine is None or not self._takes_clients:
-            awaited = [] if self.links is None or self.links.identity.is_bootstrapped else self.links.awaited()
-            if self.member is not None and self.member.trouble is not None:
-                awaited = [f"this node is not let into the cluster: {self.member.trouble}"]
-            return awaited or ["this node is starting"]
-        reasons = self.engine.unready() or ([] if self.workers is None else self.workers.unready())
-        return [*reasons, *self.links.troubles()] if reasons and self.links is not None else reasons
-
-    def members(self) -> MembersAnswer:
-        links = self.links
-        return members_of(self._ready_engine(), lambda peer: "" if links is None else links.trouble_with(peer))
-
-    def _ready_engine(self) -> Engine:
-        if self.engine is None:
-            raise NotAccepted("; ".join(self.unready()))  # perhaps the members have not let it in
-        return self.engine
-
-    def upgrade(self) -> Upgrade:
-        return upgrade_of(self._ready_engine())
-
-    def facts(self) -> Mapping[int, NodeFacts]:
-        return self._ready_engine().maintenance.agreement.facts
-
-    def _add_reports(self) -> None:
-        engine, clients, links = self._ready_engine(), self.clients, self.links
-        assert clients is not None
-        assert links is not None
-        registry = engine.registry
-        registry.reports.add("status", lambda _: self.status())
-        registry.reports.add("members", lambda _: self._seen())
-        registry.reports.add("pulse", self._pulse.tell)
-        registry.reports.add(
-            "replicas", lambda _: replicas_of(engine, 0 if links.bulk is None else links.bulk.bytes_in)
-        )
-        tracing = Tracing(self.loop, engine.settings.node, lambda: Recorder(engine, clients, self.turn, links))
-        self._opened.callback(tracing.close)
-        for step, report in (("begin", tracing.begin), ("part", tracing.part), ("end", tracing.end)):
-            registry.reports.add(f"trace {step}", report)
-        registry.reports.add(
-            "machine", lambda _: self._machine.tell(self._engine_status(engine), engine, self.config, links)
-        )
-        add_reports(registry)
-
-    def _seen(self) -> Seen:
-        """The facts about this node that the other nodes can't know."""
-        engine = self._ready_engine()
-        failures = [shard.install.last_failure for shard in engine.shards if shard.install.last_failure]
-        trouble = "its disk is full" if engine.disk.is_full else ""
-        if not trouble and self.links is not None and self.links.bulk is not None and self.links.bulk.progress:
-            trouble = f"it is fetching {self.links.bulk.progress}"
-        elif failures and not engine.regrouping.is_caught_up:
-            trouble = f"it can't get all shards: {failures[0]}"
-        return Seen([] if self.links is None else self.links.visitors.tell(), trouble)
-
-    async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
-        engine = self._ready_engine()
-        ask, peers = (engine.registry.ask_this, ()) if is_alone else (engine.registry.ask_all, engine.members.peers)
-        reports: list[NodeReport] = await self.turn.call(ask, report_name, given)
-        return joined(reports, [engine.settings.node, *peers])
-
-    async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
-        ids: list[MessageId] = await self.turn.call(
-            publishing.publish_one, self._ready_engine().registry, channel, payload, key
-        )
-        return ids[0]
-
-    async def claim(self, given: Mapping[str, str]) -> bool:
-        claim = claim_of(given)
-        reply = await self.turn.call(submit_one, self._ready_engine(), None, claim)
-        if isinstance(reply, ErrorReply):
-            raise ValueError(reply.text.partition(" ")[2])
-        return bool(reply)
-
-    async def change_members(self, edit: Edit) -> None:
-        await self.turn.call(self.take, self._ready_engine().change_members, edit)
-
-    def warnings(self) -> dict[str, str]:
-        return {} if self.engine is None else self.engine.warnings()
 
 
 def _secret_text(secret: SecretStr | None) -> str | None:

@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Protocol
 
 from riverbus import limits
 from riverbus.core.ports.interfaces import Backend
+from riverbus.core.turn.base import CoreBase
 from riverbus.runtime.turn import Turn
 
 if TYPE_CHECKING:
     from riverbus.core.pusher.service import PusherService
     from riverbus.core.sessions.registry import Registry
+    from riverbus.runtime.clients.server import ClientServer
 
 
 class Core(Backend, Protocol):
@@ -36,11 +38,12 @@ class Core(Backend, Protocol):
 
 
 class Turning(ABC):
-    """A subclass begins and ends the turns of its core, and calls `_set_timer` after each."""
+    """A subclass sets `_running` to its core and its Redis clients. No turn does anything while that is None."""
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.turn = Turn(self.loop, self._begin_turn, self._end_turn)
+        self._running: tuple[CoreBase, ClientServer] | None = None
         self._tick: asyncio.TimerHandle | None = None
         self._tick_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
@@ -48,10 +51,8 @@ class Turning(ABC):
         self._woken_at = 0.0  # what the last timer was set for
 
     @abstractmethod
-    def _begin_turn(self) -> None: ...
-
-    @abstractmethod
-    def _end_turn(self) -> None: ...
+    def _after_work(self) -> None:
+        """The turn's work is done, and no client has heard of it yet."""
 
     @abstractmethod
     def _on_tick(self) -> None: ...
@@ -69,11 +70,24 @@ class Turning(ABC):
             self.fail(error)
             raise
 
-    def _now(self) -> tuple[float, int]:
-        """The monotonic time and the wall clock's milliseconds, for the beginning of a turn."""
-        return max(self.loop.time(), self._woken_at), time.time_ns() // 1_000_000
+    def _take_while_running(self, act: Callable[..., None], *arguments: object) -> None:
+        if self._running is not None:
+            self.take(act, *arguments)
 
-    def _set_timer(self, next_at: float | None) -> None:
+    def _begin_turn(self) -> None:
+        if self._running is not None:
+            core, _ = self._running
+            core.begin_turn(max(self.loop.time(), self._woken_at), time.time_ns() // 1_000_000)
+
+    def _end_turn(self) -> None:
+        if self._running is None:
+            return
+        core, clients = self._running
+        try:
+            next_at = core.end_turn(clients.flush, self._after_work)
+        except BaseException as error:
+            self.fail(error)
+            raise
         if next_at != self._timer_at:
             if self._timer is not None:
                 self._timer.cancel()

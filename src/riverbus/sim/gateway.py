@@ -22,7 +22,7 @@ from riverbus.messages import MessageId
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.feed_link import Lane, LinkEnd, connect
 from riverbus.sim.node import SimNode
-from riverbus.sim.process import TURNS_PER_CHECK, SimProcess
+from riverbus.sim.process import SimProcess
 from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.protocol import GatewayProtocol
 
@@ -235,27 +235,14 @@ class SimGateway(SimProcess):
     # --- the loop ---------------------------------------------------------------------------------------------------
 
     def input(self) -> Gateway:
-        gateway = self._begin_turn()
-        self.touch()
-        return gateway
-
-    def _begin_turn(self) -> Gateway:
+        super().input()
         assert self.gateway is not None
-        self.gateway.begin_turn(self.monotonic_s(), EPOCH_MS + int(self.clock.now * 1000) + self._wall_offset_ms)
         return self.gateway
 
-    def _end_turn(self) -> None:
-        self._has_turn = False
-        gateway = self._begin_turn()
-        gateway.timers.fire()
-        gateway.end_turn()
-        gateway.registry.flush()
-        gateway.flush()
-        self.turns += 1
-        if self.turns % TURNS_PER_CHECK == 0:
-            gateway.invariants()
-            gateway.registry.invariants()
-        self._wake_at(gateway.timers.next_at(), self.monotonic_s())
+    def _wall_ms(self) -> int:
+        return EPOCH_MS + int(self.clock.now * 1000) + self._wall_offset_ms
+
+    def _after_turn(self, next_at: float | None) -> None:
         if self.link is not None and not self.link.is_open:  # the gateway has closed it
             self._on_link_lost()
 

@@ -16,6 +16,8 @@ from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
+from riverbus.core.engine import Engine
+from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.model.levels import CLUSTER_COUNTS, MEMBERSHIP, OURS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
@@ -30,7 +32,7 @@ from riverbus.sim.interpreter import SimInterpreter
 from riverbus.sim.network import Network, SimLinks
 from riverbus.sim.observer import ObservedEngine, Observer, log_state
 from riverbus.sim.open_access import OpenAccess
-from riverbus.sim.process import TURNS_PER_CHECK, SimProcess
+from riverbus.sim.process import SimProcess
 from riverbus.sim.storage import SimSnapshots, SimStorage
 from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.protocol import parse_forwarded
@@ -68,7 +70,6 @@ class SimNode(SimProcess):
         self._rules = rules
         self._observer = observer
         self._wall_rate = random.uniform(1 - swarm.drift, 1 + swarm.drift)
-        self._links: SimLinks | None = None
         self._is_syncing = False
 
     @property
@@ -136,12 +137,12 @@ class SimNode(SimProcess):
             storage=SimStorage(self, swarm, self._storages),
             facts=NodeFacts("sim:1", levels=self.runs),
         )
-        self._links = SimLinks(self.network, self.id)
+        links = SimLinks(self.network, self.id)
         delay = self.random.uniform(0.0, self._tick_s)
         checker = HistoryChecker(self, observer.reference, observer.violations) if swarm.stored_bytes else None
         try:
             engine = ObservedEngine(
-                settings, self.disk.log, self._links, SimSnapshots(self), OpenAccess({}), self.touch, observer, checker
+                settings, self.disk.log, links, SimSnapshots(self), OpenAccess({}), self.touch, observer, checker
             )
         except (HistoryDamaged, LogError, RaftError) as error:
             self._on_fault(error)
@@ -237,42 +238,28 @@ class SimNode(SimProcess):
     # --- the loop ---------------------------------------------------------------------------------------------------
 
     def input(self) -> ObservedEngine:
-        engine = self.engine
-        assert engine is not None
-        engine.begin_turn(self.monotonic_s(), self._wall_ms(self.clock.now))
-        self.touch()
-        return engine
+        super().input()
+        assert self.engine is not None
+        return self.engine
 
-    def _wall_ms(self, now: float) -> int:
-        return EPOCH_MS + int(now * 1000 * self._wall_rate) + self.wall_offset_ms - self._swarm.behind_ms
+    def _wall_ms(self) -> int:
+        return EPOCH_MS + int(self.clock.now * 1000 * self._wall_rate) + self.wall_offset_ms - self._swarm.behind_ms
 
-    def _end_turn(self) -> None:
-        engine, links = self.engine, self._links
-        assert engine is not None
-        assert links is not None
-        self._has_turn = False
-        now = self.monotonic_s()
-        engine.begin_turn(now, self._wall_ms(self.clock.now))
-        engine.timers.fire()
-        engine.end_turn()
-        if links.gathered:
-            links.flush()
-        engine.registry.flush()
-        if self._swarm.gateways:
-            engine.feeds.flush()
-        if engine.flushed_batch > engine.completed_batch and not self._is_syncing:
+    def _start_io(self) -> None:
+        assert self.engine is not None
+        if self.engine.flushed_batch > self.engine.completed_batch and not self._is_syncing:
             self._sync()
-        self.turns += 1
-        if self.turns % TURNS_PER_CHECK == 0:
-            engine.invariants()
-            engine.registry.invariants()
-            if self.turns % _TURNS_PER_WALK == 0:
-                self.walk()
-        next_at = engine.timers.next_at()
-        self._wake_at(next_at, now)
-        is_woken = self._has_turn or (next_at is not None and next_at <= now + COMMIT_WAIT_S)
-        if engine.turns.dirty and not is_woken:
+
+    def _after_turn(self, next_at: float | None) -> None:
+        assert self.engine is not None
+        is_woken = self._has_turn or (next_at is not None and next_at <= self.monotonic_s() + COMMIT_WAIT_S)
+        if self.engine.turns.dirty and not is_woken:
             self._observer.on_wait_without_timer(self.id)
+
+    def _check(self, core: Engine | Gateway) -> None:
+        super()._check(core)
+        if self.turns % _TURNS_PER_WALK == 0:
+            self.walk()
 
     def walk(self) -> None:
         """Check everything that the state machines can check of themselves."""

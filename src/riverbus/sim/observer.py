@@ -312,9 +312,9 @@ class ObservedEngine(Engine):
             self._observer.on_newer(self.settings.node, f"a snapshot of shard {replica.shard}")
         super().on_snapshot_installed(replica, old)
 
-    def end_turn(self) -> None:
+    def do_work(self) -> None:
         before = self.flushed_batch
-        Engine.end_turn(self)
+        Engine.do_work(self)
         batch = self.flushed_batch
         for shard in self.shards:
             if (acks := shard.memory_acks).is_on:

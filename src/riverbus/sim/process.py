@@ -19,30 +19,14 @@ from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.loop.timers import Timers
-    from riverbus.core.pusher.service import PusherService
-    from riverbus.core.sessions.registry import Registry
+    from riverbus.core.engine import Engine
+    from riverbus.core.gateway.gateway import Gateway
 
 TURNS_PER_CHECK = 32  # invariants are checked so seldom: each turn would be a tenth of all work
 _UP_S = (0.0, 7.0)  # powers of ten: a machine was started seconds to months before its process
 
 
 def _nothing() -> None: ...
-
-
-class Core(Protocol):
-    """An engine or a gateway."""
-
-    @property
-    def registry(self) -> Registry: ...
-
-    @property
-    def pusher(self) -> PusherService: ...
-
-    @property
-    def timers(self) -> Timers: ...
-
-    def begin_turn(self, now: float, wall_ms: int) -> None: ...
 
 
 class Connection(Protocol):
@@ -80,7 +64,7 @@ class SimProcess:
     # --- what each kind of process says for itself ------------------------------------------------------------------
 
     @property
-    def core(self) -> Core | None:
+    def core(self) -> Engine | Gateway | None:
         raise AssertionError("each kind of process knows what it runs")
 
     @property
@@ -92,12 +76,14 @@ class SimProcess:
         """Its history may come from a damaged tree."""
         raise AssertionError("each kind of process knows where its history is")
 
-    def input(self) -> Core:
-        """Call it before any input. It gives the core the time, and ends the turn afterwards."""
-        raise AssertionError("each kind of process has its own clocks")
+    def _wall_ms(self) -> int:
+        raise AssertionError("each kind of process has its own wall clock")
 
-    def _end_turn(self) -> None:
-        raise AssertionError("each kind of process has its own steps")
+    def _start_io(self) -> None:
+        """A turn has written its output, and the next timer is not set yet."""
+
+    def _after_turn(self, next_at: float | None) -> None:
+        """`next_at` is when the core's next timer is due."""
 
     def _on_tick(self) -> None:
         raise AssertionError("each kind of process has its own steps")
@@ -189,6 +175,33 @@ class SimProcess:
         if not self._has_turn:
             self._has_turn = True
             self.clock.at(self.clock.now + self._turn_s, self._turn_event)
+
+    def input(self) -> Engine | Gateway:
+        """Call it before any input. It gives the core the time, and ends the turn afterwards."""
+        core = self._begin_turn()
+        self.touch()
+        return core
+
+    def _begin_turn(self) -> Engine | Gateway:
+        core = self.core
+        assert core is not None
+        core.begin_turn(self.monotonic_s(), self._wall_ms())
+        return core
+
+    def _end_turn(self) -> None:
+        self._has_turn = False
+        core = self._begin_turn()
+        next_at = core.end_turn(core.registry.flush)
+        self._start_io()
+        self.turns += 1
+        if self.turns % TURNS_PER_CHECK == 0:
+            self._check(core)
+        self._wake_at(next_at, self.monotonic_s())
+        self._after_turn(next_at)
+
+    def _check(self, core: Engine | Gateway) -> None:
+        core.invariants()
+        core.registry.invariants()
 
     def _wake_at(self, next_at: float | None, now: float) -> None:
         """Both times are the process' own."""

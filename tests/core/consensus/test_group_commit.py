@@ -210,8 +210,8 @@ def test_the_same_publishes_in_fewer_batches_are_not_waited_for() -> None:
             builder, seq = BatchBuilder(origin=99), next(numbers)
             builder.add_run(b"news", PUBLISH, [b"x"] * size)
             leader.on_messages(follower, [Forward(0, replica.term, seq, builder.finish(seq))])
-        leader.end_turn()
-        leader.end_turn()
+        leader.do_work()
+        leader.do_work()
         assert replica.proposed_index == before + 1, "no time has passed"
         trio.settle()
 

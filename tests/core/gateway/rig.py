@@ -66,11 +66,7 @@ class Home(LoneNode):
         return Client(self, self.registry, RedisProtocol(), version)
 
     def end_turn(self) -> None:
-        engine = self.engine
-        engine.timers.fire()
-        engine.end_turn()
-        self.registry.flush()
-        engine.feeds.flush()
+        self.engine.end_turn(self.registry.flush)
         self.sync_log()
 
     def settle(self) -> None:
@@ -130,10 +126,7 @@ class Linked:
         """True if a frame has arrived at either end."""
         self.begin_turn()
         has_moved = self.feed is not None and _pass(self.down, self.gateway.on_frame)
-        self.gateway.timers.fire()
-        self.gateway.end_turn()
-        self.registry.flush()
-        self.gateway.flush()
+        self.gateway.end_turn(self.registry.flush)
         if self.feed is not None:
             has_moved |= _pass(self.up, self.feed.on_frame)
             if self.up.reason is not None or (self.down.reason is not None and not self.down.frames):

@@ -1,9 +1,9 @@
 """One gateway without its sockets and its clock. It is to a worker or an edge what `Engine` is to a node.
 
-The world calls `begin_turn` before each input. A turn ends with `timers.fire`, `end_turn`, the registry's `flush`, and
-`flush`. The link is written before the clients, so the home has counted a subscription by the time it is confirmed.
+It runs in turns (core/turn/base.py). `do_work` writes the link before any client is written, so the home has counted a
+subscription by the time it is confirmed.
 
-The world makes links. The gateway gives one up if its home is silent or unfit, and the world then tries the next home.
+The runtime makes links. The gateway gives one up if its home is silent or unfit, and the runtime then tries the next.
 """
 
 from __future__ import annotations
@@ -34,7 +34,6 @@ from riverbus.core.gateway.route import GatewayRoute
 from riverbus.core.gateway.stay import Stay
 from riverbus.core.gateway.streams import KnownStreams
 from riverbus.core.handlers import client_list
-from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.rules import NONE, rules_from_bytes
 from riverbus.core.model.slots import ShardMap
@@ -46,6 +45,7 @@ from riverbus.core.ports.interfaces import Done, FeedLink, NodeAddress, Topology
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.ports.writes import Write, hand_out, split_by_shard
 from riverbus.core.pusher.service import PusherService
+from riverbus.core.turn.base import CoreBase
 from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
 
 if TYPE_CHECKING:
@@ -56,7 +56,9 @@ _NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False, is_cut_off=True)
 _BEAT_TICKS = 10  # the home hears from the gateway at least so often
 
 
-class Gateway:
+class Gateway(CoreBase):
+    registry: GatewayRegistry
+
     def __init__(
         self,
         origin: int,
@@ -66,8 +68,8 @@ class Gateway:
         journal_bytes: int = 0,
     ) -> None:
         """`origin` is a random number of 64 bits, not 0: the gateway's boot id in the log."""
-        self.origin, self._touch = origin, touch
-        self.timers = Timers()
+        super().__init__(touch)
+        self.origin = origin
         self.deadline = Deadline(limits.EDGE_CUT_OFF_S)
         self._access = HomeAccess(categories, random_bytes)
         self._set_shards(1)
@@ -278,7 +280,7 @@ class Gateway:
 
     # --- the turn's end ---------------------------------------------------------------------------------------------
 
-    def end_turn(self) -> None:
+    def do_work(self) -> None:
         self._home.is_ending_turn = True
         self.registry.end_turn()
         if self._dirty:
@@ -300,11 +302,11 @@ class Gateway:
                     self._group_commit.on_begun(now)
                     route.flush()
 
-    def flush(self) -> None:
+    def _write_feeds(self) -> None:
         self._home.flush()
         self._home.is_ending_turn = False
 
-    # --- sessions ask (Backend) -------------------------------------------------------------------------------------
+    # --- calls from the sessions (Backend) ----------------------------------------------------------------------------
 
     def submit(self, write: Write) -> None:
         if write.ack == NONE:
@@ -340,10 +342,6 @@ class Gateway:
         request = feed.ReadIndex(0, sorted(set(numbers)))
         self._home.request(request, None, done, lambda reason: done(NotAccepted(reason)), waits_since=self.timers.now)
 
-    @property
-    def wait_s(self) -> float:
-        return self.deadline.wait_s
-
     def query(self, shard: int, query: Any) -> Any:
         """Only the queries of the commands that a gateway runs, and those of web clients."""
         match query:
@@ -377,21 +375,10 @@ class Gateway:
     def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
         self.registry.ask_cluster(question, done)
 
-    def time(self) -> float:
-        return self.timers.now
-
-    def wall_ms(self) -> int:
-        return self.timers.wall_ms
-
     def time_ms(self, shard: int) -> int:
         if not self._pulse.times_ms:
             return self.timers.wall_ms
         return self._pulse.times_ms[shard] + int((self.timers.now - self._pulse_at) * 1000)
-
-    def schedule(self, at: float, callback: Callable[[], None]) -> Timer:
-        timer = self.timers.schedule(at, callback)
-        self._touch()
-        return timer
 
     def access(self) -> HomeAccess:
         return self._access
@@ -399,7 +386,7 @@ class Gateway:
     def status(self) -> Status:
         return gateway_status(self.pusher, self.home, self.unready())
 
-    # --- the world asks ---------------------------------------------------------------------------------------------
+    # --- calls from the runtime and the simulator ---------------------------------------------------------------------
 
     def unready(self) -> list[str]:
         if not self._home.is_attached:

@@ -148,7 +148,7 @@ class Worker(GatewayDriver):
         super().configure(config)
         self._memory_bytes = client_memory_of(config)
 
-    def _before_writing(self) -> None:
+    def _after_work(self) -> None:
         """A client that is answered may connect again at once, to another worker, which must know of it by then."""
         last, is_ready = self._reported, bool(self._arrivals)
         connections = (

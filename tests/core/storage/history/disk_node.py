@@ -89,7 +89,7 @@ class DiskNode(LoneNode):
         for _ in range(6):
             self.now += 0.002
             self.engine.timers.fire()
-            self.engine.end_turn()
+            self.engine.do_work()
             self.engine.registry.flush()
             self.sync_log()
 

@@ -1,0 +1,175 @@
+"""Hands what comes from other nodes to the parts of the engine: their messages, and links that come up or go down.
+
+The crate steps the common Raft messages itself, so only the other kinds reach `_on_message`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from riverbus._native import BadMessage
+from riverbus.core.cluster.interest import CountSender, CountWatcher
+from riverbus.core.cluster.maintenance import Maintenance
+from riverbus.core.cluster.relay import Relayer
+from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
+from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.group_commit import ShardTurns
+from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.replica import Replicas
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.consensus.tickets import feed_of
+from riverbus.core.delivery.questions import Questions
+from riverbus.core.feeds.feeds import Feeds
+from riverbus.core.model.membership import name_of
+from riverbus.core.ports.interfaces import Links
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.state.entries import DamagedEntry
+from riverbus.messages.peer import (
+    Answer,
+    Ask,
+    CheckedForward,
+    Forward,
+    Health,
+    Held,
+    PeerMessage,
+    Proposed,
+    RaftMessage,
+    Recall,
+    Recalled,
+    Received,
+    Rejected,
+    Relay,
+    SnapshotStatus,
+    StateCopy,
+    SubscriberCounts,
+    WatchCounts,
+)
+
+
+class Receiving(Protocol):
+    """The engine, as the messages of other nodes need it."""
+
+    links: Links
+    shards: list[Shard]
+    replicas: Replicas
+    intake: Intake
+    clocks: Clocks
+    maintenance: Maintenance
+    registry: Registry
+    questions: Questions
+    relayer: Relayer
+    count_sender: CountSender
+    count_watcher: CountWatcher
+    turns: ShardTurns
+    disk: DiskWatch
+    feeds: Feeds
+    mark: Callable[[int], None]
+    bad_messages: int
+    last_bad_message: str | None
+
+    def on_rejected(self, shard: int, seq: int, code: str, reason: str) -> None: ...
+
+
+class PeerInbox:
+    def __init__(self, engine: Receiving, touch: Callable[[], None]) -> None:
+        self._engine = engine
+        self._touch = touch
+
+    def on_messages(self, peer: int, messages: Sequence[PeerMessage]) -> None:
+        """Messages of one peer, in order. One that breaks the protocol is counted, and otherwise ignored."""
+        engine = self._engine
+        engine.turns.contact.silent_ticks[peer] = 0
+        rest = filter(engine.disk.takes, messages) if engine.disk.is_tight else iter(messages)
+        step = engine.replicas.groups.step
+        for _ in messages:  # each step takes at least one
+            try:
+                if (message := step(peer, rest)) is None:
+                    break
+                self._on_message(peer, message)
+            except (BadMessage, DamagedEntry) as error:
+                engine.bad_messages += 1
+                engine.last_bad_message = f"node {name_of(peer)}: {error}"
+        engine.replicas.advance()
+        self._touch()
+
+    def on_peer_up(self, peer: int) -> None:
+        engine = self._engine
+        engine.clocks.ask(peer)
+        for shard in engine.shards:
+            shard.memory_acks.on_link(peer)
+        engine.turns.on_peer_up(peer)
+        engine.maintenance.on_peer_up(peer)
+        engine.feeds.has_news = True
+        engine.count_watcher.poll()
+
+    def on_peer_down(self, peer: int) -> None:
+        engine = self._engine
+        for shard in engine.shards:
+            shard.replica.on_peer_down(peer)
+            shard.memory_acks.on_link(peer)
+            engine.mark(shard.number)
+        engine.maintenance.on_peer_down(peer)
+        engine.feeds.has_news = True
+        engine.questions.on_peer_down(peer)
+        engine.count_sender.forget(peer)
+        engine.count_watcher.forget(peer)
+
+    def _on_message(self, peer: int, message: PeerMessage) -> None:
+        """Raises BadMessage."""
+        engine = self._engine
+        match message:
+            case Forward() | CheckedForward():
+                self._on_forward(peer, message)
+            case Proposed(number, seq, index):
+                if not feed_of(seq):
+                    self._shard(number).route.on_proposed(seq, index)
+            case Rejected(number, seq, code, reason):
+                engine.on_rejected(self._shard(number).number, seq, code, reason)
+            case Ask(asked, question):
+                if asked == CLOCK_ASK:
+                    engine.links.send(peer, Answer(asked, engine.clocks.answer(question)))
+                elif (statement := engine.maintenance.agreement.on_question(peer, question)) is not None:
+                    engine.links.send(peer, Answer(asked, statement))
+                else:
+                    engine.registry.answer(question, lambda answer: engine.questions.answer(peer, asked, answer))
+            case Answer(asked, answer) if asked == CLOCK_ASK:
+                engine.clocks.on_answer(peer, answer)
+            case Answer():
+                engine.questions.on_answer(peer, message)
+            case SnapshotStatus(number, is_ok):
+                self._shard(number).replica.raft.report(peer, "snapshot_ok" if is_ok else "snapshot_failed")
+                engine.replicas.groups.touch(number)
+            case StateCopy(number, index):
+                engine.maintenance.repair.on_message(peer, self._shard(number), index)
+            case Received(number, term, index):
+                self._shard(number).memory_acks.on_received(peer, term, index)
+            case Held(number, term, index):
+                self._shard(number).memory_acks.on_held(peer, term, index)
+            case Recall(number):
+                self._shard(number).recovery.on_recall(peer)
+            case Recalled(number):
+                self._shard(number).recovery.on_recalled(peer, message)
+            case Relay():
+                engine.relayer.on_relay(message)
+            case WatchCounts():
+                engine.count_sender.on_watch(peer, message)
+            case SubscriberCounts():
+                engine.count_watcher.on_counts(peer, message)
+            case Health():
+                engine.maintenance.on_health(peer, message)
+            case RaftMessage(number, data):
+                if engine.shards[number].on_rare_raft(peer, data):
+                    engine.mark(number)
+                engine.replicas.groups.touch(number)
+
+    def _on_forward(self, peer: int, forward: Forward | CheckedForward) -> None:
+        engine = self._engine
+        self._shard(forward.shard)  # it checks the number
+        if (refusal := engine.intake.take(peer, forward)) is not None:
+            engine.links.send(peer, Rejected(forward.shard, forward.seq, refusal.code, refusal.reason))
+
+    def _shard(self, number: int) -> Shard:
+        if not 0 <= number < len(self._engine.shards):
+            raise BadMessage(f"there is no shard {number}")
+        return self._engine.shards[number]

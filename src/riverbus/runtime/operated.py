@@ -1,0 +1,212 @@
+"""The operator's side of a node: its status, its reports, its backups, and the watches that log changes.
+
+`Node` (node.py) inherits this. It starts and stops the parts that are read here, so each of them may still be None.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import time
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import suppress
+
+import riverbus
+from riverbus.console.groups import claim_of
+from riverbus.console.pulse import Pulse
+from riverbus.console.reports import add_reports
+from riverbus.console.signs import REPLICAS
+from riverbus.core.cluster.changes import Edit
+from riverbus.core.delivery.reports import NodeReport, joined
+from riverbus.core.engine import Engine
+from riverbus.core.model.levels import KNOWN_GUARDS
+from riverbus.core.model.membership import NodeFacts
+from riverbus.core.model.status import BasicStatus, Status
+from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher import publishing
+from riverbus.messages import ErrorReply, MessageId, NotAccepted
+from riverbus.runtime.admin.answers import MembersAnswer, Upgrade
+from riverbus.runtime.admin.logs import WarningLog
+from riverbus.runtime.admin.machine import MachineWatch
+from riverbus.runtime.admin.members import Seen, members_of
+from riverbus.runtime.admin.patrol import Patrol, replicas_of
+from riverbus.runtime.admin.rule_watch import RuleWatch
+from riverbus.runtime.admin.upgrade import upgrade_of
+from riverbus.runtime.admin.watch import Watch
+from riverbus.runtime.clients.sentinel import SentinelPort
+from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.restored import guards_of
+from riverbus.runtime.disk.legacy import write_guards
+from riverbus.runtime.disk.online_backup import OnlineBackup
+from riverbus.runtime.driver import Driver
+from riverbus.runtime.membership import LocalMember
+from riverbus.runtime.peers.links import PeerLinks
+from riverbus.runtime.stalls import StallWatch
+from riverbus.runtime.tracing.recorder import Recorder
+from riverbus.runtime.tracing.tracing import Tracing
+from riverbus.runtime.workers.workers import Workers
+
+
+class OperatedNode(Driver):
+    def __init__(self, config: Config) -> None:
+        super().__init__(config, config.node.data)
+        self._stopped: asyncio.Future[None] = self.loop.create_future()
+        self.stalls = StallWatch(self.loop)
+        self._machine = MachineWatch(self.stalls, config)
+        self.links: PeerLinks | None = None
+        self.member: LocalMember | None = None
+        self.workers: Workers | None = None
+        self._sentinel: SentinelPort | None = None
+        self._takes_clients = False
+        self._noted_guards: tuple[str, ...] | None = None
+        self._backup_at = 0  # in Unix seconds
+        self._warnings = WarningLog(self.loop.time)
+        self._watch = Watch(lambda: shutil.disk_usage(config.node.data).free)
+        self._pulse = Pulse()
+        self._patrol = Patrol(self.loop.time)
+        self._rule_watch = RuleWatch()
+
+    def _poll_watches(self, engine: Engine) -> None:
+        """Call it once a second."""
+        status, now = self._engine_status(engine), engine.time()
+        self._warnings.poll(status.warnings_by_subject)
+        self._watch.poll(status, now, engine.registry.users.log, engine.registry.counters.last_dropped)
+        self._pulse.poll(status, now, engine.wall_ms())
+        self._machine.poll(status, engine.flushed_batch)
+        self._patrol.poll(engine)
+        self._rule_watch.poll(engine, self.config)
+
+    # --- backups ------------------------------------------------------------------------------------------------------
+
+    async def backup(self) -> AsyncGenerator[bytes, None]:
+        """The content of a backup file. Raises BusError if this node can't know now what was acknowledged."""
+        if self.engine is None or self.links is None or self._snapshot_store is None:
+            raise NotAccepted("this node is starting")
+        backup = OnlineBackup(
+            self.take, self.engine, self._snapshot_store, self.links.identity.cluster_id, self._guards()
+        )
+        return await backup.begin(self._on_backup)
+
+    def _guards(self) -> tuple[str, ...] | None:
+        return guards_of(self.config) if self._ready_engine().members.membership.level >= KNOWN_GUARDS else None
+
+    def _note_guards(self) -> None:
+        if (guards := self._guards()) is not None and guards != self._noted_guards:
+            with suppress(OSError):  # a full disk: the next poll tries again
+                write_guards(self.config.node.data, guards)
+                self._noted_guards = guards
+
+    def _on_backup(self) -> None:
+        self._backup_at = int(time.time())
+
+    # --- calls from the admin endpoints (StatusSource) ----------------------------------------------------------------
+
+    def status(self) -> BasicStatus:
+        if self.engine is not None and self._takes_clients:
+            return self._engine_status(self.engine)
+        config, links = self.config, self.links
+        return BasicStatus(
+            state="stopping" if self._stopped.done() else "starting",
+            version=riverbus.__version__,
+            process=os.getpid(),
+            node=config.node.id,
+            voters=list(config.members),
+            peers_up=[peer for peer in config.members if links is not None and links.is_up(peer)],
+            is_founded=links is not None and links.identity.is_bootstrapped,
+            reasons=self.unready(),
+        )
+
+    def _engine_status(self, engine: Engine) -> Status:
+        status = engine.status()
+        status.version, status.process = riverbus.__version__, os.getpid()
+        status.cluster_id = None if self.links is None else self.links.identity.cluster_id
+        status.reasons = self.unready()
+        status.stalls, status.backup_at = self.stalls.count, self._backup_at
+        status.replicas_differ = REPLICAS in engine.noticed
+        if self.workers is not None:  # the engine knows only what they leave of it
+            status.sessions.memory_bytes_max = self.workers.memory_bytes
+        if self._sentinel is not None:
+            status.sessions.sentinel_connected = len(self._sentinel.registry.by_id)
+            status.sessions.sentinel_rejected = self._sentinel.registry.rejected
+        return status
+
+    def unready(self) -> list[str]:
+        if self.engine is None or not self._takes_clients:
+            awaited = [] if self.links is None or self.links.identity.is_bootstrapped else self.links.awaited()
+            if self.member is not None and self.member.trouble is not None:
+                awaited = [f"this node is not let into the cluster: {self.member.trouble}"]
+            return awaited or ["this node is starting"]
+        reasons = self.engine.unready() or ([] if self.workers is None else self.workers.unready())
+        return [*reasons, *self.links.troubles()] if reasons and self.links is not None else reasons
+
+    def members(self) -> MembersAnswer:
+        links = self.links
+        return members_of(self._ready_engine(), lambda peer: "" if links is None else links.trouble_with(peer))
+
+    def _ready_engine(self) -> Engine:
+        if self.engine is None:
+            raise NotAccepted("; ".join(self.unready()))  # perhaps the members have not let it in
+        return self.engine
+
+    def upgrade(self) -> Upgrade:
+        return upgrade_of(self._ready_engine())
+
+    def facts(self) -> Mapping[int, NodeFacts]:
+        return self._ready_engine().maintenance.agreement.facts
+
+    def _add_reports(self) -> None:
+        engine, clients, links = self._ready_engine(), self.clients, self.links
+        assert clients is not None
+        assert links is not None
+        registry = engine.registry
+        registry.reports.add("status", lambda _: self.status())
+        registry.reports.add("members", lambda _: self._seen())
+        registry.reports.add("pulse", self._pulse.tell)
+        registry.reports.add(
+            "replicas", lambda _: replicas_of(engine, 0 if links.bulk is None else links.bulk.bytes_in)
+        )
+        tracing = Tracing(self.loop, engine.settings.node, lambda: Recorder(engine, clients, self.turn, links))
+        self._opened.callback(tracing.close)
+        for step, report in (("begin", tracing.begin), ("part", tracing.part), ("end", tracing.end)):
+            registry.reports.add(f"trace {step}", report)
+        registry.reports.add(
+            "machine", lambda _: self._machine.tell(self._engine_status(engine), engine, self.config, links)
+        )
+        add_reports(registry)
+
+    def _seen(self) -> Seen:
+        """The facts about this node that the other nodes can't know."""
+        engine = self._ready_engine()
+        failures = [shard.install.last_failure for shard in engine.shards if shard.install.last_failure]
+        trouble = "its disk is full" if engine.disk.is_full else ""
+        if not trouble and self.links is not None and self.links.bulk is not None and self.links.bulk.progress:
+            trouble = f"it is fetching {self.links.bulk.progress}"
+        elif failures and not engine.regrouping.is_caught_up:
+            trouble = f"it can't get all shards: {failures[0]}"
+        return Seen([] if self.links is None else self.links.visitors.tell(), trouble)
+
+    async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
+        engine = self._ready_engine()
+        ask, peers = (engine.registry.ask_this, ()) if is_alone else (engine.registry.ask_all, engine.members.peers)
+        reports: list[NodeReport] = await self.turn.call(ask, report_name, given)
+        return joined(reports, [engine.settings.node, *peers])
+
+    async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
+        ids: list[MessageId] = await self.turn.call(
+            publishing.publish_one, self._ready_engine().registry, channel, payload, key
+        )
+        return ids[0]
+
+    async def claim(self, given: Mapping[str, str]) -> bool:
+        claim = claim_of(given)
+        reply = await self.turn.call(submit_one, self._ready_engine(), None, claim)
+        if isinstance(reply, ErrorReply):
+            raise ValueError(reply.text.partition(" ")[2])
+        return bool(reply)
+
+    async def change_members(self, edit: Edit) -> None:
+        await self.turn.call(self.take, self._ready_engine().change_members, edit)
+
+    def warnings(self) -> dict[str, str]:
+        return {} if self.engine is None else self.engine.warnings()
