@@ -37,14 +37,14 @@ class Reporter:
         self._subscribers = 0
         self._subscribers_of = 0  # `interests_sent` when they were counted
         self._is_stopping = False
-        pusher.registry.reports.add(REPORT_NOW, self._report)
+        pusher.registry.reports.add(REPORT_NOW, self._send)
 
     def on_stop(self) -> None:
         """The gateway stops on purpose, so its home is not to report it as lost."""
         self._is_stopping = True
-        self._report({})
+        self._send({})
 
-    def _report(self, given: Given) -> None:
+    def _send(self, given: Given) -> None:
         if self._home.link is not None:
             self._home.flush()
             self._home.send(Reported(int(given.get("round", 0)), msgspec.msgpack.encode(self._report())))
