@@ -6,7 +6,7 @@ sent again (core/consensus/route.py).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -14,7 +14,6 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import Command, Publish, WebClientOpen
 from riverbus.core.consensus.route import BaseRoute, refusal_of
-from riverbus.core.gateway.publishers import runs_of
 from riverbus.core.journal.pages import RUN
 from riverbus.core.model.presence import WebOffset
 from riverbus.core.ports.writes import Result, Write, payloads_of
@@ -98,7 +97,7 @@ class GatewayRoute(BaseRoute):
                 results.append(result := self._result(command, outcomes[at]))
                 messages.append(0 if type(result) is ErrorReply else len(payloads_of(command)))
                 if runs is not None and messages[-1]:
-                    runs += runs_of(command[0], result)
+                    runs += _runs_of(command[0], result)
                 continue
             channel, kind, payloads, style = command
             if run != (channel, kind):
@@ -125,3 +124,23 @@ class GatewayRoute(BaseRoute):
             self.web_offsets[command.web_client] = outcome and msgspec.convert(outcome, WebOffset)
             return None
         return [self._result(command, each) for each in outcome] if type(outcome) is list else outcome
+
+
+def _runs_of(channel: bytes, result: object) -> Iterator[bytes]:
+    """The journal records of the ids in the result of BUS.PUBLISH or BUS.PUBLISHRUN, for `riverbus explain`.
+
+    A refused message has the id 0-0.
+    """
+    ids = result if type(result) is list else [result]
+    first, last = _id_of(ids[0]), _id_of(ids[-1])
+    if first[0] and last == (first[0], first[1] + len(ids) - 1):
+        yield RUN.pack(hash(channel), *first, len(ids), 0, 0)
+    else:
+        yield from [RUN.pack(hash(channel), *_id_of(each), 1, 0, 0) for each in ids]
+
+
+def _id_of(reply: object) -> tuple[int, int]:
+    if type(reply) is not bytes:
+        return 0, 0
+    ms, _, seq = reply.partition(b"-")
+    return int(ms), int(seq)
