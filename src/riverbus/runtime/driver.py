@@ -65,8 +65,8 @@ class Driver(Turning):
         self._timed_batch, self._timed_since = 0, 0.0  # one batch at a time, on its way to the disk
         self._opened = AsyncExitStack()
         self._sleep = Sleep()
-        self._look_at = 0.0
-        self._applied_entries = 0  # at the last look
+        self._poll_at = 0.0
+        self._applied_entries = 0  # at the last poll
         self.storage = Storage()
         self._snapshot_store: SnapshotStore | None = None
 
@@ -125,10 +125,11 @@ class Driver(Turning):
         self.clients = ClientServer(
             engine.registry, self.turn, encoders, self._sessions_max(), new_connection=self._new_connection
         )
+        self._running = engine, self.clients
         self._opened.push_async_callback(self._close_clients, self.clients)
         self._configure_clients(engine, self.clients)
         if is_available():
-            scripts = ScriptProcess(self.loop, self._take_from_script)
+            scripts = ScriptProcess(self.loop, self._take_while_running)
             engine.registry.script_scheduler.interpreter = scripts
             self._opened.push_async_callback(scripts.close)
         if self.data is not None:
@@ -137,7 +138,7 @@ class Driver(Turning):
         engine.configure(settings.rules, settings.stated, capacity_of(config))
         for peer in filter(links.is_up, engine.members.peers):
             engine.on_peer_up(peer)
-        self._look_around(engine)
+        self._poll(engine)
         self._set_tick()
         self.turn.touch()
 
@@ -187,14 +188,14 @@ class Driver(Turning):
         if self.engine is not None:
             with suppress(LogError):  # a disk that has failed takes nothing more
                 log.flush()  # entries of durability `memory` may wait for that
-        self.engine = None
+        self.engine = self._running = None
         self._cancel_timers()
         if self.data is not None:
             self.loop.remove_reader(log.fileno())
 
     def abort(self) -> None:
         """Stop like a killed process. From now on the node applies, answers and proposes nothing."""
-        self.engine = None
+        self.engine = self._running = None
         if self.clients is not None:
             self.clients.abort()
 
@@ -204,31 +205,15 @@ class Driver(Turning):
 
     # --- turns --------------------------------------------------------------------------------------------------------
 
-    def _begin_turn(self) -> None:
-        if self.engine is not None:
-            self.engine.begin_turn(*self._now())
-
-    def _end_turn(self) -> None:
-        engine, clients = self.engine, self.clients
-        if engine is None or clients is None:
+    def _after_work(self) -> None:
+        if (engine := self.engine) is None:
             return
-        try:
-            engine.timers.fire()
-            engine.end_turn()
-            if engine.flushed_batch > engine.completed_batch and not self._timed_batch:
-                self._timed_batch, self._timed_since = engine.flushed_batch, time.perf_counter()
-            while self.data is None and engine.flushed_batch > engine.completed_batch:
-                engine.log.sync()  # in memory there is no disk to wait for
-                engine.on_log()
-                engine.end_turn()
-            engine.links.flush()
-            clients.flush()
-            if engine.feeds.is_on:
-                engine.feeds.flush()
-        except BaseException as error:
-            self.fail(error)
-            raise
-        self._set_timer(engine.timers.next_at())
+        if engine.flushed_batch > engine.completed_batch and not self._timed_batch:
+            self._timed_batch, self._timed_since = engine.flushed_batch, time.perf_counter()
+        while self.data is None and engine.flushed_batch > engine.completed_batch:
+            engine.log.sync()  # in memory there is no disk to wait for
+            engine.on_log()
+            engine.do_work()
 
     def _take_commits(self, engine: Engine, act: Callable[..., None], *arguments: object) -> float:
         """Like `take`, for an input that may commit entries. Counts the time if it does, and returns when it began."""
@@ -237,10 +222,6 @@ class Driver(Turning):
         if engine.applied_entries != applied:
             self.applies.observe(time.perf_counter() - started)
         return started
-
-    def _take_from_script(self, act: Callable[..., None], *arguments: object) -> None:
-        if self.engine is not None:
-            self.take(act, *arguments)
 
     def _on_log(self) -> None:
         if (engine := self.engine) is None:
@@ -266,12 +247,12 @@ class Driver(Turning):
         if engine.disk.is_tight:
             self._measure_disk(engine)
         engine.on_tick()
-        if self.loop.time() >= self._look_at:
-            self._look_around(engine)
+        if self.loop.time() >= self._poll_at:
+            self._poll(engine)
 
-    def _look_around(self, engine: Engine) -> None:
+    def _poll(self, engine: Engine) -> None:
         """Once a second: count the channels' traffic anew, set the pace of snapshots, and see if the disk is full."""
-        self._look_at = self.loop.time() + _POLL_S
+        self._poll_at = self.loop.time() + _POLL_S
         engine.fanout.traffic.poll(self.loop.time())
         engine.registry.gateways.ask_for_reports()
         is_idle = engine.applied_entries - self._applied_entries <= limits.IDLE_ENTRIES_PER_S
@@ -292,7 +273,7 @@ class Driver(Turning):
         if self._snapshot_store is not None:
             self._snapshot_store.log_room_bytes = engine.disk.log_room_bytes
 
-    # --- other nodes tell (PeerHandler) -------------------------------------------------------------------------------
+    # --- calls from the links (PeerHandler) ---------------------------------------------------------------------------
 
     def on_up(self, peer: int) -> None:
         if self.engine is not None:

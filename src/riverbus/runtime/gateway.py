@@ -1,4 +1,4 @@
-"""Runs a gateway in an event loop, with its Redis clients and its pages. A worker and an edge inherit this.
+"""Runs a gateway in an event loop, with its Redis clients and its web clients. A worker and an edge inherit this.
 
 The subclass gives it a link to a home (`attach`), and clients once the home has answered (`started`): an edge listens,
 and a worker gets sockets from its node. An exception in the gateway stops the process, as one in an engine does.
@@ -58,11 +58,11 @@ class GatewayDriver(Turning):
         origin, journal_bytes = secrets.randbits(64), config.journal.size // processes
         self.gateway = Gateway(origin, categories_of(ROWS), secrets.token_bytes, self.turn.touch, journal_bytes)
         self.gateway.reporter.usage = usage
-        self._is_running = True
         encoders = Resp2Encoder(), Resp3Encoder()
         self.clients = ClientServer(
             self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection, tally=self.gateway.pusher.tally
         )
+        self._running = self.gateway, self.clients
         self.pusher = PusherServer(self.gateway, self.turn, 0, config.http.proxies, posts_hooks=False)
         self.gateway.on_apps = self.pusher.configure
 
@@ -91,32 +91,32 @@ class GatewayDriver(Turning):
     async def drain(self, others: Callable[[], Sequence[Address]] | None = None) -> None:
         """Lets nobody in any more, and returns when the clients are gone. The caller sets the deadline.
 
-        `others` are the places that can take them. None: a load balancer knows some, behind the same address.
+        `others` are the addresses that can take them. None: a load balancer knows some, behind the same address.
         """
-        leaving = [send_away(self.clients, others)]
+        draining = [send_away(self.clients, others)]
         if others is None or others():
-            leaving.append(self.pusher.send_away(self.config.http.drain / 1000))
-        await asyncio.gather(*leaving)
+            draining.append(self.pusher.send_away(self.config.http.drain / 1000))
+        await asyncio.gather(*draining)
 
     def stop(self) -> None:
         if not self.stopped.done():
             self.stopped.set_result(None)
 
     async def close(self) -> None:
-        """Idempotent. The link closes last, because the clients' ends have something to tell the home."""
+        """Idempotent. The link closes last, because the clients' ends have something to send to the home."""
         self.stop()
         self.certificates.close()
-        if self._is_running:
+        if self._running is not None:
             await asyncio.gather(self.pusher.close(), self.clients.close())
             await asyncio.sleep(0)  # the last turn
-        self._is_running = False
+        self._running = None
         self._cancel_timers()
         if self.link is not None:
             self.link.close("this gateway stops")
         await asyncio.sleep(0)
 
     def fail(self, error: BaseException) -> None:
-        self._is_running = False
+        self._running = None
         self.clients.abort()
         self.pusher.http.drain()
         if not self.stopped.done():
@@ -146,7 +146,7 @@ class GatewayDriver(Turning):
 
     def _on_link_lost(self, reason: str) -> None:
         self.link = None
-        if self._is_running:
+        if self._running is not None:
             self.take(self.gateway.on_link_down)
             self.on_home_lost(reason)
 
@@ -155,34 +155,15 @@ class GatewayDriver(Turning):
 
     # --- turns --------------------------------------------------------------------------------------------------------
 
-    def _take_while_running(self, act: Callable[..., None], *arguments: object) -> None:
-        if self._is_running:
-            self.take(act, *arguments)
-
-    def _begin_turn(self) -> None:
-        self.gateway.begin_turn(*self._now())
+    def _after_work(self) -> None:
+        """Only a worker has something to do here."""
 
     def _end_turn(self) -> None:
-        if not self._is_running:
-            return
-        gateway = self.gateway
-        try:
-            gateway.timers.fire()
-            gateway.end_turn()
-            self._before_writing()
-            self.clients.flush()
-            gateway.flush()
-        except BaseException as error:
-            self.fail(error)
-            raise
-        self._set_timer(gateway.timers.next_at())
-        if not self.started.done() and gateway.is_started:
+        super()._end_turn()
+        if not self.started.done() and self.gateway.is_started and self._running is not None:
             self.started.set_result(None)
 
-    def _before_writing(self) -> None:
-        """The turn's work is done, and no client has heard of it yet."""
-
     def _on_tick(self) -> None:
-        if self._is_running:
+        if self._running is not None:
             self.take(self.gateway.on_tick)
             self._set_tick()

@@ -22,7 +22,7 @@ from riverbus.messages import MessageId
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.feed_link import Lane, LinkEnd, connect
 from riverbus.sim.node import SimNode
-from riverbus.sim.process import TURNS_PER_CHECK, SimProcess
+from riverbus.sim.process import SimProcess
 from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.protocol import GatewayProtocol
 
@@ -152,17 +152,17 @@ class SimGateway(SimProcess):
     def on_sent_away(self, who: str, code: int = 0) -> None:
         self._judge.on_sent_away(self, who, code)
 
-    # --- life and death ---------------------------------------------------------------------------------------------
+    # --- start and end ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         if self.is_alive:
             return
-        self._begin_life()
+        self._begin_boot()
         self.origin = self._random.getrandbits(64)
         self.gateway = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
         gateway.is_worker = self.parent is not None
         self._observe(gateway.registry)
-        self._tick(self.life, self._random.uniform(0.0, self._tick_s))
+        self._tick(self.boot, self._random.uniform(0.0, self._tick_s))
         self._dial_after(0.0)
 
     def _observe(self, registry: Registry) -> None:
@@ -185,12 +185,12 @@ class SimGateway(SimProcess):
 
     def crash(self) -> None:
         self.gateway = self.home = self.link = self.crowd = None
-        self._end_life()
+        self._end_boot()
 
     # --- homes --------------------------------------------------------------------------------------------------------
 
     def _dial_after(self, delay_s: float) -> None:
-        self.clock.after(delay_s, self._in_this_life(self._dial))
+        self.clock.after(delay_s, self._in_this_boot(self._dial))
 
     def _dial(self) -> None:
         homes = self.possible_homes
@@ -235,27 +235,14 @@ class SimGateway(SimProcess):
     # --- the loop ---------------------------------------------------------------------------------------------------
 
     def input(self) -> Gateway:
-        gateway = self._begin_turn()
-        self.touch()
-        return gateway
-
-    def _begin_turn(self) -> Gateway:
+        super().input()
         assert self.gateway is not None
-        self.gateway.begin_turn(self.monotonic_s(), EPOCH_MS + int(self.clock.now * 1000) + self._wall_offset_ms)
         return self.gateway
 
-    def _end_turn(self) -> None:
-        self._has_turn = False
-        gateway = self._begin_turn()
-        gateway.timers.fire()
-        gateway.end_turn()
-        gateway.registry.flush()
-        gateway.flush()
-        self.turns += 1
-        if self.turns % TURNS_PER_CHECK == 0:
-            gateway.invariants()
-            gateway.registry.invariants()
-        self._wake_at(gateway.timers.next_at(), self.monotonic_s())
+    def _wall_ms(self) -> int:
+        return EPOCH_MS + int(self.clock.now * 1000) + self._wall_offset_ms
+
+    def _after_turn(self, next_at: float | None) -> None:
         if self.link is not None and not self.link.is_open:  # the gateway has closed it
             self._on_link_lost()
 

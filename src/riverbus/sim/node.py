@@ -16,6 +16,8 @@ from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
+from riverbus.core.engine import Engine
+from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.model.levels import CLUSTER_COUNTS, MEMBERSHIP, OURS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
@@ -30,7 +32,7 @@ from riverbus.sim.interpreter import SimInterpreter
 from riverbus.sim.network import Network, SimLinks
 from riverbus.sim.observer import ObservedEngine, Observer, log_state
 from riverbus.sim.open_access import OpenAccess
-from riverbus.sim.process import TURNS_PER_CHECK, SimProcess
+from riverbus.sim.process import SimProcess
 from riverbus.sim.storage import SimSnapshots, SimStorage
 from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.protocol import parse_forwarded
@@ -68,7 +70,6 @@ class SimNode(SimProcess):
         self._rules = rules
         self._observer = observer
         self._wall_rate = random.uniform(1 - swarm.drift, 1 + swarm.drift)
-        self._links: SimLinks | None = None
         self._is_syncing = False
 
     @property
@@ -99,7 +100,7 @@ class SimNode(SimProcess):
 
     @property
     def is_draining(self) -> bool:
-        """The node was told to stop, and may still serve."""
+        """The node was asked to stop, and may still serve."""
         return self.engine is not None and self.engine.drain.is_asked
 
     def configure(self, rules: Rules) -> None:
@@ -108,13 +109,13 @@ class SimNode(SimProcess):
         if self.engine is not None:
             self.while_running(lambda: self.input().configure(rules, {}))
 
-    # --- life and death ---------------------------------------------------------------------------------------------
+    # --- start and end ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        self._begin_life()
+        self._begin_boot()
         self.runs = self.levels
         self._is_syncing = False
-        if self._swarm.nodes == 1 and self.life == 1 and not self.disk.identity.is_founded:
+        if self._swarm.nodes == 1 and self.boot == 1 and not self.disk.identity.is_founded:
             self.disk.identity.found([])
         self.maybe_open()
 
@@ -136,12 +137,12 @@ class SimNode(SimProcess):
             storage=SimStorage(self, swarm, self._storages),
             facts=NodeFacts("sim:1", levels=self.runs),
         )
-        self._links = SimLinks(self.network, self.id)
+        links = SimLinks(self.network, self.id)
         delay = self.random.uniform(0.0, self._tick_s)
         checker = HistoryChecker(self, observer.reference, observer.violations) if swarm.stored_bytes else None
         try:
             engine = ObservedEngine(
-                settings, self.disk.log, self._links, SimSnapshots(self), OpenAccess({}), self.touch, observer, checker
+                settings, self.disk.log, links, SimSnapshots(self), OpenAccess({}), self.touch, observer, checker
             )
         except (HistoryDamaged, LogError, RaftError) as error:
             self._on_fault(error)
@@ -157,7 +158,7 @@ class SimNode(SimProcess):
         self.engine = engine
         if not engine.members.peers:
             self.while_running(self._campaign)
-        self._tick(self.life, delay)
+        self._tick(self.boot, delay)
 
     def _defer_script(self, engine: ObservedEngine, step: Callable[[], None]) -> None:
         def take() -> None:
@@ -193,7 +194,7 @@ class SimNode(SimProcess):
             self.input().maintenance.on_leave()
 
     def finish_stop(self) -> None:
-        """The process ends, if it was told to. Its disk has everything."""
+        """The process ends, if it was asked to. Its disk has everything."""
         if self.is_stopping or self.is_draining:
             if not self.is_paused and not self.disk.is_stuck:
                 self.disk.sync()
@@ -202,7 +203,7 @@ class SimNode(SimProcess):
     def _end(self) -> None:
         self.is_stopping = False
         self.free()
-        self._end_life()
+        self._end_boot()
 
     def free(self) -> None:
         """Free the memory of the ended process. Channels are in cycles that Python does not collect here."""
@@ -237,42 +238,28 @@ class SimNode(SimProcess):
     # --- the loop ---------------------------------------------------------------------------------------------------
 
     def input(self) -> ObservedEngine:
-        engine = self.engine
-        assert engine is not None
-        engine.begin_turn(self.monotonic_s(), self._wall_ms(self.clock.now))
-        self.touch()
-        return engine
+        super().input()
+        assert self.engine is not None
+        return self.engine
 
-    def _wall_ms(self, now: float) -> int:
-        return EPOCH_MS + int(now * 1000 * self._wall_rate) + self.wall_offset_ms - self._swarm.behind_ms
+    def _wall_ms(self) -> int:
+        return EPOCH_MS + int(self.clock.now * 1000 * self._wall_rate) + self.wall_offset_ms - self._swarm.behind_ms
 
-    def _end_turn(self) -> None:
-        engine, links = self.engine, self._links
-        assert engine is not None
-        assert links is not None
-        self._has_turn = False
-        now = self.monotonic_s()
-        engine.begin_turn(now, self._wall_ms(self.clock.now))
-        engine.timers.fire()
-        engine.end_turn()
-        if links.gathered:
-            links.flush()
-        engine.registry.flush()
-        if self._swarm.gateways:
-            engine.feeds.flush()
-        if engine.flushed_batch > engine.completed_batch and not self._is_syncing:
+    def _start_io(self) -> None:
+        assert self.engine is not None
+        if self.engine.flushed_batch > self.engine.completed_batch and not self._is_syncing:
             self._sync()
-        self.turns += 1
-        if self.turns % TURNS_PER_CHECK == 0:
-            engine.invariants()
-            engine.registry.invariants()
-            if self.turns % _TURNS_PER_WALK == 0:
-                self.walk()
-        next_at = engine.timers.next_at()
-        self._wake_at(next_at, now)
-        is_woken = self._has_turn or (next_at is not None and next_at <= now + COMMIT_WAIT_S)
-        if engine.turns.dirty and not is_woken:
+
+    def _after_turn(self, next_at: float | None) -> None:
+        assert self.engine is not None
+        is_woken = self._has_turn or (next_at is not None and next_at <= self.monotonic_s() + COMMIT_WAIT_S)
+        if self.engine.turns.dirty and not is_woken:
             self._observer.on_wait_without_timer(self.id)
+
+    def _check(self, core: Engine | Gateway) -> None:
+        super()._check(core)
+        if self.turns % _TURNS_PER_WALK == 0:
+            self.walk()
 
     def walk(self) -> None:
         """Check everything that the state machines can check of themselves."""
@@ -296,10 +283,10 @@ class SimNode(SimProcess):
     def _sync(self) -> None:
         """The writer thread of the log: one flush at a time, in order."""
         self._is_syncing = True
-        life = self.life
+        boot = self.boot
 
         def finish() -> None:
-            if self.life != life or self.engine is None:
+            if self.boot != boot or self.engine is None:
                 return
             if self.disk.is_stuck:
                 self.clock.after(0.05, finish)
@@ -318,7 +305,7 @@ class SimNode(SimProcess):
     def _on_log(self) -> None:
         self.input().on_log()
 
-    # --- peers tell ---------------------------------------------------------------------------------------------------
+    # --- calls from the network ---------------------------------------------------------------------------------------
 
     def on_messages(self, peer: int, messages: list[PeerMessage]) -> None:
         if self.engine is None:
@@ -326,7 +313,7 @@ class SimNode(SimProcess):
         if self.runs.high < MEMBERSHIP and any(
             type(each) is Health and (each.stage or each.linked) for each in messages
         ):
-            self._observer.on_newer(self.id, "a stage of a node's life, or its links,")
+            self._observer.on_newer(self.id, "a node's stage, or its links,")
         if self.runs.high < CLUSTER_COUNTS and any(type(each) in (WatchCounts, SubscriberCounts) for each in messages):
             self._observer.on_newer(self.id, "a frame of subscriber counts")
         self.while_running(lambda: self.input().on_messages(peer, messages))

@@ -6,7 +6,7 @@ sent again (core/consensus/route.py).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -14,7 +14,6 @@ import msgspec
 from riverbus import limits
 from riverbus.commands import Command, Publish, WebClientOpen
 from riverbus.core.consensus.route import BaseRoute, refusal_of
-from riverbus.core.gateway.publishers import runs_of
 from riverbus.core.journal.pages import RUN
 from riverbus.core.model.presence import WebOffset
 from riverbus.core.ports.writes import Result, Write, payloads_of
@@ -40,7 +39,7 @@ class GatewayRoute(BaseRoute):
         self._backend = registry.backend
         self._sent_at = 0.0  # since then the first batch in flight waits
         self.term = 0  # whose leader is in reach
-        self.places: dict[bytes, WebOffset | None] = {}  # what the `WebClientOpen`s that are being answered have found
+        self.web_offsets: dict[bytes, WebOffset | None] = {}  # results of the `WebClientOpen`s being answered
 
     @property
     def _level(self) -> int:
@@ -80,7 +79,7 @@ class GatewayRoute(BaseRoute):
             if runs:
                 self._journal.add_published(self._shard, batch.seq, runs)
             self._finish(batch, results, messages)
-            self.places.clear()
+            self.web_offsets.clear()
 
     def _results(
         self, commands: Sequence[Command], outcomes: list[Any], runs: list[bytes] | None
@@ -98,7 +97,7 @@ class GatewayRoute(BaseRoute):
                 results.append(result := self._result(command, outcomes[at]))
                 messages.append(0 if type(result) is ErrorReply else len(payloads_of(command)))
                 if runs is not None and messages[-1]:
-                    runs += runs_of(command[0], result)
+                    runs += _runs_of(command[0], result)
                 continue
             channel, kind, payloads, style = command
             if run != (channel, kind):
@@ -122,6 +121,26 @@ class GatewayRoute(BaseRoute):
         if type(outcome) is str:
             return ErrorReply(outcome)
         if type(command) is WebClientOpen:
-            self.places[command.web_client] = outcome and msgspec.convert(outcome, WebOffset)
+            self.web_offsets[command.web_client] = outcome and msgspec.convert(outcome, WebOffset)
             return None
         return [self._result(command, each) for each in outcome] if type(outcome) is list else outcome
+
+
+def _runs_of(channel: bytes, result: object) -> Iterator[bytes]:
+    """The journal records of the ids in the result of BUS.PUBLISH or BUS.PUBLISHRUN, for `riverbus explain`.
+
+    A refused message has the id 0-0.
+    """
+    ids = result if type(result) is list else [result]
+    first, last = _id_of(ids[0]), _id_of(ids[-1])
+    if first[0] and last == (first[0], first[1] + len(ids) - 1):
+        yield RUN.pack(hash(channel), *first, len(ids), 0, 0)
+    else:
+        yield from [RUN.pack(hash(channel), *_id_of(each), 1, 0, 0) for each in ids]
+
+
+def _id_of(reply: object) -> tuple[int, int]:
+    if type(reply) is not bytes:
+        return 0, 0
+    ms, _, seq = reply.partition(b"-")
+    return int(ms), int(seq)
