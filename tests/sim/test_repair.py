@@ -44,7 +44,7 @@ def test_a_replica_that_cannot_apply_an_entry_is_repaired(number, kind):
     story.carry_out("bob @3")
     assert "rror" not in story.carry_out(f"bob: {NEEDS[kind]}")[0]
     assert_whole(story, 11 if kind == "layers" else 5)
-    assert (node.life, node.engine.shards[0].install.installed) == (1, 1)
+    assert (node.boot, node.engine.shards[0].install.installed) == (1, 1)
     assert f"{min(node.disk.rotten):016x}"[:12] in node.engine.warnings()["repaired history"]
     for step in (f"crash {number}", f"start {number}"):
         story.carry_out(step)

@@ -1,7 +1,7 @@
 """Backups of a simulated cluster, and what another cluster begins with that is made of one.
 
 `save` does what runtime/disk/online_backup.py does, but reads all slices of a shard at once. `restore` fills a disk as
-runtime/disk/restore.py fills a directory. world.py lets the new cluster live, and checks M9.
+runtime/disk/restore.py fills a directory. world.py runs the new cluster, and checks M9.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Saved(NamedTuple):
 
 
 def save(node: SimNode, done: Callable[[Saved], None]) -> None:
-    """Take a backup from a node that serves. `done` is told if that worked."""
+    """Take a backup from a node that serves. `done` is called if that worked."""
     begun, engine, snapshots = node.clock.now, node.input(), SimSnapshots(node)
     file, writer = io.BytesIO(), BackupWriter()
     file.write(writer.begin(Header(_CLUSTER, "sim", len(engine.shards), 0)))
@@ -85,9 +85,10 @@ def first_states(saved: Saved) -> Iterator[tuple[int, StateMachine]]:
 
 
 def inherited(history: Iterable[Event], saved: Saved) -> list[Event]:
-    """The new cluster's history until now. It may have some later publishes, but no places of later names.
+    """The new cluster's history until now. It may have some publishes from after the backup began.
 
-    Twins share a name, and its place. So the messages that a later connection of a known name got must not come again.
+    It has no offsets of durable names that appeared later. Twins share a name and its offset, so the messages that a
+    later connection of a known name got must not come again.
     """
     known = {_name(event) for event in history if event.operation == "deliver" and event.done < saved.begun}
     is_session = {"subscribe", "deliver", "gap"}

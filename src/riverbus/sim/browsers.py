@@ -1,9 +1,9 @@
-"""Simulated pages. They behave as pusher-js 8 does when a connection ends; these are in a presence channel.
+"""Simulated web clients, which reconnect as pusher-js 8 does, and those of them that are in a presence channel.
 
-A page comes back at once after the codes 4200 to 4299, and otherwise after a second; after 4000 to 4099 never. Then it
-forgets the channel's members, asks its backend to sign, and subscribes again. It asks a node that is silent for 30 s
-whether it lives, and gives it up after 30 s more. presence_checkers.py judges what the pages see. listeners.py has
-others.
+A client reconnects at once after the close codes 4200 to 4299, never after 4000 to 4099, and otherwise after a second.
+Then it forgets the channel's members, asks its backend for a signature, and subscribes again. It pings a node that has
+been silent for 30 s, and gives up on it after 30 s more. presence_checkers.py judges what these clients see.
+listeners.py has the web clients that listen to events.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def _split(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
 class WebSocketClient(SimSocket):
     """A WebSocket. `on_message` gets each message of the node, and `on_code` the code with which it closes.
 
-    `name` is that of a page which resumes by it, or empty.
+    `name` is the name by which the client resumes, or empty.
     """
 
     session: WebSession
@@ -84,9 +84,8 @@ class WebSocketClient(SimSocket):
         self._frames = b""
         self.sent_code = 0  # with which the session has closed it; that may not arrive
         pusher = node.input().pusher
-        self.session = pusher.open(
-            self, _ENCODERS[app.id], app, "page", web_client=name
-        )  # as runtime/pusher/connection.py does
+        # As runtime/pusher/connection.py does.
+        self.session = pusher.open(self, _ENCODERS[app.id], app, "page", web_client=name)
         self.session.greet({})
 
     def say(self, event: str, data: object, channel: str | None = None) -> None:
@@ -120,14 +119,14 @@ class Backend:
     def __init__(self, web_clients: WebClients, node: SimProcess, random: Random) -> None:
         self._web_clients = web_clients
         self._node = node
-        self._life = node.life
+        self._boot = node.boot
         self._random = random
 
     def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
         delay_s, is_lost = self._random.uniform(0.001, 0.05), self._random.random() < 0.02
 
         def answer(is_taken: bool) -> None:
-            if self._node.life == self._life:
+            if self._node.boot == self._boot:
                 self._node.on_client_bytes(lambda: done(is_taken))
 
         def arrive() -> None:
@@ -140,7 +139,7 @@ class Backend:
 
 
 class WebClients:
-    """All pages, and their checker."""
+    """All web clients, and their checker."""
 
     def __init__(self, world: SimCluster, random: Random, count: int) -> None:
         self.clock = world.clock
@@ -161,7 +160,7 @@ class WebClients:
             self.keep_configured()
         for number in range(self._count):
             random = Random(self._random.getrandbits(64))
-            self._browsers.append(Browser(self, f"page {number}", f"user-{number % _USERS}", random))
+            self._browsers.append(Browser(self, f"web client {number}", f"user-{number % _USERS}", random))
 
     def keep_configured(self) -> None:
         """Nodes that have started know the apps, and post their hooks."""
@@ -186,7 +185,7 @@ class WebClients:
 
 
 class PusherJs:
-    """A page, and how pusher-js keeps its connection. Others say what it does with it."""
+    """A web client that keeps its connection as pusher-js does. Subclasses say what it does with the connection."""
 
     kind = "pusher-js"
 
@@ -235,7 +234,7 @@ class PusherJs:
                 self.clock.after(self.random.uniform(0.5, 6.0), socket.read_again)
 
     def stop(self) -> None:
-        """The user rests, or closes the page."""
+        """The user rests, or closes the tab."""
         if self.random.random() < 0.3:
             self.has_left = True
             if self.socket is not None:
@@ -272,7 +271,7 @@ class PusherJs:
         self.socket = socket
 
     def _on_code(self, code: int) -> None:
-        assert code >= 4100, f"a page was told never to come back: {code}"
+        assert code >= 4100, f"a web client got a close code that forbids reconnecting: {code}"
         self._code = code
 
     def _lose(self, away_s: float) -> None:
@@ -309,7 +308,7 @@ class PusherJs:
             auth = f"{self.app.key}:{sign(self.app.secret, f'{socket.session.socket_id}:{channel}{signed}')}"
             socket.say("pusher:subscribe", {"channel": channel, "auth": auth, **more})
 
-    # --- for those who are more than that -----------------------------------------------------------------------------
+    # --- for subclasses -----------------------------------------------------------------------------------------------
 
     def on_message(self, socket: WebSocketClient, message: dict[str, Any], data: Any) -> None: ...
 
@@ -317,7 +316,7 @@ class PusherJs:
 
 
 class Browser(PusherJs, PresenceMember):
-    """A page of one user in the presence channel. Other pages may be the same user's."""
+    """A web client of one user in the presence channel. Other web clients may be the same user's."""
 
     def __init__(self, web_clients: WebClients, name: str, user: str, random: Random) -> None:
         super().__init__(web_clients, name, random)
@@ -344,11 +343,11 @@ class Browser(PusherJs, PresenceMember):
             case "connection_established":  # then its backend signs
                 self.clock.after(self.random.uniform(0.005, 0.1), lambda: self._join(socket))
             case "subscription_succeeded":
-                self.subscribed_at = socket.node.id, socket.life
+                self.subscribed_at = socket.node.id, socket.boot
                 self.checker.on_list(self, data["presence"]["ids"])
             case "member_added":
                 self.checker.on_added(self, data["user_id"])
             case "member_removed":
                 self.checker.on_removed(self, data["user_id"])
             case "subscription_error":
-                raise AssertionError(f"a page was refused: {data}")
+                raise AssertionError(f"a web client was refused: {data}")

@@ -22,7 +22,7 @@ from riverbus.sim.node import SimNode
 from riverbus.sim.process import SimProcess
 
 _POLL_S = 0.1
-_LONG_S = 4.0  # trouble that lasts so long may make a gateway send pages elsewhere, as it may a node
+_LONG_S = 4.0  # trouble that lasts so long may make a gateway send web clients elsewhere, as it may a node
 
 
 def _has_copy(shard: Shard) -> bool:
@@ -45,12 +45,12 @@ class Calm:
         self._leaders = leaders
         self._terms: list[int] | None = None
         self._disturbed_at = 0.0
-        self._calm_at: dict[int, float] = {}  # by process: the last look that found calm
-        self._troubled_at: dict[int, float] = {}  # likewise: that found none
+        self._calm_at: dict[int, float] = {}  # by process: the last poll that found calm
+        self._troubled_at: dict[int, float] = {}  # by process: the last poll that found trouble
         self._long_troubled_at: dict[int, float] = {}
 
     def disturb(self) -> None:
-        """A fault has struck. It may be over before the next look."""
+        """A fault has struck. It may be over before the next poll."""
         self._disturbed_at = self._clock.now
 
     def lasted_s(self, server: SimProcess) -> float:

@@ -19,7 +19,7 @@ import xxhash
 
 from riverbus.sim.world import Options, Report, World
 
-GATEWAYS = (0, 4)  # of `riverbus sim`, unless it is told otherwise
+GATEWAYS = (0, 4)  # the default of `riverbus sim`
 SHRINK_RUNS_MAX = 120
 _SUMMED = (
     "operations",

@@ -21,13 +21,13 @@ from riverbus.limits import PUBLISH_WINDOW_MS_MAX
 from riverbus.messages import ID_MIN, MessageId
 
 Operation = Literal[
-    "publish",  # one publish: value, result, and its id if the reply told
+    "publish",  # one publish: value, result, and its id if the reply had one
     "read_all",  # a full-range read of the channel began (invoked) and ended (done); `client` names this one read
     "read",  # one message of that read, in the order read
     "subscribe",  # a session's position: what is delivered next is the first message after `id`. Without an id it goes
     # on after what it got last, or after something earlier
     "deliver",  # one message to a session, in the order received
-    "gap",  # the session was told that messages in (after, id] are gone; `value` is set if that concerns a pattern
+    "gap",  # the session was notified that messages in (after, id] are gone; `value` is set if that concerns a pattern
 ]
 Result = Literal["ok", "fail", "info"]  # fail: surely without effect; info: not known
 
@@ -77,7 +77,7 @@ class ChannelHistory:
     ids: dict[Hashable, list[MessageId]] = field(default_factory=lambda: defaultdict(list))  # distinct ones
     attempts: dict[Hashable, int] = field(default_factory=lambda: defaultdict(int))  # publishes that may have an effect
     order: list[MessageId] = field(default_factory=list)
-    keyed: dict[str, int] = field(default_factory=dict)  # by key: the place of its publish in `publishes`
+    keyed: dict[str, int] = field(default_factory=dict)  # by key: the position of its publish in `publishes`
     retried: set[Hashable] = field(default_factory=set)  # the values that were retried under their key
     skips: list[Skip] = field(default_factory=list)  # the skips of sessions
 

@@ -1,8 +1,8 @@
 """Simulated connections of clients. Their RESP bytes go through wire/redis to a session of a simulated node.
 
 Bytes arrive in order after a delay, in both directions. When the node's process dies, the connection ends, and the
-client learns it. A client that stops reading fills its socket, and the session is told, as runtime/clients/server.py
-does it. If a client's machine vanishes, the node notices only when its kernel gives up.
+client learns it. A client that stops reading fills its socket, and the session is notified, as in
+runtime/clients/server.py. If a client's machine vanishes, the node notices only when its kernel gives up.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def command(*args: bytes) -> bytes:
 
 
 class SimSocket:
-    """One connection of a client to a node or a gateway, whatever it speaks. `on_closed` is told its end."""
+    """One connection of a client to a node or a gateway, whatever it speaks. `on_closed` is called at its end."""
 
     session: Subscriber  # the node's end of the connection
 
@@ -44,7 +44,7 @@ class SimSocket:
         self._clock = clock
         self._random = random
         self.node = node
-        self.life = node.life
+        self.boot = node.boot
         self._on_closed = on_closed
         self._arrival = [0.0, 0.0]  # when the last bytes arrive, to the node and from it: a stream keeps its order
         self._unread: list[bytes] = []
@@ -59,7 +59,7 @@ class SimSocket:
 
     @property
     def has_lost_its_process(self) -> bool:
-        return not self.node.is_alive or self.node.life != self.life
+        return not self.node.is_alive or self.node.boot != self.boot
 
     def on_sent(self, data: bytes) -> None:
         """The node gets bytes of the client."""
@@ -87,7 +87,7 @@ class SimSocket:
             self._clock.after(GIVE_UP_S, self._node_learns)
 
     def _node_learns(self) -> None:
-        if self.node.life == self.life and self._forget():
+        if self.node.boot == self.boot and self._forget():
             self.node.on_hang_up(self.session)
 
     def _forget(self) -> bool:
@@ -105,12 +105,11 @@ class SimSocket:
         for data in unread:
             if self.is_open:  # else the program has moved on to another connection
                 self._parse(data)
-        if self._is_blocked and self.is_open and self.node.life == self.life:
+        if self._is_blocked and self.is_open and self.node.boot == self.boot:
             self._is_blocked = False
             self.node.on_client_bytes(self.session.on_writable)
 
-    # --- the node's side (core/ports/interfaces.py Output)
-    # -----------------------------------------------------------------------
+    # --- the node's side (core/ports/interfaces.py Output) ------------------------------------------------------
 
     def write(self, data: bytes) -> None:
         """Bytes of the session, at the end of a turn."""
@@ -166,7 +165,7 @@ class SimSocket:
             if not self.session.is_closed:
                 self.on_sent(data)
 
-        if self._is_heard and self.node.life == self.life:
+        if self._is_heard and self.node.boot == self.boot:
             self.node.on_client_bytes(handle)
 
     def _arrive_at_client(self, data: bytes) -> None:

@@ -80,7 +80,7 @@ class SimCluster:
         self.handed_out = self.group_acked = 0
         self.published = self.acked = self.refused = self.delivered = self.gaps = self.reads = 0
         self.memory_losses: list[float] = []  # when a majority lost its memory at once
-        self._has_only_leavers = self.swarm.fault_kinds == DRAIN_KINDS
+        self._has_only_drains = self.swarm.fault_kinds == DRAIN_KINDS
         self.violations: list[Violation] = []
         durability = MEMORY if self.swarm.is_memory else QUORUM
         strays = min(self.swarm.strays, (self.swarm.nodes - 1) // 2)  # options may have changed the number of nodes
@@ -143,17 +143,17 @@ class SimCluster:
                     return node
         return None
 
-    # --- clients tell -----------------------------------------------------------------------------------------------
+    # --- clients report ---------------------------------------------------------------------------------------------
 
     def record(self, event: Event) -> None:
         self.history.append(event)
         self.trace.add(event)
         self.reads += event.operation == "read_all"
-        if self._has_only_leavers and event.operation == "publish" and 0 < event.node < FIRST_ID:
+        if self._has_only_drains and event.operation == "publish" and 0 < event.node < FIRST_ID:
             self._judge_write(event)
 
     def _judge_write(self, event: Event) -> None:
-        """P5: while nodes are told to stop, and nothing else happens, no write fails or waits for an election."""
+        """P5: while nodes drain, and nothing else happens, no write fails or waits for an election."""
         waited, began = event.done - event.invoked, self.nodes[event.node - 1].resumed_at
         if event.invoked >= began + LINKED_S and (event.result != "ok" or waited > HANDOVER_S_MAX):
             outcome = f"{event.result} after {waited:.2f} s"
@@ -183,7 +183,7 @@ class SimCluster:
             return
         kept = 10**6 if window.count is None else window.count
         if (newer := self.observer.newer_than(channel.encode(), until, kept)) < kept:
-            text = f"a gap up to {until} was told with {newer} messages behind it and a window of {kept}"
+            text = f"a gap up to {until} was reported with {newer} messages behind it and a window of {kept}"
             self.violations.append(Violation("C6", channel, text))
 
     def trimmed_until(self, channel: str, found: Sequence[MessageId]) -> MessageId | None:

@@ -60,7 +60,7 @@ class _History:
     def __init__(self, accesses: list[Access]) -> None:
         self._done = [each for each in accesses if each.result == "ok"]
         self._added = {element: each for each in accesses if each.action == "add" for element in each.elements}
-        self._places = {element: at for at, element in enumerate(self._added)}
+        self._positions = {element: at for at, element in enumerate(self._added)}
         takes = [each for each in reversed(accesses) if each.action in ("remove", "pop")]
         self._touched_at = {element: each.invoked for each in takes for element in each.elements}
         self._gone_at = {element: each.done for each in takes if each.result == "ok" for element in each.elements}
@@ -90,7 +90,7 @@ class _History:
             yield "C24", f"{name} has {_repeated(read.elements)[0]!r} twice"
         newest = None
         for element in read.elements[excuses:] if read.is_ordered else ():
-            if newest is None or self._places[element] > self._places[newest]:
+            if newest is None or self._positions[element] > self._positions[newest]:
                 newest = element
             elif self._precedes(element, newest):
                 yield "C26", f"{name} has {newest!r} before {element!r}"
@@ -102,7 +102,7 @@ class _History:
 
     def _precedes(self, one: bytes, other: bytes) -> bool:
         first, second = self._added[one], self._added[other]
-        return self._places[one] < self._places[other] if first is second else first.done < second.invoked
+        return self._positions[one] < self._positions[other] if first is second else first.done < second.invoked
 
     def _excuses(self, access: Access) -> int:
         return sum(invoked <= access.done for invoked in self._unknown_pops)

@@ -21,7 +21,7 @@ FAST_S = (0.0001, 0.002)
 class Disk:
     def __init__(self, node: int, random: Random) -> None:
         self.identity = SimIdentity(node, random)
-        self.is_caught_up = True  # like Identity.is_seated in runtime/disk/identity.py
+        self.is_caught_up = True  # like the flag of `Identity` in runtime/disk/identity.py
         self.membership: Membership | None = (
             None  # as the node knew it last; None while nobody has changed the founders
         )

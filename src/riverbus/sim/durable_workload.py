@@ -30,7 +30,7 @@ class DurableSubscriber(Listener):
         self.is_confirmed = False
         self.received = 0  # messages and gaps, since it was confirmed
         super().__init__(world, name, channel)
-        self.name = name  # also in a restored cluster: its place is there
+        self.name = name  # unchanged in a restored cluster, which has its offset
         self.wander((3.0, 20.0), vanishing=0.3)
 
     @property

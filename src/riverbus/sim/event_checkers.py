@@ -1,11 +1,11 @@
-"""Judges which events pages get in the channels of two apps (listeners.py).
+"""Judges which events web clients get in the channels of two apps (listeners.py).
 
-E5: a page gets what its channel has, in order, from when it is subscribed on. With resume.js that is so over all of its
-connections, each event once. With a name in its address it is so, too, and events may come again in a new connection.
-Any other page begins anew with each connection. What is missing was named as a gap, which names nothing that the
-channel still has. E6: an event never reaches the page whose socket it names, from history neither.
+E5: a client gets the events of its channel in order, from its subscription on. With resume.js this holds across all its
+connections, and each event comes once. With a name in its address it holds too, but a new connection may repeat events.
+Any other client begins anew with each connection. Missing events are announced as a gap, and a gap covers nothing that
+the channel still has. E6: an event never reaches the client whose socket it names, not even from history.
 
-E7: a page gets only what was sent to its app and channel, and only if it may subscribe to that.
+E7: a client gets only what was sent to its app and channel, and only if it may subscribe to that.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from riverbus.sim.clock import Clock
     from riverbus.sim.observer import Observer
 
-_SOCKETS = 4  # a node remembers eight, also of connections that ended before their pages knew them
+_SOCKETS = 4  # a node remembers eight, also of connections that ended before their web clients knew them
 _REMEMBERED_S = 0.8 * WEB_AWAY_MS / 1000  # clocks drift
 
 
@@ -41,28 +41,28 @@ class _Log:
     def __init__(self) -> None:
         self.raw: list[tuple[MessageId, bytes]] = []  # the observer appends to it
         self._events: list[_Kept] = []
-        self._places: dict[str, int] = {}
+        self._offsets: dict[str, int] = {}
 
     def events(self) -> list[_Kept]:
         for id_, payload in self.raw[len(self._events) :]:
             event = msgspec.json.decode(payload, type=Event)
             text = msgspec.json.decode(event.data, type=str)
-            self._places[text] = len(self._events)
+            self._offsets[text] = len(self._events)
             self._events.append(_Kept(id_, text, event.socket))
         return self._events
 
-    def place(self, text: str) -> int | None:
+    def offset(self, text: str) -> int | None:
         self.events()
-        return self._places.get(text)
+        return self._offsets.get(text)
 
 
 class Heard:
-    """The events that one page got in one channel. Places are those in the channel's log."""
+    """The events that one web client got in one channel. Offsets count the events in the channel's log."""
 
     def __init__(self) -> None:
-        self.due: int | None = None  # from here on the page must have everything
-        self.last = -1  # the last place in this connection
-        self.newest = -1  # the newest place in any connection
+        self.due: int | None = None  # from here on the web client must have everything
+        self.last = -1  # the last offset in this connection
+        self.newest = -1  # the newest offset in any connection
 
 
 class Receiver(PusherJs):
@@ -116,7 +116,7 @@ class EventChecker:
         if not text.startswith(f"{web_client.app.id} {channel} "):
             self._say("E7", web_client, channel, f"got {text!r}")
             return
-        events, at = log.events(), log.place(text)
+        events, at = log.events(), log.offset(text)
         if at is None:
             self._say("E5", web_client, channel, f"got {text!r}, which the log does not have")
             return
@@ -159,7 +159,7 @@ class EventChecker:
         ]
 
     def is_settled(self) -> bool:
-        """Each page that stays has all that it should have."""
+        """Each web client that stays has all that it should have."""
         return not self._late()
 
     def describe(self) -> str:

@@ -128,7 +128,7 @@ class Faults:
         self._world.network.cut(ways)
         return self._later(random, 0.2, 10.0, lambda: self._world.network.mend(ways))
 
-    # --- one method a fault: does it, schedules its end, says what it was ---------------------------------------------
+    # --- one method a fault: does it, schedules its end, describes it     ---------------------------------------------
 
     def _crash(self, random: Random) -> str:
         node = self._pick(random)
@@ -141,28 +141,28 @@ class Faults:
             return f"node {node.id} is not stopped: it does not serve, or was told to"
         closes_s, away_s = random.uniform(0.001, 0.1), random.uniform(0.15, 4.0)
         if random.random() < 0.5:
-            return self._tell_to_leave(node, closes_s, away_s)
+            return self._drain(node, closes_s, away_s)
         self._end(node, closes_s, away_s)
         return f"node {node.id} stopped at once for {away_s:.2f} s"
 
     def _leave(self, random: Random) -> str:
-        """Tell some nodes to stop, but never all: if all are told to, none waits for another."""
+        """Drain some nodes, but never all: if all drain, none waits for another."""
         linked_from = self._world.clock.now - _LINKED_S
         nodes = [each for each in self._world.nodes if each.takes_clients and not each.is_draining]
         nodes = [each for each in nodes if each.resumed_at < linked_from]
-        told = random.sample(nodes, random.randint(0, max(len(nodes) - 1, 0)))
-        said = [self._tell_to_leave(node, random.uniform(0.001, 0.1), random.uniform(0.15, 4.0)) for node in told]
+        drained = random.sample(nodes, random.randint(0, max(len(nodes) - 1, 0)))
+        said = [self._drain(node, random.uniform(0.001, 0.1), random.uniform(0.15, 4.0)) for node in drained]
         return "; ".join(said) or "no node is told to stop"
 
     def restart(self, node: SimNode, at_once: bool) -> None:
         """This is no fault: an operator does it."""
-        (self._end if at_once else self._tell_to_leave)(node, 0.01, 0.3)
+        (self._end if at_once else self._drain)(node, 0.01, 0.3)
 
-    def _tell_to_leave(self, node: SimNode, closes_s: float, away_s: float) -> str:
-        life = node.life
+    def _drain(self, node: SimNode, closes_s: float, away_s: float) -> str:
+        boot = node.boot
 
         def end() -> None:
-            if node.life == life and not node.is_stopping:
+            if node.boot == boot and not node.is_stopping:
                 node.while_running(lambda: self._end(node, closes_s, away_s))
 
         node.leave(end)

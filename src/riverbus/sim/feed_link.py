@@ -80,18 +80,18 @@ class LinkEnd:
         self._clock.after(0.0, lambda: self.process.while_running(self._learn_end))
 
     def on_node_gone(self) -> None:
-        """The process has ended. If its machine lost power, nobody tells the other end."""
-        is_told = self._random.random() < 0.7 or self.is_local
-        self.vanished_at = -math.inf if is_told else self._clock.now
-        self._abort(is_told)
+        """The process has ended. If its machine lost power, nobody notifies the other end."""
+        is_notified = self._random.random() < 0.7 or self.is_local
+        self.vanished_at = -math.inf if is_notified else self._clock.now
+        self._abort(is_notified)
 
-    def _abort(self, is_told: bool = True) -> None:
+    def _abort(self, is_notified: bool = True) -> None:
         self.is_open = False
         if self in self.process.connections:
             self.process.connections.remove(self)
         for _ in range(self._random.randint(0, len(self._flying)) if self._random.random() < 0.5 else 0):
             self._flying.pop()
-        if is_told:
+        if is_notified:
             self._put(None)
 
     def _learn_end(self) -> None:

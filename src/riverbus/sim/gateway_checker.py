@@ -1,7 +1,7 @@
 """Judges what is special about gateways. What their clients see is also judged by all the other checkers.
 
-G1: a gateway that lives disconnects no plain subscriber, publisher or page. Only after long trouble may it send pages
-elsewhere, as a node does. G2: it refuses no publish if it has had calm (calm.py) for some time by then. G3: a
+G1: a running gateway disconnects no plain subscriber, publisher or web client. Only after long trouble may it send web
+clients elsewhere, as a node does. G2: it refuses no publish if it has had calm (calm.py) for some time by then. G3: a
 subscriber gets a shard's channels in the order of its log, unless it had to read on from history. G4: a channel is sent
 to no gateway without subscribers of it. G5: a home holds a bounded amount for a gateway, and nothing for one that is
 gone. G6: see `Counter` in gateway_workload.py.
@@ -30,7 +30,7 @@ _decode = msgspec.msgpack.Decoder(list[ToGateway]).decode
 FOR_VISITORS = b"<for visitors>"  # every message of the channel that only visitors subscribe to
 IN_TIME_S = 0.6  # of calm: enough to find a home, and for a write
 UNWANTED_S = 4.0  # after its last subscriber has left, a channel may be sent to a gateway for so long
-_RECOVERED_S = 3.0  # after long trouble, a gateway may send pages away for so long
+_RECOVERED_S = 3.0  # after long trouble, a gateway may send web clients away for so long
 
 
 class GatewayChecker:
@@ -40,8 +40,8 @@ class GatewayChecker:
         self._nodes = nodes
         self._gateways = gateways
         self._calm = calm
-        self._places: dict[tuple[bytes, bytes], int | None] = {}  # by channel and value; None if it has several
-        self._visited_until: dict[tuple[int, int], float] = {}  # by gateway and life
+        self._positions: dict[tuple[bytes, bytes], int | None] = {}  # by channel and value; None if it has several
+        self._visited_until: dict[tuple[int, int], float] = {}  # by gateway and boot
 
     def say(self, rule: str, subject: object, text: str) -> None:
         self.violations.append(Violation(rule, str(subject), f"at {self._clock.now:.3f} {text}"))
@@ -59,20 +59,20 @@ class GatewayChecker:
     # --- the order of the log -----------------------------------------------------------------------------------------
 
     def on_runs(self, runs: Runs) -> None:
-        places = self._places
+        positions = self._positions
         for channel, _, _, payloads in runs:
             for payload in payloads:
                 key = channel, payload.partition(b".")[0]
-                places[key] = None if key in places else len(places)
+                positions[key] = None if key in positions else len(positions)
 
-    def place_of(self, channel: str, value: str) -> int | None:
+    def position_of(self, channel: str, value: str) -> int | None:
         """A number that rises with the log of the channel's shard. None if the value was published twice."""
-        return self._places.get((channel.encode(), value.encode()))
+        return self._positions.get((channel.encode(), value.encode()))
 
     # --- what homes send and hold -------------------------------------------------------------------------------------
 
-    def on_visit(self, gateway: SimProcess, life: int, is_over: bool) -> None:
-        self._visited_until[gateway.id, life] = self._clock.now if is_over else math.inf
+    def on_visit(self, gateway: SimProcess, boot: int, is_over: bool) -> None:
+        self._visited_until[gateway.id, boot] = self._clock.now if is_over else math.inf
 
     def on_fed(self, gateway: SimGateway, end: LinkEnd, frame: bytes) -> None:
         backlog = end.backlog_bytes() - len(frame)
@@ -80,13 +80,13 @@ class GatewayChecker:
             self.say("G5", gateway, f"{end.process} adds to a backlog of {backlog} bytes")
         if FOR_VISITORS in frame and gateway.link is end.other:
             since = self._clock.now - UNWANTED_S
-            until = self._visited_until.get((gateway.id, gateway.life))
+            until = self._visited_until.get((gateway.id, gateway.boot))
             if until is None or (until < since and gateway.was_served(since)):
                 left = "that it never had a subscriber of" if until is None else f"whose subscriber left at {until:.3f}"
                 self.say("G4", gateway, f"{end.process} sends it a channel {left}")
 
     def poll(self) -> None:
-        """Call it once. It goes on by itself. A turn trims the ring, so it is looked at between turns."""
+        """Call it once. It goes on by itself. A turn trims the ring, so it is checked between turns."""
         for node in self._nodes:
             held = 0 if node.engine is None or not node.is_between_turns else node.engine.feeds.ring.held_bytes
             if held > limits.FEED_RING_BYTES:

@@ -24,7 +24,7 @@ from riverbus.wire.redis.parsing import GAP_CHANNEL
 COUNTED = b"counted"  # every watcher subscribes to it
 _VISITED = b"visited"
 _MIXED_PER_S = 5.0
-_STAYS_S = ((3.0, 30.0), (0.3, 1.5))  # of watchers: one lives through faults, and one subscribes often
+_STAYS_S = ((3.0, 30.0), (0.3, 1.5))  # of watchers: one stays through faults, and one subscribes often
 
 
 class AtGateway(Reconnecting):
@@ -47,7 +47,7 @@ class Watcher(AtGateway):
         self._checker = world.gateway_checker
         self._due: dict[str, MessageId] = {}  # by channel: it needs no message up to here
         self._last: dict[str, str] = {}  # by channel: the last value
-        self._places: dict[int, tuple[int, str]] = {}  # by shard: the last value, behind its place in the log
+        self._positions: dict[int, tuple[int, str]] = {}  # by shard: the last value, with its log position
         self._fallbacks = 0  # of its gateway, when it connected
         if own is None:
             world.clock.after(self.random.uniform(*self._stay_s), self._wander)
@@ -79,7 +79,7 @@ class Watcher(AtGateway):
 
     def on_closed(self) -> None:
         self.is_confirmed = False
-        self._due, self._last, self._places = {}, {}, {}
+        self._due, self._last, self._positions = {}, {}, {}
 
     def on_reply(self, reply: object) -> None:
         if self._is_unreadable(reply):
@@ -109,13 +109,13 @@ class Watcher(AtGateway):
         self.world.delivered += 1
         self._last[channel] = value
         self._record("deliver", channel, value, None)
-        place, shard = self._checker.place_of(channel, value), self.world.shard_of(channel)
-        if place is None or self._gateway().fallbacks > self._fallbacks:
+        position, shard = self._checker.position_of(channel, value), self.world.shard_of(channel)
+        if position is None or self._gateway().fallbacks > self._fallbacks:
             return
-        before, earlier = self._places.get(shard, (-1, ""))
-        if place <= before:
+        before, earlier = self._positions.get(shard, (-1, ""))
+        if position <= before:
             self._checker.say("G3", channel, f"{self.name} at {self._gateway()} got {value!r} after {earlier!r}")
-        self._places[shard] = place, value
+        self._positions[shard] = position, value
 
     def _record(
         self, operation: Operation, channel: str, value: object, id_: MessageId | None, after: MessageId | None = None
@@ -153,7 +153,7 @@ class Visitor(AtGateway):
         connection, checker = self.connection, self.world.gateway_checker
         assert connection is not None
         verb, name = self.random.choice(((b"", _VISITED), (b"P", b"visit*"), (b"BUS.", _VISITED)))
-        self._visited = connection.node, connection.life
+        self._visited = connection.node, connection.boot
         checker.on_visit(*self._visited, is_over=False)
         self.send(command(verb + b"SUBSCRIBE", name))
 

@@ -130,7 +130,7 @@ class Member(Asking):
     def __init__(self, world: SimCluster, name: str, stream: str) -> None:
         self._has_group = False
         self._dead_until = 0.0
-        self._is_looking_back = True
+        self._is_catching_up = True
         self._seen = ID_MIN  # how far it has read its own pending entries
         self.held: dict[MessageId, None] = {}
         super().__init__(world, name, stream)
@@ -151,7 +151,7 @@ class Member(Asking):
         self.world.clock.after(self.random.uniform(3.0, 20.0), self._die)
 
     def on_connected(self) -> None:
-        self._is_looking_back, self._seen = True, ID_MIN
+        self._is_catching_up, self._seen = True, ID_MIN
         self.held.clear()
         if not self._has_group:
             words = (b"XGROUP", b"CREATE", self.stream.encode(), GROUP.encode(), b"0", b"MKSTREAM")
@@ -172,7 +172,7 @@ class Member(Asking):
             return
         if not self._has_group:
             self.on_connected()
-        elif self._is_looking_back:
+        elif self._is_catching_up:
             self._read(self._seen.to_bytes(), "again")
         elif self.held and self.random.random() < 0.7:
             self._acknowledge()
@@ -199,10 +199,10 @@ class Member(Asking):
             self.held.update((id_, None) for id_, _ in event.entries)
             self.world.handed_out += len(event.entries)
             if event.operation == "again":
-                self._is_looking_back = bool(event.entries)
+                self._is_catching_up = bool(event.entries)
                 self._seen = event.entries[-1][0] if event.entries else ID_MIN
         if self.random.random() < 0.03:
-            self.held.clear()  # forgotten: only a claim, or its own next look back, finds them
+            self.held.clear()  # forgotten: only a claim, or its next read of its pending entries, finds them
         self._go_on((0.0, 0.3) if event.result == "ok" else (0.1, 1.0))
 
     def _acknowledge(self) -> None:
@@ -262,7 +262,7 @@ class Drainer(Member):
             self.on_connected()
         elif self.held:
             self.acknowledge(list(self.held), self._on_acknowledged)
-        elif self._is_looking_back:  # new ones first
+        elif self._is_catching_up:  # new ones first
             read = (b"XREADGROUP", b"GROUP", group, me, b"COUNT", b"500", b"STREAMS", key, b">")
             self.ask_group("new", self._on_taken, *read)
         else:
@@ -275,5 +275,5 @@ class Drainer(Member):
             self.world.handed_out += len(event.entries)
             if not event.entries:
                 self.is_done = event.operation == "claim"
-                self._is_looking_back = False
+                self._is_catching_up = False
         self._go_on()

@@ -1,10 +1,10 @@
-"""Checks the history on one node's disk, for one life of the node.
+"""Checks the history on one node's disk, for one boot of the node.
 
 D1: it has what the reference replica has. D2: the trees that its snapshots name exist, and in the end no others do.
 D3: once it has cleaned its disk, no tree has erased bytes. D4: it holds no more in memory than its cache allows.
 D5: plain appends and group reads don't wait for the disk on the event loop.
 
-Checkers look at a state only within `inspected`. Otherwise they would warm the caches whose misses are to be tested.
+Checkers read a state only within `inspected`. Otherwise they would warm the caches whose misses are to be tested.
 """
 
 from __future__ import annotations
@@ -104,13 +104,13 @@ class HistoryChecker:
             if engine.shards[erasure.shard].replica.applied_index < erasure.entry or _is_erasing(engine):
                 break
             self._erasures_checked += 1
-            self._look_for(erasure.values)
+            self._check_erased(erasure.values)
         self._ticks += 1
         if not self._ticks % _TICKS_PER_CHECK:
             self._check_trees(engine)
             self._check_memory(engine)
 
-    def _look_for(self, erased: list[bytes]) -> None:
+    def _check_erased(self, erased: list[bytes]) -> None:
         contents = self._node.disk.trees.contents()
         if found := [value for value in erased if value in contents]:
             self._say("D3", f"its disk counts as cleaned, and a tree has {found}")
@@ -160,7 +160,7 @@ class HistoryChecker:
             if shard.replica.machine.applied_index == reference.applied_index:  # else C15 is broken
                 self._compare(shard.replica, contents_of(reference))
         if not _is_erasing(engine):
-            self._look_for([value for erasure in self._reference.erasures for value in erasure.values])
+            self._check_erased([value for erasure in self._reference.erasures for value in erasure.values])
 
 
 def _is_erasing(engine: Engine) -> bool:

@@ -109,14 +109,14 @@ class HistoryClient(Reconnecting):
     def _ask(self, line: str, times: int = 1) -> None:
         """Low numbers are the busy ones. A name that ends with 1 may be renamed, and so is never erased."""
         random = self.random
-        slot, place = divmod(int(_NAMES * random.random() ** 2), 3)
+        slot, suffix = divmod(int(_NAMES * random.random() ** 2), 3)
         if line.startswith("RENAME"):
-            place = 1
+            suffix = 1
         elif line.startswith("BUS.ERASE"):
-            place = random.choice((0, 2))
+            suffix = random.choice((0, 2))
         elif line in _APPENDS and random.random() < 0.9:
-            place = 2 if line.startswith("BUS.PUBLISH") else place % 2
-        name = f"{{cold{slot}}}{place}"
+            suffix = 2 if line.startswith("BUS.PUBLISH") else suffix % 2
+        name = f"{{cold{slot}}}{suffix}"
         id_ = random.choice([*self._values[name.encode()]][-20:] or [b"1-1"]).decode()
         fields = {"k": name, "o": f"{{cold{slot}}}0", "i": id_, "n": random.randint(1, 9), "t": random.randint(1, 9000)}
         for field, value in fields.items():

@@ -40,7 +40,7 @@ def founders(identity: SimIdentity) -> Membership:
 
 
 def are_members(one: SimIdentity, other: SimIdentity, peers: tuple[int, int], membership: Membership) -> bool:
-    """Like `may_link`, once the members have changed: the newer of the rosters that they know has both directories.
+    """Like `may_link`, once the members have changed: the newer membership that they know has both directories.
 
     One that was removed still votes until all shards can do without it. Then the simulated operator ends it.
     """

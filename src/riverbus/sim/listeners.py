@@ -1,6 +1,6 @@
-"""Simulated pages of two apps that listen to events, backends that publish them, and strangers who try to listen, too.
+"""Simulated web clients of two apps that listen to events, backends that publish them, and strangers who try to listen.
 
-A page is plain pusher-js, or resumes with resume.js, or by a name in its address. event_checkers.py judges them.
+A client is plain pusher-js, or resumes with resume.js, or by a name in its address. event_checkers.py judges them.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class EventListener(Receiver):
     def choose(self, socket: WebSocketClient) -> None:
         what = self.random.choice(("reload", "vanish", "away", "doze", "tunnel", "tunnel", "speak", "speak"))
         self.do(what, socket)
-        if what == "tunnel":  # nothing arrives any more, and after a while the page notices
+        if what == "tunnel":  # nothing arrives any more, and after a while the web client notices
             socket.stop_reading()
             self.clock.after(self.random.uniform(0.5, 8.0), lambda: self._leave_tunnel(socket))
         elif what == "speak":
@@ -82,7 +82,7 @@ class EventListener(Receiver):
             case "client-hello":
                 self.web_clients.checker.hooks.on_heard(self.app.id, data)
             case "pusher:subscription_error":
-                raise AssertionError(f"a page was refused: {data}")
+                raise AssertionError(f"a web client was refused: {data}")
 
     def _join(self, socket: WebSocketClient, channel: str) -> None:
         more: dict[str, Any] = {"since": self._last.get(channel, "now"), "was": self.sockets[:-1][-8:]}
@@ -118,7 +118,7 @@ class Stranger(PusherJs):
 
 
 class Listeners:
-    """All listening pages, and their checker."""
+    """All listening web clients, and their checker."""
 
     def __init__(
         self,
@@ -129,7 +129,7 @@ class Listeners:
         count: int,
         has_names: bool,
     ) -> None:
-        """`has_names`: the log can have the places of pages, and its time is right."""
+        """`has_names`: the log can store the offsets of named web clients, and its time is right."""
         self.web_clients = web_clients
         self.has_names = has_names
         self.checker = EventChecker(web_clients.clock, observer, on_gap)
@@ -138,7 +138,7 @@ class Listeners:
         self._published = 0
 
     def begin(self) -> None:
-        """Begins once a new cluster is at its level. Before that, a page with a name is like any other."""
+        """Begins once a new cluster is at its level. Before that, a web client with a name is like any other."""
         if not self._count:
             return
         machines = [
@@ -153,7 +153,7 @@ class Listeners:
         self._publish()
 
     def _publish(self) -> None:
-        """Publishes at any node or gateway, as a backend does. Some events spare the page that caused them."""
+        """Publishes at any node or gateway, as a backend does. Some events spare the web client that caused them."""
         if self.web_clients.is_stopped:
             return
         self.web_clients.clock.after(self._random.uniform(0.0, 2 * _PACE_S / len(_APPS)), self._publish)

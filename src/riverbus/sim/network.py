@@ -46,24 +46,24 @@ def ways_between(some: Iterable[int], others: Sequence[int]) -> list[Way]:
 
 
 class _Pair:
-    """The connection of two nodes. Each new one has a new life number, and nothing of an earlier life arrives."""
+    """The connection of two nodes. Each reconnection begins a new generation, and nothing of an older one arrives."""
 
-    __slots__ = ("first", "is_up", "life", "lives", "met", "second", "silent_since")
+    __slots__ = ("boots", "first", "generation", "is_up", "met", "second", "silent_since")
 
     def __init__(self, first: SimNode, second: SimNode) -> None:
         self.first = first
         self.second = second
         self.is_up = False
-        self.life = 0
-        self.lives: Way = (0, 0)  # the lives of the two processes that it connects
-        self.met: Way | None = None  # the lives in which two fresh nodes greeted each other
+        self.generation = 0
+        self.boots: Way = (0, 0)  # the boots of the two processes that it connects
+        self.met: Way | None = None  # the boots in which two fresh nodes greeted each other
         self.silent_since: float | None = None
 
     @property
     def is_whole(self) -> bool:
         """Do the two processes that made the connection still run?"""
-        lives = self.lives
-        return lives[0] == self.first.life and lives[1] == self.second.life
+        boots = self.boots
+        return boots[0] == self.first.boot and boots[1] == self.second.boot
 
 
 class Network:
@@ -77,7 +77,7 @@ class Network:
         self._pairs: dict[Way, _Pair] = {}  # by the lower id and the higher
         self._links: dict[Way, _Pair] = {}  # the same, by either way
         self._trickling: Counter[Way] = Counter()  # how many faults make it so
-        self._streams: dict[Way, tuple[int, FrameDecoder]] = {}  # with the life of the connection that it reads
+        self._streams: dict[Way, tuple[int, FrameDecoder]] = {}  # with the generation of the connection that it reads
         self._held: dict[Way, list[tuple[int, bytes, bool]]] = {}
         self._last_arrival: dict[Way, float] = {}
         self.is_dropped: Callable[[Way, PeerMessage], bool] | None = None  # a scenario drops messages by this
@@ -173,19 +173,19 @@ class Network:
             parts: list[bytes] = []
             for message in messages:
                 encode_into(parts, message)
-            life, data = pair.life, b"".join(parts)
+            generation, data = pair.generation, b"".join(parts)
             arrival += len(data) / weather.bytes_per_s
             self._last_arrival[way] = arrival
             if way in self._trickling:
                 self._send_in_pieces(way, pair, data, arrival)
             else:
-                self.clock.at(arrival, lambda: self._arrive(way, pair, life, data, True))
+                self.clock.at(arrival, lambda: self._arrive(way, pair, generation, data, True))
 
     def _send_in_pieces(self, way: Way, pair: _Pair, data: bytes, arrival: float) -> None:
-        random, life = self._random, pair.life
+        random, generation = self._random, pair.generation
         cuts = sorted(random.randint(0, len(data)) for _ in range(random.randint(1, _PIECES_MAX - 1)))
         for start, stop in pairwise((0, *cuts, len(data))):
-            self.clock.at(arrival, partial(self._arrive, way, pair, life, data[start:stop], True))
+            self.clock.at(arrival, partial(self._arrive, way, pair, generation, data[start:stop], True))
             self._last_arrival[way] = arrival
             pause = random.uniform(0.0, _PIECE_S)
             if arrival - self.clock.now < _TRICKLE_BEHIND_S:
@@ -193,7 +193,7 @@ class Network:
 
     def _rained_on(self, way: Way, pair: _Pair, messages: list[PeerMessage]) -> list[PeerMessage]:
         """Which of the messages arrive in order. The reordered ones are sent apart."""
-        random, weather, life = self._random, self.weather, pair.life
+        random, weather, generation = self._random, self.weather, pair.generation
         in_order: list[PeerMessage] = []
         for message in messages:
             if type(message) is not RaftMessage:
@@ -206,28 +206,28 @@ class Network:
                     in_order.append(message)
                     continue
                 delay = random.uniform(*weather.delay_s) + random.uniform(0.0, _REORDERED_BY_S)
-                self.clock.after(delay, partial(self._arrive, way, pair, life, encode(message), False))
+                self.clock.after(delay, partial(self._arrive, way, pair, generation, encode(message), False))
         return in_order
 
-    def _arrive(self, way: Way, pair: _Pair, life: int, data: bytes, is_stream: bool) -> None:
+    def _arrive(self, way: Way, pair: _Pair, generation: int, data: bytes, is_stream: bool) -> None:
         """`is_stream`: these are the next bytes of the connection. Otherwise it is a frame that was sent apart."""
-        if not pair.is_up or pair.life != life or not pair.is_whole:
+        if not pair.is_up or pair.generation != generation or not pair.is_whole:
             return
         node = self._nodes[way[1]]
         if way in self._cut or way in self._held or node.is_paused or not node.is_alive:
             # TCP sends it again until the cut heals or the connection dies.
-            self._held.setdefault(way, []).append((life, data, is_stream))
+            self._held.setdefault(way, []).append((generation, data, is_stream))
             return
-        self._deliver(node, way, life, data, is_stream)
+        self._deliver(node, way, generation, data, is_stream)
 
-    def _deliver(self, node: SimNode, way: Way, life: int, data: bytes, is_stream: bool) -> None:
+    def _deliver(self, node: SimNode, way: Way, generation: int, data: bytes, is_stream: bool) -> None:
         if not is_stream:
             decoder = FrameDecoder(LINK)
-        elif (stream := self._streams.get(way)) is not None and stream[0] == life:
+        elif (stream := self._streams.get(way)) is not None and stream[0] == generation:
             decoder = stream[1]
         else:
             decoder = FrameDecoder(LINK)
-            self._streams[way] = (life, decoder)
+            self._streams[way] = (generation, decoder)
         decoder.feed(data)
         if messages := decoder.drain():
             node.on_messages(way[0], cast("list[PeerMessage]", messages))
@@ -237,9 +237,9 @@ class Network:
         held = self._held.pop((source, target), None)
         if held:
             pair = self._links[source, target]
-            for life, data, is_stream in held:
-                if pair.is_up and pair.life == life:
-                    self._deliver(self._nodes[target], (source, target), life, data, is_stream)
+            for generation, data, is_stream in held:
+                if pair.is_up and pair.generation == generation:
+                    self._deliver(self._nodes[target], (source, target), generation, data, is_stream)
 
     def watch(self) -> None:
         """Every 100 ms, end the connections of nodes that cannot hear each other, and make others."""
@@ -264,27 +264,27 @@ class Network:
         self.clock.after(WATCH_S, self.watch)
 
     def _greet(self, pair: _Pair, first: SimNode, second: SimNode) -> None:
-        rosters = [node.disk.membership for node in (first, second) if node.disk.membership is not None]
-        if rosters:
-            newest = max(rosters, key=lambda membership: membership.version)
+        memberships = [node.disk.membership for node in (first, second) if node.disk.membership is not None]
+        if memberships:
+            newest = max(memberships, key=lambda membership: membership.version)
             are_able = newest.level <= min(first.runs.high, second.runs.high)
             identities = first.disk.identity, second.disk.identity
             if not are_able or not are_members(*identities, (first.id, second.id), newest):
                 return
-            for node in (first, second):  # the node that knows more tells the other (runtime/peers/links.py)
+            for node in (first, second):  # the node that knows more updates the other (runtime/peers/links.py)
                 if node.engine is not None:
                     node.input().follow(newest)
         elif not may_link(first.disk.identity, second.disk.identity):
             return
         if not first.disk.identity.is_founded:
-            pair.met = (first.life, second.life)
+            pair.met = (first.boot, second.boot)
             return
         for node in (first, second):
             node.maybe_open()
         if first.is_serving and second.is_serving:
             pair.is_up = True
-            pair.life += 1
-            pair.lives = (first.life, second.life)
+            pair.generation += 1
+            pair.boots = (first.boot, second.boot)
             for way in ((first.id, second.id), (second.id, first.id)):
                 self._last_arrival.pop(way, None)  # what an earlier connection has in flight delays nothing
             first.on_peer_up(second.id)
@@ -295,7 +295,7 @@ class Network:
         if not founder.is_running or founder.disk.identity.is_founded:
             return
         others = [node for node in self._nodes.values() if node is not founder]
-        if all(self._links[founder.id, other.id].met == (founder.life, other.life) for other in others):
+        if all(self._links[founder.id, other.id].met == (founder.boot, other.boot) for other in others):
             founder.disk.identity.found([other.disk.identity for other in others])
             founder.maybe_open()
 

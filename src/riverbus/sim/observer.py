@@ -239,7 +239,7 @@ class Observer:
 
 
 class ObservedEngine(Engine):
-    """The production engine, which also tells the observer what it does."""
+    """The production engine, which also reports what it does to the observer."""
 
     def __init__(
         self,

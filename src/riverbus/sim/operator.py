@@ -1,8 +1,8 @@
 """An operator of the simulated cluster, who changes its members while everything else goes on.
 
-New nodes come with empty disks and knock, as runtime/membership.py and runtime/peers/joining.py do it. A node whose
-directory was wiped is replaced by its next life. One that was removed ends when no shard's group has it any more. All
-changes go through the production code: the roster, its log entry, and the steps of the shards' leaders.
+New nodes come with empty disks and ask to join, as in runtime/membership.py and runtime/peers/joining.py. A node whose
+directory was wiped is replaced by a new incarnation. A removed node ends when no shard's group has it any more. All
+changes go through the production code: the membership, its log entry, and the steps of the shards' leaders.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from riverbus.sim.node import REMOVED, REPLACED, SimNode
 _PACE_S = (2.0, 12.0)
 _POLL_S = 0.5
 _NODES_MAX = 7
-_REPAIRED_PER_LOOK = 0.1
+_REPAIRED_PER_POLL = 0.1
 
 
 class Operator:
@@ -47,7 +47,7 @@ class Operator:
         self._joiner: dict[int, SimNode] = {}  # by node: it has an empty disk, and no peer's id yet
         self._unanswered: dict[object, float] = {}  # changes that may come into force until then
         self._confirmed: dict[int, Membership] = {}  # by version
-        self.conflicts: list[str] = []  # M7: of two changes that began with the same roster, one may have an effect
+        self.conflicts: list[str] = []  # M7: of two changes that began with the same membership, one may have an effect
         clock.after(random.uniform(*_PACE_S), self._act)
         clock.after(_POLL_S, self._poll)
 
@@ -75,12 +75,12 @@ class Operator:
             role: TargetRole = "learner" if self._random.random() < 0.3 else "voter"
             self._add(max(*present, *self._joiner, 0) + 1, role)
         elif change == "remove" and len(present) > 1:
-            self._change(lambda r: r.remove(node))
+            self._change(lambda old: old.remove(node))
         elif change in ("promote", "demote"):
-            self._change(lambda r: r.turn(node, "voter" if change == "promote" else "learner"))
+            self._change(lambda old: old.turn(node, "voter" if change == "promote" else "learner"))
         elif change == "drain":
             is_drained = self._random.random() < 0.5
-            self._change(lambda r: r.drain(node, is_drained))
+            self._change(lambda old: old.drain(node, is_drained))
 
     def grow(self, size: int) -> None:
         """Grow the cluster from one voter to `size` voters, and change nothing else."""
@@ -89,7 +89,7 @@ class Operator:
             self._add(node, "voter")
 
     def _add(self, node: int, role: TargetRole) -> None:
-        self._change(lambda r: r.invite(node, role))
+        self._change(lambda old: old.invite(node, role))
         self._come(node)
 
     def _replace(self, lost: SimNode) -> None:
@@ -102,7 +102,7 @@ class Operator:
                 lost.lost_because = REPLACED
                 self._come(node)
 
-        self._change(lambda r: r.replace(node), changed)
+        self._change(lambda old: old.replace(node), changed)
 
     def _come(self, node: int) -> None:
         self._joiner[node] = self._make_node(node, Random(self._random.getrandbits(64)))
@@ -128,7 +128,7 @@ class Operator:
         def heard(outcome: Membership | Refusal | BusError) -> None:
             del self._unanswered[asked]
             if isinstance(outcome, Membership) and self._confirmed.setdefault(outcome.version, outcome) != outcome:
-                self.conflicts.append(f"two changes were confirmed as version {outcome.version} of the roster")
+                self.conflicts.append(f"two changes were confirmed as version {outcome.version} of the membership")
             changed(outcome)
 
         member.while_running(lambda: member.input().change_members(edit, heard))
@@ -157,7 +157,7 @@ class Operator:
     # --- what nodes do by themselves ----------------------------------------------------------------------------------
 
     def _poll(self) -> None:
-        """A lost disk is replaced, newcomers knock again, and removed nodes learn that they are removed."""
+        """A lost disk is replaced, newcomers ask to join again, and removed nodes learn that they are removed."""
         self._clock.after(_POLL_S, self._poll)
         for number, newcomer in list(self._joiner.items()):
             self._request_to_join(number, newcomer)
@@ -171,7 +171,7 @@ class Operator:
         for node in self._nodes:
             if node.lost_because is None or node.is_former:
                 continue
-            if self._random.random() < _REPAIRED_PER_LOOK or self._is_stopped:  # in peace it may not take long
+            if self._random.random() < _REPAIRED_PER_POLL or self._is_stopped:  # in peace it may not take long
                 self._replace(node)
                 return
 
@@ -187,7 +187,7 @@ class Operator:
                 del self._joiner[number]
                 self._let_in(newcomer, member.peer, outcome)
 
-        self._ask(serving, lambda r: r.enter(number, incarnation, NodeFacts("sim:1")), entered)
+        self._ask(serving, lambda old: old.enter(number, incarnation, NodeFacts("sim:1")), entered)
 
     def _let_in(self, newcomer: SimNode, peer: int, membership: Membership) -> None:
         """The cluster knows it as this peer from now on."""
@@ -205,16 +205,16 @@ class Operator:
         """Does no member need the node, as far as the nodes with all groups know? A removed node may not have heard."""
         members = {member.peer for member in self._newest.members}
         engines = [each.engine for each in self._nodes if each.id in members and each.engine is not None]
-        seated = [engine for engine in engines if engine.regrouping.is_caught_up]
-        if node.id in members or not seated:
+        caught_up = [engine for engine in engines if engine.regrouping.is_caught_up]
+        if node.id in members or not caught_up:
             return False
-        return all(node.id not in shard.replica.relied_on for engine in seated for shard in engine.shards)
+        return all(node.id not in shard.replica.relied_on for engine in caught_up for shard in engine.shards)
 
     @property
     def _newest(self) -> Membership:
-        rosters = [node.disk.membership or founders(node.disk.identity) for node in self._nodes]
-        rosters += [node.engine.members.membership for node in self._nodes if node.engine is not None]
-        return max(rosters, key=lambda membership: membership.version)
+        memberships = [node.disk.membership or founders(node.disk.identity) for node in self._nodes]
+        memberships += [node.engine.members.membership for node in self._nodes if node.engine is not None]
+        return max(memberships, key=lambda membership: membership.version)
 
     def _electorates(self) -> list[Electorate]:
         engines = [node.engine for node in self._nodes if node.engine is not None]
@@ -226,7 +226,7 @@ class Operator:
         return f"wanted: {[(member.peer, member.role, bool(member.incarnation)) for member in self._newest.listed]}"
 
     def is_settled(self) -> bool:
-        """M5: all invited nodes have come, and each shard's group and the running nodes are what the roster says."""
+        """M5: all invited nodes have come, and each shard's group and the running nodes match the membership."""
         if any(
             member.role != "gone" and not member.incarnation and node_of(member.peer) in self._joiner
             for member in self._newest.listed

@@ -1,13 +1,14 @@
-"""Judges what pages are told of the members of their channel (browsers.py).
+"""Judges what web clients learn about the members of their presence channel (browsers.py).
 
-E1: a page is told in turns that a member is there and gone. E2: in peace each page soon shows exactly the users who
-have a page subscribed. E3: nobody is told that a member is gone who was away for less than the grace, though nodes die.
+E1: for each member, a client gets "added" and "removed" in turns. E2: in peace each client soon shows exactly the users
+who have a subscribed client. E3: a member who was away for less than the grace period is not removed, even if nodes
+die.
 
-E4: a webhook gets each change, in the order of the log, and what pages heard of each other; what comes again has the
-same number.
+E4: a webhook gets each change, in the order of the log, and the client events that were delivered. A repeated hook has
+the same number.
 
-A node that others can't reach for some seconds is as good as dead, and so are its pages: E3 excuses that. The
-links of a restarted node do not count for its life before. A gateway is reached through its home.
+A node that others can't reach for some seconds counts as dead, and so do its clients: E3 excuses their removal. The
+links of a restarted node do not count for its earlier boots. A gateway is reached through its home.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class PresenceMember:
     user: str
     has_left: bool
     members: set[str] | None = None  # as the browser shows them; None while it is not subscribed
-    subscribed_at = 0, 0  # the node at which it is subscribed, and the life of that node
+    subscribed_at = 0, 0  # the node at which it is subscribed, and the boot of that node
     left_at = -1e9  # when it was last subscribed, as far as it knows
 
     @property
@@ -56,7 +57,7 @@ class _Line:
 
 
 class HookChecker:
-    """A backend that takes webhooks. `present` is what it has been told of the presence channel's members."""
+    """A backend that takes webhooks. `present` is what it knows of the presence channel's members."""
 
     def __init__(self, clock: Clock, violations: list[Violation]) -> None:
         self.violations = violations
@@ -64,8 +65,8 @@ class HookChecker:
         self._clock = clock
         self._events: dict[str, object] = {}  # by name
         self._lines: dict[str, _Line] = {}  # by channel
-        self._said: set[str] = set()  # the texts that pages said to each other
-        self._heard: set[str] = set()  # the texts that other pages have heard
+        self._said: set[str] = set()  # the texts that web clients said to each other
+        self._heard: set[str] = set()  # the texts that other web clients have heard
         self._posted: set[str] = set()
 
     def on_said(self, text: str) -> None:
@@ -78,7 +79,7 @@ class HookChecker:
 
     @property
     def unposted(self) -> set[str]:
-        """The texts that pages have heard from each other, but the backend has not."""
+        """The texts that web clients have heard from each other, but the backend has not."""
         return self._heard - self._posted
 
     def on_request(self, names: str, body: dict[str, Any]) -> None:
@@ -131,26 +132,26 @@ class PresenceChecker:
         self.browsers = browsers
         self.violations: list[Violation] = []
         self.hooks = HookChecker(clock, self.violations)
-        self._linked_at: dict[tuple[int, int, int], float] = {}  # by node, life, and other node
-        self._unreached_until: dict[tuple[int, int], float] = {}  # by node and life
+        self._linked_at: dict[tuple[int, int, int], float] = {}  # by node, boot, and other node
+        self._unreached_until: dict[tuple[int, int], float] = {}  # by node and boot
 
     def begin(self) -> None:
-        """Look from now on which nodes can't reach each other."""
+        """From now on, poll which nodes can't reach each other."""
         now, nodes = self._clock.now, self._nodes
         homes = [(node, node) for node in nodes], [(gateway, gateway.live_home) for gateway in self._gateways]
         for one, home in chain(*homes):
-            for life, other in product(range(one.life + 1), nodes):
-                is_linked = life == one.life and home is not None and self._are_linked(home, other)
+            for boot, other in product(range(one.boot + 1), nodes):
+                is_linked = boot == one.boot and home is not None and self._are_linked(home, other)
                 if is_linked or not other.is_running:
-                    self._linked_at[one.id, life, other.id] = now
-                elif now - self._linked_at.setdefault((one.id, life, other.id), now) >= _UNREACHED_S:
-                    self._unreached_until[one.id, life] = now + _RIPPLE_S
+                    self._linked_at[one.id, boot, other.id] = now
+                elif now - self._linked_at.setdefault((one.id, boot, other.id), now) >= _UNREACHED_S:
+                    self._unreached_until[one.id, boot] = now + _RIPPLE_S
         self._clock.after(_POLL_S, self.begin)
 
     def _are_linked(self, one: SimNode, other: SimNode) -> bool:
         return one is other or self._network.is_up(one.id, other.id)
 
-    # --- a page is told -----------------------------------------------------------------------------------------------
+    # --- a web client learns ------------------------------------------------------------------------------------------
 
     def on_list(self, browser: PresenceMember, members: list[str]) -> None:
         if browser.user not in members or len(set(members)) < len(members):
@@ -169,15 +170,15 @@ class PresenceChecker:
             return
         if (member in members) == has_come or member == browser.user:
             what = f"{member} {'came' if has_come else 'is gone'}"
-            self._say("E1", f"{browser.name} of {browser.user}, who sees {sorted(members)}, is told that {what}")
+            self._say("E1", f"{browser.name} of {browser.user}, who sees {sorted(members)}, learns that {what}")
         members.symmetric_difference_update([member])
 
     def on_left(self, browser: PresenceMember) -> None:
-        """The page has unsubscribed."""
+        """The web client has unsubscribed."""
         browser.members, browser.left_at = None, -1e9
 
     def on_lost(self, browser: PresenceMember) -> None:
-        """The page's connection is gone."""
+        """The web client's connection is gone."""
         if browser.members is not None:
             browser.members, browser.left_at = None, self._clock.now
 
@@ -203,13 +204,13 @@ class PresenceChecker:
         """E2, and that nothing is missing of E4."""
         staying = [browser for browser in self.browsers if not browser.has_left]
         present = {browser.user for browser in staying}
-        is_told = self.hooks.present == present and not self.hooks.unposted
-        return is_told and all(browser.members == present for browser in staying)
+        has_all_hooks = self.hooks.present == present and not self.hooks.unposted
+        return has_all_hooks and all(browser.members == present for browser in staying)
 
     def describe(self) -> str:
         web_clients = [
             f"{each.name} of {each.user} sees {each.members and sorted(each.members)}" for each in self.browsers
         ]
         gone = [browser.name for browser in self.browsers if browser.has_left]
-        told = f"webhooks say {sorted(self.hooks.present)}, and not {sorted(self.hooks.unposted)}"
-        return "; ".join([*web_clients, told, f"gone: {gone}"])
+        posted = f"webhooks say {sorted(self.hooks.present)}, and not {sorted(self.hooks.unposted)}"
+        return "; ".join([*web_clients, posted, f"gone: {gone}"])

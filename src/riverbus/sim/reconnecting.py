@@ -38,7 +38,7 @@ class Reconnecting:
 
     @property
     def must_stay(self) -> bool:
-        """G1: a gateway that lives never closes this connection."""
+        """G1: a running gateway never closes this connection."""
         return False
 
     def servers(self) -> Sequence[SimProcess]:

@@ -227,7 +227,7 @@ class Story:
                 pass
             case other:
                 raise ScenarioError(f"a disk cannot be {other!r}")
-        self._pass(0.2)  # a tick: the node looks at its disk
+        self._pass(0.2)  # a tick: the node checks its disk
 
     # --- what is seen -----------------------------------------------------------------------------------------------
 

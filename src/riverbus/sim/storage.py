@@ -35,7 +35,7 @@ _FETCH_S = (0.01, 0.5)
 
 
 class SimStorage(Storage):
-    """For one life of a node."""
+    """For one boot of a node."""
 
     def __init__(self, node: SimNode, swarm: Swarm, random: Random) -> None:
         super().__init__(node.disk.trees.volume(random.getrandbits(63)))
@@ -43,13 +43,13 @@ class SimStorage(Storage):
             self.stored_bytes, self.stored_setting = limits.GIB, swarm.stored_bytes
             self.cache_bytes = random.choice(swarm.cache_sizes)
         self._node = node
-        self._life = node.life
+        self._boot = node.boot
         self._random = random
         self._lanes: dict[Lane, deque[tuple[Job, Callable[[], None]]]] = defaultdict(deque)
 
     @property
     def _is_current(self) -> bool:
-        return self._node.life == self._life and self._node.is_alive
+        return self._node.boot == self._boot and self._node.is_alive
 
     def run(self, job: Job, lane: Lane, done: Callable[[], None]) -> None:
         self._lanes[lane].append((job, done))
@@ -116,14 +116,14 @@ class SimSnapshotFile:
 
 
 class SimSnapshots:
-    """`Snapshots` of core/ports/interfaces.py over the simulated disk, for one life of a node."""
+    """`Snapshots` of core/ports/interfaces.py over the simulated disk, for one boot of a node."""
 
     def __init__(self, node: SimNode) -> None:
         self._node = node
-        self._life = node.life
+        self._boot = node.boot
 
     def _is_current(self) -> bool:
-        return self._node.life == self._life and self._node.is_alive
+        return self._node.boot == self._boot and self._node.is_alive
 
     def create(self, shard: int, index: int) -> SimSnapshotFile:
         return SimSnapshotFile(self._node.disk, self._node.clock, (shard, index), self._is_current)
@@ -152,7 +152,7 @@ class SimSnapshots:
                 yield b""
             yield from islice(self.read(shard, index), len(early), None)
 
-        def tell(outcome: str | None) -> None:
+        def report(outcome: str | None) -> None:
             nonlocal is_over
             node.input()
             is_over = True
@@ -170,7 +170,7 @@ class SimSnapshots:
                 outcome = "no space left on device"
             elif (outcome := self._copy_trees(source, slices)) is None:
                 node.disk.snapshots[shard, index] = list(slices)
-            node.while_running(lambda: tell(outcome))
+            node.while_running(lambda: report(outcome))
 
         node.clock.after(node.random.uniform(*_FETCH_S), finish)
         return arriving()

@@ -1,7 +1,7 @@
 """Checks that time passes in a shard as it does in the world. Messages are dropped and keys expire by this time.
 
-C19: nothing younger than its window's age is dropped. C20: nothing lives much longer than its expiry. Both are checked
-whenever a leader gives an entry its time, for a message that was to live LIFE_S and was published at any earlier entry.
+C19: nothing younger than its window's age is dropped. C20: nothing stays much beyond its expiry. Both are checked
+whenever a leader gives an entry its time, for a message with a TTL of TTL_S that was published at any earlier entry.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from math import inf
 from riverbus.core.consensus.clocks import DRAW, Clocks
 from riverbus.sim.checkers import Violation
 
-LIFE_S = 5.0
+TTL_S = 5.0
 SLACK_S = 2.0
 _KEPT = 10_000
 
@@ -33,12 +33,12 @@ class TimeChecker:
         now, stamps = self._now(), self._stamps[shard]
         if stamps:
             time_ms = max(time_ms, stamps[-1][0])  # as the state does
-        slack_s = SLACK_S + 2 * DRAW * LIFE_S + 2 * self._drift * (now - self._began)
-        dead = bisect_right(stamps, (time_ms - int(LIFE_S * 1000), inf))
-        if dead and (age_s := now - stamps[dead - 1][1]) < LIFE_S - slack_s:
-            self._say("C19", shard, f"what was to live {LIFE_S} s is dropped after {age_s:.3f} s at {now:.3f}")
-        if dead < len(stamps) and (age_s := now - stamps[dead][1]) > LIFE_S + slack_s:
-            self._say("C20", shard, f"what was to live {LIFE_S} s is there after {age_s:.3f} s at {now:.3f}")
+        slack_s = SLACK_S + 2 * DRAW * TTL_S + 2 * self._drift * (now - self._began)
+        dead = bisect_right(stamps, (time_ms - int(TTL_S * 1000), inf))
+        if dead and (age_s := now - stamps[dead - 1][1]) < TTL_S - slack_s:
+            self._say("C19", shard, f"what was to live {TTL_S} s is dropped after {age_s:.3f} s at {now:.3f}")
+        if dead < len(stamps) and (age_s := now - stamps[dead][1]) > TTL_S + slack_s:
+            self._say("C20", shard, f"what was to live {TTL_S} s is there after {age_s:.3f} s at {now:.3f}")
         stamps.append((time_ms, now))
         if dead > _KEPT:
             del stamps[: dead - 1]

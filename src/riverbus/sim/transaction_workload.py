@@ -29,7 +29,7 @@ CONTENDERS = ((b"EVAL", _COUNT, b"2", b"{busy}log", b"{busy}count"), (b"EVAL", _
 
 
 class Rival(Reconnecting):
-    """Writes when it is told to, and ignores the replies."""
+    """Writes on request, and ignores the replies."""
 
     def on_connected(self) -> None: ...
 

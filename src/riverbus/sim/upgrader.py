@@ -1,7 +1,8 @@
 """Somebody who upgrades the simulated cluster while everything else goes on.
 
-Its nodes begin with the first release. One after the other gets the present one, and some go back. In between he asks
-to finish, and is refused until all nodes are able. In the end all are upgraded, and the new level is in force.
+Its nodes begin with the first release. One after the other gets the present one, and some go back. In between the
+upgrader asks to finish, and is refused until all nodes are able. In the end all are upgraded, and the new level is in
+force.
 
 M8: a node of the first release never meets what it can't read, in the log, in a snapshot, or from another node.
 """
@@ -19,14 +20,14 @@ from riverbus.sim.node import SimNode
 FIRST = Levels(1, 1)
 _PACE_S = (1.0, 8.0)
 _HASTE_S = 1.0
-_BACK_AFTER_S = 15.0  # a wish to finish that seemed to fail may still be on its way for some seconds
+_BACK_AFTER_S = 15.0  # a request to finish that seemed to fail may still be on its way for some seconds
 
 
 class Upgrader:
     def __init__(
         self, nodes: list[SimNode], clock: Clock, random: Random, restart: Callable[[SimNode, bool], None]
     ) -> None:
-        """`restart` is also told whether the node may not wait for others."""
+        """The second argument of `restart` says that the node must stop at once, without a drain."""
         self._nodes = nodes
         self._clock = clock
         self._random = random
@@ -68,8 +69,8 @@ class Upgrader:
             self._ask_to_finish()
 
     def _go_back(self, node: SimNode) -> None:
-        rosters = [each.engine.members.membership for each in self._nodes if each.engine is not None]
-        is_possible = all(membership.level == 1 for membership in rosters) and node.disk.membership is None
+        memberships = [each.engine.members.membership for each in self._nodes if each.engine is not None]
+        is_possible = all(membership.level == 1 for membership in memberships) and node.disk.membership is None
         if is_possible and self._clock.now - self._asked_at > _BACK_AFTER_S:
             self.returns += 1
             self._install(node, FIRST)
@@ -91,6 +92,6 @@ class Upgrader:
         def ask() -> None:
             engine = asked.input()
             without = [node for node in lost if engine.members.membership.member_of(node) is not None]
-            engine.change_members(lambda r: r.finalize(engine.maintenance.agreement.facts, without), lambda _: None)
+            engine.change_members(lambda old: old.finalize(engine.maintenance.agreement.facts, without), lambda _: None)
 
         asked.while_running(ask)

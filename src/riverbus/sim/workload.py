@@ -60,7 +60,7 @@ class Publisher(Reconnecting):
         self._size = swarm.payload_bytes
         self._has_keys = swarm.retries and swarm.has_keys and stream is None
         self._has_numbers = self._has_keys and swarm.has_numbers and int(name[-1]) % 2 == 0
-        # Where windows are small, an id that only the acknowledgement tells decides whether a message may be gone.
+        # Where windows are small, an id that only the acknowledgement carries decides whether a message may be gone.
         self._wants_all_ids = not swarm.window.is_unlimited or swarm.retries
         # With durability memory, replies keep their order. So one that waits for the log would hold back the early
         # ones.

@@ -51,7 +51,7 @@ FOUNDING_S = 15.0
 LED_S = 3 * ELECTION_S + 1.0  # three election timeouts, and the time in which links come up
 UNBLOCKED_S = 10.0
 CALM_S = 40.0  # time that a healed cluster has to converge; far more than it should need
-SEEN_S = 100.0  # a page that vanished is noticed by then
+SEEN_S = 100.0  # a web client that vanished is noticed by then
 SAVED_S = 1.0  # then a node has saved how far a durable subscriber has come, and a new connection has what it missed
 SETTLED_S = 90.0  # for erasures and compactions, which back off after failures
 COUNTED_S = 3 * limits.COUNTS_WATCH_S  # to notice a lost frame, and to resync
@@ -225,7 +225,7 @@ class World(SimCluster):
         old = len(world.history)
         world.nodes[0].start()
         self.clock.run_until(self.clock.now + random.uniform(0.0, 0.02))
-        world.nodes[0].crash()  # before or after it has told of the tear
+        world.nodes[0].crash()  # before or after it has announced the restore gap
         world.begin()
         if world.operator is not None:
             world.operator.grow(size)
@@ -245,7 +245,7 @@ class World(SimCluster):
         self.history.clear()
         self.group_history.clear()
         self.observer.free()
-        parse_id.cache_clear()  # the collector would look through what it remembers, too
+        parse_id.cache_clear()  # the collector would traverse the cache, too
 
     def _add_clients(self) -> None:
         swarm = self.swarm
@@ -282,7 +282,7 @@ class World(SimCluster):
     def _make_peace(self) -> None:
         """C15: let a majority recover, then all, and demand liveness."""
         self.waits.answer_s = ANSWER_S
-        self._has_only_leavers = False
+        self._has_only_drains = False
         for node in self.nodes:
             node.give_up_if_rotten()
         fit = [node for node in self.nodes if node.lost_because is None]
@@ -309,7 +309,7 @@ class World(SimCluster):
             self.upgrader.finish()
             self._demand(CALM_S, self.upgrader.is_finished, "the upgrade did not end")
         if self.operator is not None:
-            self._demand(CALM_S, self.operator.is_settled, "the groups did not follow the roster")
+            self._demand(CALM_S, self.operator.is_settled, "the groups did not follow the membership")
         self._demand(CALM_S, self._is_converged, "replicas did not converge")
         if self.swarm.producers and self._is_converged():
             self._finish_collections()
