@@ -35,6 +35,13 @@ def command(*args: bytes) -> bytes:
     return b"*%d\r\n%b" % (len(args), b"".join([b"$%d\r\n%b\r\n" % (len(arg), arg) for arg in args]))
 
 
+def parse_reply(data: bytes) -> object:
+    """One whole reply, as a client sees it."""
+    reader = hiredis.Reader()
+    reader.feed(data)
+    return reader.gets()
+
+
 class SimSocket:
     """One connection of a client to a node or a gateway, whatever it speaks. `on_closed` is called at its end."""
 
@@ -109,7 +116,7 @@ class SimSocket:
             self._is_blocked = False
             self.node.on_client_bytes(self.session.on_writable)
 
-    # --- the node's side (core/ports/interfaces.py Output) ------------------------------------------------------
+    # --- the node's side (core/ports/interfaces.py Output) ------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
         """Bytes of the session, at the end of a turn."""

@@ -7,7 +7,7 @@ make keys that expire or are renamed, which only count when the replicas are com
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from math import inf
+from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
@@ -16,13 +16,13 @@ import hiredis
 from riverbus.commands import keys_of
 from riverbus.core.engine import Engine
 from riverbus.sim.checkers import Violation
-from riverbus.sim.clients import RESP2, command
+from riverbus.sim.clients import RESP2, parse_reply
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.collection_checker import Access, Action
-from riverbus.sim.reconnecting import Reconnecting
+from riverbus.sim.reconnecting import Asking, Reconnecting, result_of
 from riverbus.wire.redis.table import command_of
 
-_PAUSE_S = 0.3
+_PAUSE_S = (0.001, 0.3)
 _BULK = 150  # elements: too many for a packed set or sorted set, and the last ones are too long for a packed hash
 _LONG_TTL_S = 10**7  # no clock jumps so far
 
@@ -80,16 +80,8 @@ def elements_in(reply: object) -> tuple[bytes, ...]:
     return tuple(found)
 
 
-class _Client(Reconnecting):
-    """Has one request under way at a time."""
-
-    def __init__(self, world: SimCluster, name: str, random: Random) -> None:
-        super().__init__(world, name, random)
-        self._access: Access | None = None
-        self._awaited = 0  # replies
-
-    def on_connected(self) -> None:
-        self._awaited = 0
+class _Client(Asking):
+    """Has one request under way at a time, and records it as an access."""
 
     def _ask(self, key: str, action: Action, lines: list[str], elements: tuple[bytes, ...] = ()) -> None:
         """Several lines are a transaction. With `EVAL` in front, they are a script."""
@@ -98,20 +90,16 @@ class _Client(Reconnecting):
             requests = [[b"EVAL", b"\n".join(map(b" ".join, requests[1:])), b"1", key.encode()]]
         elif len(lines) > 1:
             requests = [[b"MULTI"], *requests, [b"EXEC"]]
-        self._access, self._awaited = Access(key, action, elements, self.world.clock.now), len(requests)
+        access = Access(key, action, elements, self.world.clock.now)
         if key in _CHECKED:
-            self._access.is_ordered = _CHECKED[key].is_ordered
-            self.world.accesses.append(self._access)
-        self.send(b"".join(command(*words) for words in requests))
+            access.is_ordered = _CHECKED[key].is_ordered
+            self.world.accesses.append(access)
+        self.ask(partial(self._on_result, access), *requests)
 
-    def on_reply(self, reply: object) -> None:
-        self._awaited -= 1
-        if self._awaited or (access := self._access) is None:
-            return
-        self.check_reply(reply, access.invoked, inf)  # a pop may block for ever
+    def _on_result(self, access: Access, reply: object) -> None:
         leaves = _flat(reply)
         if error := next((str(leaf) for leaf in leaves if isinstance(leaf, hiredis.ReplyError)), ""):
-            access.result = "info" if error.startswith("UNKNOWN") else "fail"
+            access.result = result_of(error)
             if error.startswith(("ERR", "WRONGTYPE", "CROSSSLOT")):
                 self.world.violations.append(Violation("C24", access.key, f"a valid {access.action} got {error}"))
         else:
@@ -128,18 +116,10 @@ class Producer(_Client):
     def __init__(self, world: SimCluster, name: str, random: Random) -> None:
         super().__init__(world, name, random)
         self._own: dict[str, list[bytes]] = {key: [] for key in LARGE}  # acknowledged, and not removed by this client
-        self._act()
+        self.keep_doing(_PAUSE_S, self.poll)
 
-    def _act(self) -> None:
-        if self.is_stopped:
-            return
-        self.world.clock.after(self.random.uniform(0.001, _PAUSE_S), self._act)
-        if self.connection is None:
-            return
-        if not self._awaited:
-            self.random.choices((self._add, self._take, self._read, self._add_brief), (5, 3, 1, 1))[0]()
-        elif self._access is not None and self.world.clock.now - self._access.invoked > self.patience_s:
-            self.leave()
+    def on_idle(self) -> None:
+        self.random.choices((self._add, self._take, self._read, self._add_brief), (5, 3, 1, 1))[0]()
 
     def _addition(self, kind: Kind, count: int) -> tuple[str, tuple[bytes, ...]]:
         """Scores rise with time, so a sorted set has the order of a list."""
@@ -189,11 +169,10 @@ class Consumer(_Client):
         self._key = key
 
     def on_connected(self) -> None:
-        super().on_connected()
         self._wait()
 
     def _wait(self) -> None:
-        if self.connection is None or self._awaited:
+        if self.connection is None or self.awaited:
             return
         timeout = self.random.choice(("0", "0", "0.002", "0.5"))
         line = self.random.choice(QUEUES[self._key].pops).replace("$t", timeout)
@@ -217,22 +196,21 @@ def collection_clients(world: SimCluster, random: Random) -> Iterator[Reconnecti
             yield Consumer(world, f"c{number}-{key}", random, key)
 
 
-def _poll(engine: Engine, line: str, key: str) -> object:
+def _query(engine: Engine, line: str, key: str) -> object:
     """Asks a replica directly, at the time of its last entry."""
-    read, reader = command_of(_words(line, key)), hiredis.Reader()
-    reader.feed(RESP2.encode(engine.machine(keys_of(read)[0]).query(read, 0)))
-    return reader.gets()
+    read = command_of(_words(line, key))
+    return parse_reply(RESP2.encode(engine.machine(keys_of(read)[0]).query(read, 0)))
 
 
 def are_queues_empty(engines: Sequence[Engine]) -> bool:
-    return not any(_poll(engine, "EXISTS $k", key) for engine in engines for key in QUEUES)
+    return not any(_query(engine, "EXISTS $k", key) for engine in engines for key in QUEUES)
 
 
 def compare_replicas(world: SimCluster, engines: Sequence[Engine]) -> Iterator[Violation]:
     """C27: replicas that have applied the same entries have the same contents, order and TTLs. It is the last read."""
     now = world.clock.now
     for key, kind in (_CHECKED | _BRIEF).items():
-        first, *others = [[_poll(engine, line, key) for line in ("PEXPIRETIME $k", *kind.reads)] for engine in engines]
+        first, *others = [[_query(engine, line, key) for line in ("PEXPIRETIME $k", *kind.reads)] for engine in engines]
         if any(other != first for other in others):
             yield Violation("C27", key, "the replicas differ")
         if key in _CHECKED:

@@ -14,12 +14,14 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.sim.backups import Saved, save
+from riverbus.sim.gateway import SimGateway
 from riverbus.sim.network import Way, ways_between
 from riverbus.sim.swarm import Weather
 
 if TYPE_CHECKING:
     from riverbus.sim.cluster import SimCluster
     from riverbus.sim.node import SimNode
+    from riverbus.sim.process import SimProcess
 
 
 _MINUTE_MS = 60_000
@@ -79,8 +81,7 @@ class Faults:
         for node in nodes:
             node.finish_stop()
             node.disk.heal()
-            if node.is_paused:
-                node.resume()
+            self._resume(node)
             self._start(node)
 
     # --- helpers ----------------------------------------------------------------------------------------------------
@@ -115,20 +116,39 @@ class Faults:
             self._world.casualties.add(node.id)
         return node
 
-    def _start(self, node: SimNode) -> None:
-        if not node.is_alive and (node.lost_because is None or node.lost_because == "wiped"):
-            node.start()
+    def _start(self, process: SimNode | SimGateway) -> None:
+        if not process.is_alive and (isinstance(process, SimGateway) or process.lost_because in (None, "wiped")):
+            process.start()
 
-    def _power_loss(self, random: Random, node: SimNode, low: float, high: float) -> float:
-        if node.is_alive:
-            node.crash()
-        return self._later(random, low, high, partial(self._start, node))
+    def _power_loss(self, random: Random, process: SimNode | SimGateway, low: float, high: float) -> float:
+        if process.is_alive:
+            process.crash()
+        return self._later(random, low, high, partial(self._start, process))
+
+    def _pause_process(self, random: Random, process: SimProcess, usual_s: float) -> str:
+        """Most pauses last up to `usual_s`, and some much longer."""
+        if process.is_running:
+            process.pause()
+        longest = 30.0 if random.random() < 0.1 else usual_s
+        lasts = self._later(random, 0.1, longest, partial(self._resume, process))
+        return f"pause of {process} for {lasts:.2f} s"
+
+    def _resume(self, process: SimProcess) -> None:
+        if process.is_paused:
+            process.resume()
+
+    def _disk_fault(self, random: Random, flag: str, low: float, high: float, text: str) -> str:
+        """Sets a flag of some node's disk for a while. The node is put into `text`."""
+        disk = (node := self._pick(random)).disk
+        setattr(disk, flag, True)
+        lasts = self._later(random, low, high, partial(setattr, disk, flag, False))
+        return f"{text.format(node)} for {lasts:.2f} s"
 
     def _cut(self, random: Random, ways: list[Way]) -> float:
         self._world.network.cut(ways)
         return self._later(random, 0.2, 10.0, lambda: self._world.network.mend(ways))
 
-    # --- one method a fault: does it, schedules its end, describes it     ---------------------------------------------
+    # --- one method a fault: does it, schedules its end, describes it -------------------------------------------------
 
     def _crash(self, random: Random) -> str:
         node = self._pick(random)
@@ -243,12 +263,7 @@ class Faults:
         return "power loss of all nodes"
 
     def _pause(self, random: Random) -> str:
-        node = self._pick(random)
-        if node.is_running:
-            node.pause()
-        longest = 30.0 if random.random() < 0.1 else 6.0
-        lasts = self._later(random, 0.1, longest, lambda: node.resume() if node.is_paused else None)
-        return f"pause of node {node.id} for {lasts:.2f} s"
+        return self._pause_process(random, self._pick(random), 6.0)
 
     def _isolate(self, random: Random) -> str:
         node = self._pick(random)
@@ -322,10 +337,7 @@ class Faults:
         return f"the connection of nodes {way[0]} and {way[1]} reset"
 
     def _stuck_disk(self, random: Random) -> str:
-        disk = (node := self._pick(random)).disk
-        disk.is_stuck = True
-        lasts = self._later(random, 0.1, 5.0, lambda: setattr(disk, "is_stuck", False))
-        return f"disk of node {node.id} stuck for {lasts:.2f} s"
+        return self._disk_fault(random, "is_stuck", 0.1, 5.0, "disk of {} stuck")
 
     def _slow_disk(self, random: Random) -> str:
         disk = (node := self._pick(random)).disk
@@ -334,16 +346,10 @@ class Faults:
         return f"disk of node {node.id} slow for {lasts:.2f} s"
 
     def _full_disk(self, random: Random) -> str:
-        disk = (node := self._pick(random)).disk
-        disk.is_full = True
-        lasts = self._later(random, 0.5, 5.0, lambda: setattr(disk, "is_full", False))
-        return f"disk of node {node.id} full for {lasts:.2f} s"
+        return self._disk_fault(random, "is_full", 0.5, 5.0, "disk of {} full")
 
     def _failing_trees(self, random: Random) -> str:
-        disk = (node := self._pick(random)).disk
-        disk.are_trees_failing = True
-        lasts = self._later(random, 0.5, 8.0, lambda: setattr(disk, "are_trees_failing", False))
-        return f"flushes and compactions of node {node.id} fail for {lasts:.2f} s"
+        return self._disk_fault(random, "are_trees_failing", 0.5, 8.0, "flushes and compactions of {} fail")
 
     def _failing_sync(self, random: Random) -> str:
         node = self._pick(random)

@@ -39,9 +39,8 @@ class GatewayFaults(Faults):
         while self._ends:
             self._ends.pop()()
         for gateway in self._world.gateways:
-            if gateway.is_paused:
-                gateway.resume()
-            gateway.start()
+            self._resume(gateway)
+            self._start(gateway)
 
     # --- helpers ----------------------------------------------------------------------------------------------------
 
@@ -82,17 +81,10 @@ class GatewayFaults(Faults):
 
     def _crash_gateway(self, random: Random) -> str:
         gateway = self._pick_gateway(random)
-        if gateway.is_alive:
-            gateway.crash()
-        return f"crash of {gateway} for {self._later(random, 0.05, 8.0, gateway.start):.2f} s"
+        return f"crash of {gateway} for {self._power_loss(random, gateway, 0.05, 8.0):.2f} s"
 
     def _pause_gateway(self, random: Random) -> str:
-        gateway = self._pick_gateway(random)
-        if gateway.is_running:
-            gateway.pause()
-        longest = 30.0 if random.random() < 0.1 else 4.0
-        lasts = self._later(random, 0.1, longest, lambda: gateway.resume() if gateway.is_paused else None)
-        return f"pause of {gateway} for {lasts:.2f} s"
+        return self._pause_process(random, self._pick_gateway(random), 4.0)
 
     def _cut_feed(self, random: Random) -> str:
         gateway = self._pick_gateway(random)

@@ -11,13 +11,12 @@ from random import Random
 
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
-from riverbus.sim.checkers import Event, Operation
 from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.gateway import SimGateway
 from riverbus.sim.gateway_checker import FOR_VISITORS
 from riverbus.sim.process import SimProcess
-from riverbus.sim.reconnecting import Reconnecting
+from riverbus.sim.reconnecting import Pause, Reconnecting, Subscribing
 from riverbus.sim.workload import Publisher, parse_id, value_of
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 
@@ -32,17 +31,16 @@ class AtGateway(Reconnecting):
         return [gateway for gateway in self.world.gateways if gateway.takes_clients]
 
 
-class Watcher(AtGateway):
+class Watcher(AtGateway, Subscribing):
     """Subscribes to all channels, by their names or by a pattern. It must get whatever is applied after that."""
 
     def __init__(
-        self, world: SimCluster, name: str, seeds: Random, stay_s: tuple[float, float], own: SimGateway | None = None
+        self, world: SimCluster, name: str, seeds: Random, stay_s: Pause, own: SimGateway | None = None
     ) -> None:
         """It moves after `stay_s`. With a gateway of its `own` it stays there, and stands for its crowd."""
         super().__init__(world, name, seeds)
         self.is_confirmed = False
         self._own = own
-        self._stay_s = stay_s
         self._has_pattern = self.random.random() < 0.3
         self._checker = world.gateway_checker
         self._due: dict[str, MessageId] = {}  # by channel: it needs no message up to here
@@ -50,19 +48,10 @@ class Watcher(AtGateway):
         self._positions: dict[int, tuple[int, str]] = {}  # by shard: the last value, with its log position
         self._fallbacks = 0  # of its gateway, when it connected
         if own is None:
-            world.clock.after(self.random.uniform(*self._stay_s), self._wander)
-
-    @property
-    def must_stay(self) -> bool:
-        return True
+            self.now_and_then(stay_s, self.leave)
 
     def servers(self) -> Sequence[SimProcess]:
         return super().servers() if self._own is None else [self._own] * self._own.takes_clients
-
-    def _wander(self) -> None:
-        if not self.is_stopped:
-            self.leave()
-            self.world.clock.after(self.random.uniform(*self._stay_s), self._wander)
 
     def _gateway(self) -> SimGateway:
         assert self.connection is not None
@@ -82,7 +71,7 @@ class Watcher(AtGateway):
         self._due, self._last, self._positions = {}, {}, {}
 
     def on_reply(self, reply: object) -> None:
-        if self._is_unreadable(reply):
+        if self.is_unreadable(reply):
             return
         assert isinstance(reply, list), f"a subscriber got {reply!r}"
         kind, *_, name, body = reply
@@ -93,14 +82,14 @@ class Watcher(AtGateway):
             for channel in self._channels_of(name):
                 self.world.on_gap(channel, parse_id(until))
                 self._due[channel] = max(parse_id(until), self._due[channel])
-                self._record("gap", channel, None, parse_id(until), parse_id(after))
+                self.record("gap", channel, None, parse_id(until), parse_id(after))
         elif kind.endswith(b"message"):
             self._on_message(name.decode(), value_of(body))
         else:
             observer = self.world.observer
             for channel in self._channels_of(name):
                 self._due[channel] = max([observer.last_id(channel.encode()), *observer.restore_gaps])
-                self._record("subscribe", channel, None, self._due[channel])
+                self.record("subscribe", channel, None, self._due[channel])
 
     def _channels_of(self, name: bytes) -> list[str]:
         return self.world.channels if name.endswith(b"*") else [] if name == COUNTED else [name.decode()]
@@ -108,7 +97,7 @@ class Watcher(AtGateway):
     def _on_message(self, channel: str, value: str) -> None:
         self.world.delivered += 1
         self._last[channel] = value
-        self._record("deliver", channel, value, None)
+        self.record("deliver", channel, value, None)
         position, shard = self._checker.position_of(channel, value), self.world.shard_of(channel)
         if position is None or self._gateway().fallbacks > self._fallbacks:
             return
@@ -116,12 +105,6 @@ class Watcher(AtGateway):
         if position <= before:
             self._checker.say("G3", channel, f"{self.name} at {self._gateway()} got {value!r} after {earlier!r}")
         self._positions[shard] = position, value
-
-    def _record(
-        self, operation: Operation, channel: str, value: object, id_: MessageId | None, after: MessageId | None = None
-    ) -> None:
-        now, session = self.world.clock.now, f"{self.name}/{self.connections}"
-        self.world.record(Event(now, now, session, operation, channel, value, "ok", id_, self.node_id, after))
 
     def has_all(self, channel: str, machine: StateMachine) -> bool:
         if not self.is_confirmed:
@@ -172,8 +155,6 @@ class Visitor(AtGateway):
 
         self.world.clock.after(self.random.uniform(0.0, 1.5), end)
 
-    def on_reply(self, reply: object) -> None: ...
-
 
 class Host(Reconnecting):
     """Publishes at a node, all the time, what only visitors want."""
@@ -189,8 +170,8 @@ class Host(Reconnecting):
         self.world.clock.after(0.5, lambda: self._publish(number))
 
     def _publish(self, number: int) -> None:
-        if self.connection is not None and self.connections == number and not self.is_stopped:
-            self.send(command(b"PUBLISH", _VISITED, FOR_VISITORS))
+        if self.connections == number and not self.is_stopped:
+            self.maybe_send(b"PUBLISH", _VISITED, FOR_VISITORS)
 
 
 class Counter(Reconnecting):

@@ -15,10 +15,9 @@ import hiredis
 
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.sim.checkers import Result
-from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.group_checkers import Entries, GroupEvent, GroupOperation
-from riverbus.sim.reconnecting import Reconnecting
+from riverbus.sim.reconnecting import Asking, OnReply, Pause, result_of
 from riverbus.sim.workload import parse_id, value_of
 
 GROUP = "workers"
@@ -26,33 +25,26 @@ _HELD_MAX = 64  # entries that a member works on at once
 _DEATH_S = (2.0, 12.0)
 
 
-class Asking(Reconnecting):
-    """Asks one question at a time and records it as an event. `_then` gets the answer."""
+class GroupClient(Asking):
+    """Has one command under way at a time. It records those that change the group as events."""
 
     def __init__(self, world: SimCluster, name: str, stream: str) -> None:
+        super().__init__(world, name)
         self.stream = stream
         self.member = name
         self._asked = 0
-        self._then: Callable[[object], None] | None = None
         self._event: GroupEvent | None = None
-        self._invoked = self._blocks_s = 0.0
-        self._verb = b""
-        super().__init__(world, name)
 
-    def ask(self, then: Callable[[object], None], *words: bytes, blocks_s: float = 0.0) -> None:
-        """If no answer comes in time, it hangs up and goes to another node."""
+    def ask_one(self, then: OnReply, *words: bytes, blocks_s: float = 0.0) -> None:
+        """If no reply comes in time, it hangs up and goes to another node."""
         if self.connection is None:
             return
         self._asked += 1
         asked = self._asked
-        self._then = then
-        self._verb = words[0]
-        self._blocks_s = blocks_s
-        self._invoked = self.world.clock.now
-        self.connection.send(command(*words))
+        self.ask(then, words, blocks_s=blocks_s)
 
         def lose_patience() -> None:
-            if self._asked == asked and self._then is not None:
+            if self._asked == asked and self.awaited:
                 self.leave()
 
         self.world.clock.after(self.patience_s + blocks_s, lose_patience)
@@ -72,26 +64,19 @@ class Asking(Reconnecting):
         self._event = GroupEvent(
             now, now, self.member, operation, self.stream, GROUP, entries, "info", self.node_id, began_ms, 0, idle_ms
         )
-        self.ask(lambda reply: then(self._answered(reply)), *words, blocks_s=blocks_s)
-
-    def on_reply(self, reply: object) -> None:
-        then, self._then = self._then, None
-        assert then is not None, f"an answer that nobody asked for: {reply!r}"
-        self.check_reply(reply, self._invoked, self._blocks_s)
-        then(reply)
+        self.ask_one(lambda reply: then(self._answered(words[0], reply)), *words, blocks_s=blocks_s)
 
     def on_closed(self) -> None:
         if self._event is not None:
             self._record("info", (), 0)
-        self._then = None
+        super().on_closed()
 
-    def _answered(self, reply: object) -> GroupEvent:
+    def _answered(self, verb: bytes, reply: object) -> GroupEvent:
         assert self._event is not None
-        match self._verb, reply:
+        match verb, reply:
             case _, hiredis.ReplyError():
-                text = str(reply)
                 self.world.refused += 1
-                return self._record("info" if text.startswith("UNKNOWN") else "fail", (), 0)
+                return self._record(result_of(reply), (), 0)
             case b"XACK" | b"BUS.ACK", int():
                 return self._record("ok", self._event.entries, reply)
             case b"XREADGROUP", None:
@@ -124,7 +109,7 @@ def _entries_of(reply: list[list[bytes | list[bytes]]]) -> Entries:
     return tuple(found)
 
 
-class Member(Asking):
+class Member(GroupClient):
     """`held` has the entries that it got and has not acknowledged, as far as it knows."""
 
     def __init__(self, world: SimCluster, name: str, stream: str) -> None:
@@ -155,7 +140,7 @@ class Member(Asking):
         self.held.clear()
         if not self._has_group:
             words = (b"XGROUP", b"CREATE", self.stream.encode(), GROUP.encode(), b"0", b"MKSTREAM")
-            self.ask(self._on_group, *words)
+            self.ask_one(self._on_group, *words)
         else:
             self._go_on()
 
@@ -163,12 +148,12 @@ class Member(Asking):
         self._has_group = reply == b"OK" or str(reply).startswith("BUSYGROUP")
         self._go_on()
 
-    def _go_on(self, pause_s: tuple[float, float] = (0.0, 0.1)) -> None:
+    def _go_on(self, pause_s: Pause = (0.0, 0.1)) -> None:
         asked = self._asked
         self.world.clock.after(self.random.uniform(*pause_s), lambda: self._next(asked))
 
     def _next(self, asked: int) -> None:
-        if self.is_stopped or self.connection is None or self._then is not None or self._asked != asked:
+        if self.is_stopped or self.connection is None or self.awaited or self._asked != asked:
             return
         if not self._has_group:
             self.on_connected()
@@ -182,7 +167,7 @@ class Member(Asking):
             self._claim_all()
         else:
             words = (b"XPENDING", self.stream.encode(), GROUP.encode(), b"-", b"+", b"20")
-            self.ask(self._claim_some, *words)
+            self.ask_one(self._claim_some, *words)
 
     # --- what it asks -------------------------------------------------------------------------------------------------
 
@@ -255,7 +240,7 @@ class Drainer(Member):
     def _die(self) -> None: ...
 
     def _next(self, asked: int) -> None:
-        if self.connection is None or self._then is not None or self._asked != asked or self.is_done:
+        if self.connection is None or self.awaited or self._asked != asked or self.is_done:
             return
         key, group, me = self.stream.encode(), GROUP.encode(), self.member.encode()
         if not self._has_group:

@@ -6,22 +6,20 @@ D1: a read's reply is one that the reference replica would have given at some mo
 from __future__ import annotations
 
 from collections import defaultdict
-from math import inf
 from random import Random
-from typing import Any
 
 import hiredis
 
 from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.model.slots import ShardMap
 from riverbus.sim.checkers import Violation
-from riverbus.sim.clients import RESP2, command
+from riverbus.sim.clients import RESP2, parse_reply
 from riverbus.sim.cluster import SimCluster
-from riverbus.sim.reconnecting import Reconnecting
+from riverbus.sim.reconnecting import Asking
 from riverbus.sim.reference import Erasure, Reference
 from riverbus.wire.redis.table import command_of
 
-_PAUSE_S = 0.6
+_PAUSE_S = (0.001, 0.6)
 _NAMES = 24
 _VALUE_BYTES = (0, 0, 200, 3000)
 # $k is a name, $o another one in its slot, $i one of its ids, $n a small number, $t milliseconds, $v a unique value.
@@ -53,7 +51,7 @@ _READS = {
 }
 
 
-class HistoryClient(Reconnecting):
+class HistoryClient(Asking):
     """Has one read under way at a time, or one pipeline of writes."""
 
     def __init__(self, world: SimCluster, reference: Reference, random: Random) -> None:
@@ -63,50 +61,41 @@ class HistoryClient(Reconnecting):
         self._values: dict[bytes, dict[bytes, bytes]] = defaultdict(dict)  # acknowledged; by name and id
         self._count = 0
         self._asked: list[list[bytes]] = []
-        self._asked_at = 0.0
         self._possible: list[bytes] = []  # replies to the read that is under way
         self._has_rule = False
         reference.on_applied = self._on_applied
-        self._act()
-
-    def on_connected(self) -> None: ...
+        self.keep_doing(_PAUSE_S, self.poll)
 
     def on_closed(self) -> None:
+        super().on_closed()
         self._asked, self._possible = [], []
 
-    def _act(self) -> None:
-        if self.is_stopped:
-            return
-        self.world.clock.after(self.random.uniform(0.001, _PAUSE_S), self._act)
-        if self._asked and self.world.clock.now - self._asked_at > self.patience_s:
-            self.leave()
-        elif self.connection is not None and not self._asked:
-            weights = 40, 60, 2 if self._has_rule else 40, 2
-            self.random.choices((self._write, self._read, self._set_rule, self._erase), weights)[0]()
-            self._asked_at = self.world.clock.now
-            self.send(b"".join(command(*words) for words in self._asked))
+    def on_idle(self) -> None:
+        weights = 40, 60, 2 if self._has_rule else 40, 2
+        self.random.choices((self._write, self._read, self._set_rule, self._erase), weights)[0]()
+        self.ask(self._judge, *self._asked, earlier=self._judge)
 
     def _write(self) -> None:
         for _ in range(self.random.randint(1, 2)):
-            self._ask(self._pick(_APPENDS), self.random.choice((1, 2, 6)))
-            self._ask(self._pick(_CHANGES))
+            self._add_command(self._pick(_APPENDS), self.random.choice((1, 2, 6)))
+            self._add_command(self._pick(_CHANGES))
 
     def _read(self) -> None:
-        self._ask(self._pick(_READS))
+        self._add_command(self._pick(_READS))
         self._note_possible()
 
     def _set_rule(self) -> None:
         is_kept = not self._has_rule or self.random.random() < 0.7
-        self._ask(self.random.choice(_RULES) if is_kept else "BUS.RULE SET {cold* STORAGE memory")
+        self._add_command(self.random.choice(_RULES) if is_kept else "BUS.RULE SET {cold* STORAGE memory")
         self._has_rule = False
 
     def _erase(self) -> None:
-        self._ask(self.random.choice(_ERASURES))
+        self._add_command(self.random.choice(_ERASURES))
 
     def _pick(self, weights: dict[str, int]) -> str:
         return self.random.choices([*weights], [*weights.values()])[0]
 
-    def _ask(self, line: str, times: int = 1) -> None:
+    def _add_command(self, line: str, times: int = 1) -> None:
         """Low numbers are the busy ones. A name that ends with 1 may be renamed, and so is never erased."""
         random = self.random
         slot, suffix = divmod(int(_NAMES * random.random() ** 2), 3)
@@ -136,15 +125,14 @@ class HistoryClient(Reconnecting):
         machine = self._reference.machines[self._shard_of(words[1])]
         self._possible += [RESP2.encode(machine.query(command_of(words), now_ms)) for now_ms in (0, UNLIMITED - 1)]
 
-    def on_reply(self, reply: object) -> None:
+    def _judge(self, reply: object) -> None:
         (verb, name, *rest), possible, self._possible = self._asked.pop(0), self._possible, []
         self.world.trace.add((self.name, repr(reply)))
-        self.check_reply(reply, self._asked_at, inf)  # an erasure waits for the disk
         if isinstance(reply, hiredis.ReplyError):
             return
         if possible:
             # Under durability `memory`, a node may have applied more than is committed.
-            if reply not in map(_parsed, possible) and not self.world.swarm.is_memory:
+            if reply not in map(parse_reply, possible) and not self.world.swarm.is_memory:
                 text = f"node {self.node_id} answered {verb.decode()} {rest} with {reply!r:.200}"
                 self.world.violations.append(Violation("D1", name.decode(), f"{text}, not {possible[0]!r:.200}"))
         elif verb in (b"XADD", b"BUS.PUBLISH"):
@@ -156,9 +144,3 @@ class HistoryClient(Reconnecting):
             self._reference.erasures.append(Erasure(shard, self._reference.machines[shard].erased, erased))
         elif verb == b"BUS.RULE":
             self._has_rule = b"disk" in rest
-
-
-def _parsed(data: bytes) -> Any:
-    reader = hiredis.Reader()
-    reader.feed(data)
-    return reader.gets()

@@ -1,22 +1,41 @@
-"""What the simulated Redis clients have in common: they connect to some node, and to another one when that fails."""
+"""What the simulated Redis clients have in common. The workloads say what they send, and how they record the replies.
+
+`Reconnecting` connects to some node, and to another one when that fails. `Asking` also matches replies with requests,
+and has them judged by wait_checker.py. `Subscribing` records what a subscriber gets.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Callable, Sequence
+from math import inf
 from random import Random
 
-from riverbus.sim.clients import SimConnection
+from riverbus.messages import MessageId
+from riverbus.sim.checkers import Event, Operation, Result
+from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.process import SimProcess
 
-PATIENCE_S = (
-    4.0,
-    16.0,
-)  # without an answer a client goes elsewhere: sooner than redis-py, or after the longest wait
+# Without a reply a client goes elsewhere: sooner than redis-py, or after the longest wait.
+PATIENCE_S = (4.0, 16.0)
+
+Pause = tuple[float, float]  # the shortest and the longest, in seconds
+OnReply = Callable[[object], None]
+
+
+def ignore(reply: object) -> None: ...
+
+
+def result_of(error: object) -> Result:
+    """A command that got this error has failed, unless the node does not know its outcome."""
+    return "info" if str(error).startswith("UNKNOWN") else "fail"
 
 
 class Reconnecting:
-    """Keeps a connection to a running node or gateway."""
+    """Keeps a connection to a running node or gateway. Unless a subclass handles them, it ignores the replies."""
+
+    must_stay = False  # G1: a running gateway never closes this connection
 
     def __init__(self, world: SimCluster, name: str, seeds: Random | None = None) -> None:
         """With `seeds` of its own, it takes nothing from the world's random stream."""
@@ -35,11 +54,6 @@ class Reconnecting:
 
     def stop(self) -> None:
         self.is_stopped = True
-
-    @property
-    def must_stay(self) -> bool:
-        """G1: a running gateway never closes this connection."""
-        return False
 
     def servers(self) -> Sequence[SimProcess]:
         return self.world.servers()
@@ -70,6 +84,11 @@ class Reconnecting:
         assert self.connection is not None
         self.connection.send(data)
 
+    def maybe_send(self, *words: bytes) -> None:
+        """Sends one command, if there is a connection."""
+        if self.connection is not None:
+            self.send(command(*words))
+
     def leave(self, vanishing: float = 0.0) -> None:
         """Hang up and go to another node. With the probability `vanishing`, the connection is not closed."""
         if self.connection is not None:
@@ -83,6 +102,22 @@ class Reconnecting:
         self.on_closed()
         self.world.clock.after(self.random.uniform(0.05, 0.5), self.connect)
 
+    def now_and_then(self, pause_s: Pause, action: Callable[[], None], first_s: Pause | None = None) -> None:
+        """Calls `action` after each pause, until the client is stopped. The first pause may have another length."""
+
+        def act() -> None:
+            if not self.is_stopped:
+                action()
+                self.now_and_then(pause_s, action)
+
+        self.world.clock.after(self.random.uniform(*(first_s or pause_s)), act)
+
+    def keep_doing(self, pause_s: Pause, action: Callable[[], None]) -> None:
+        """Like `now_and_then`, but the first call is at once."""
+        if not self.is_stopped:
+            self.world.clock.after(self.random.uniform(*pause_s), lambda: self.keep_doing(pause_s, action))
+            action()
+
     def check_reply(
         self, reply: object, invoked: float, blocks_s: float = 0.0, is_forwarded: bool = True, not_before: float = 0.0
     ) -> None:
@@ -91,15 +126,72 @@ class Reconnecting:
             self.world.waits.on_reply(self.connection.node, invoked, reply)
             self.world.waits.on_answered(self.connection.node, max(invoked, not_before), blocks_s, is_forwarded)
 
-    def _is_unreadable(self, reply: object) -> bool:
-        """Only a node with a damaged tree may say so."""
-        is_rotten = self.connection is not None and self.connection.node.may_be_unreadable
-        return is_rotten and isinstance(reply, Exception) and "can't read its history" in str(reply)
+    def on_connected(self) -> None: ...
 
-    def on_connected(self) -> None:
-        raise AssertionError("each kind of client says what it does first")
-
-    def on_reply(self, reply: object) -> None:
-        raise AssertionError("each kind of client knows what it asked")
+    def on_reply(self, reply: object) -> None: ...
 
     def on_closed(self) -> None: ...
+
+
+class Asking(Reconnecting):
+    """Sends commands, and passes each reply to the function that waits for it. A lost connection cancels them."""
+
+    def __init__(self, world: SimCluster, name: str, seeds: Random | None = None) -> None:
+        super().__init__(world, name, seeds)
+        self.awaited: deque[OnReply] = deque()
+        self._asked_at = self._blocks_s = 0.0
+
+    def ask(self, then: OnReply, *commands: Sequence[bytes], earlier: OnReply = ignore, blocks_s: float = inf) -> None:
+        """`then` gets the reply to the last command, and `earlier` gets the others.
+
+        The replies may take `blocks_s` longer than P4 allows. By default that is for ever: a pop blocks, a script waits
+        for reserved keys, and an erasure waits for the disk.
+        """
+        self.awaited += [*[earlier] * (len(commands) - 1), then]
+        self._asked_at, self._blocks_s = self.world.clock.now, blocks_s
+        self.send(b"".join(command(*words) for words in commands))
+
+    def poll(self) -> None:
+        """Calls `on_idle` if no reply is awaited. Goes to another node if one has been awaited for too long."""
+        if self.connection is None:
+            return
+        if not self.awaited:
+            self.on_idle()
+        elif self.world.clock.now - self._asked_at > self.patience_s:
+            self.leave()
+
+    def on_idle(self) -> None: ...
+
+    def on_reply(self, reply: object) -> None:
+        assert self.awaited, f"a reply that nobody asked for: {reply!r}"
+        self.check_reply(reply, self._asked_at, self._blocks_s)
+        self.awaited.popleft()(reply)
+
+    def on_closed(self) -> None:
+        self.awaited.clear()
+
+
+class Subscribing(Reconnecting):
+    """Records what it gets. For the checkers, each of its connections is a session."""
+
+    must_stay = True
+
+    def session(self) -> str:
+        return f"{self.name}/{self.connections}"
+
+    def record(
+        self,
+        operation: Operation,
+        channel: str,
+        value: str | None,
+        id_: MessageId | None,
+        after: MessageId | None = None,
+    ) -> None:
+        now = self.world.clock.now
+        event = (now, now, self.session(), operation, channel, value, "ok", id_, self.node_id, after, None, False)
+        self.world.record(tuple.__new__(Event, event))  # in half the time of `Event(...)`
+
+    def is_unreadable(self, reply: object) -> bool:
+        """The node can't read its history. Only a node with a damaged tree may say so."""
+        is_rotten = self.connection is not None and self.connection.node.may_be_unreadable
+        return is_rotten and isinstance(reply, Exception) and "can't read its history" in str(reply)

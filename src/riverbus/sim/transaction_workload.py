@@ -8,84 +8,51 @@ While they count, all clients also contend for one counter, by pipelines of scri
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from functools import partial
-from math import inf
 
 import hiredis
 
 from riverbus.core.model.levels import ALL_OR_NOTHING
 from riverbus.sim.checkers import Result
-from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
-from riverbus.sim.reconnecting import Reconnecting
+from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
 from riverbus.sim.transaction_checker import Audit
 
-_PAUSE_S = 0.2
+_PAUSE_S = (0.0, 0.2)
 _LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
 _KEPT_MAX = 100  # operations whose keys are not deleted yet
 _COUNT = b"XADD {busy}log MAXLEN 5 * f 1\nINCR {busy}count"
 CONTENDERS = ((b"EVAL", _COUNT, b"2", b"{busy}log", b"{busy}count"), (b"EVAL", _COUNT, b"0"), (b"INCR", b"{busy}count"))
 
 
-class Rival(Reconnecting):
-    """Writes on request, and ignores the replies."""
-
-    def on_connected(self) -> None: ...
-
-    def on_reply(self, reply: object) -> None: ...
-
-    def write(self, words: tuple[bytes, ...]) -> None:
-        if self.connection is not None:
-            self.send(command(*words))
-
-
-class Transactor(Reconnecting):
+class Transactor(Asking):
     def __init__(self, world: SimCluster, name: str) -> None:
         super().__init__(world, name)
-        self._rival = Rival(world, f"{name}-rival")
+        self._rival = Reconnecting(world, f"{name}-rival")
         self._value_bytes_max = _LARGE_BYTES if world.swarm.window.is_memory_short else 100
         self._count = 0
         self._keys: list[bytes] = []  # of the operation that is not audited yet
         self._result: Result = "info"
         self._kept: deque[list[bytes]] = deque()
         self._needs_room = False
-        self._awaited: deque[Callable[[object], None] | None] = deque()  # who gets each reply
-        self._asked_at = 0.0
-        self._act()
+        self.keep_doing(_PAUSE_S, self.poll)
 
-    def on_connected(self) -> None:
-        self._awaited.clear()
+    def poll(self) -> None:
+        if self.connection is not None and self.connection.node.core is not None:
+            super().poll()
 
-    def on_reply(self, reply: object) -> None:
-        self.check_reply(reply, self._asked_at, inf)  # a script may wait for reserved keys, and commit several times
-        if (then := self._awaited.popleft()) is not None:
-            then(reply)
-
-    def _ask(self, then: Callable[[object], None] | None, *commands: tuple[bytes, ...]) -> None:
-        """`then` gets the reply of the last command."""
-        self._awaited += [None] * (len(commands) - 1) + [then]
-        self._asked_at = self.world.clock.now
-        self.send(b"".join(command(*words) for words in commands))
-
-    def _act(self) -> None:
-        if self.is_stopped:
-            return
-        self.world.clock.after(self.random.uniform(0.0, _PAUSE_S), self._act)
-        if self.connection is None or (core := self.connection.node.core) is None:
-            return
-        if self._awaited:
-            if self.world.clock.now - self._asked_at > self.patience_s:
-                self.leave()
-        elif self._keys:
-            self._ask(self._on_counted, (b"EXISTS", *self._keys))
+    def on_idle(self) -> None:
+        assert self.connection is not None
+        assert self.connection.node.core is not None
+        if self._keys:
+            self.ask(self._on_counted, (b"EXISTS", *self._keys))
             for words in self.random.choices(CONTENDERS, k=self.random.randrange(4)):
-                self._ask(self._on_ticket, words)
-                self._rival.write(CONTENDERS[-1])
+                self.ask(self._on_ticket, words)
+                self._rival.maybe_send(*CONTENDERS[-1])
         elif len(self._kept) > (0 if self._needs_room else _KEPT_MAX):
             self._needs_room = False
-            self._ask(None, (b"MULTI",), *((b"DEL", key) for key in self._kept.popleft()), (b"EXEC",))
-        elif core.registry.backend.view.level >= ALL_OR_NOTHING:
+            self.ask(ignore, (b"MULTI",), *((b"DEL", key) for key in self._kept.popleft()), (b"EXEC",))
+        elif self.connection.node.core.registry.backend.view.level >= ALL_OR_NOTHING:
             self._write()
 
     def _write(self) -> None:
@@ -101,15 +68,15 @@ class Transactor(Reconnecting):
             [(b"MULTI",), script, (b"EXEC",)],
             [(b"MSET", first, b"1", second, value, third, b"1")],
         ]
-        self._ask(self._on_written, *self.random.choice(forms))
+        self.ask(self._on_written, *self.random.choice(forms))
         self.world.clock.after(
-            self.random.uniform(0.0, 0.005), partial(self._rival.write, (b"PUBLISH", third, b"rival"))
+            self.random.uniform(0.0, 0.005), partial(self._rival.maybe_send, b"PUBLISH", third, b"rival")
         )
 
     def _on_written(self, reply: object) -> None:
         if not isinstance(reply, hiredis.ReplyError):
             self._result = "ok"
-        elif not str(reply).startswith("UNKNOWN"):
+        elif result_of(reply) == "fail":
             self._result, self._needs_room = "fail", "OOM" in str(reply)
 
     def _on_ticket(self, reply: object) -> None:

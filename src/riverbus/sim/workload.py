@@ -3,25 +3,27 @@
 Publishers send unique values, several at once, and change to another node if theirs is down or slow. Some retry what
 was refused or not answered, and some hang up before the answer. Readers read a channel now and then, all of it or its
 newest part, each time at another node. Followers use BUS.SUBSCRIBE ... SINCE and continue at another node from their
-last id. Listeners use plain SUBSCRIBE. Followers and listeners sometimes stop reading, or vanish. The seed decides all
-of it.
+last id. Listeners use plain SUBSCRIBE, and durable subscribers do so under a durable name. Subscribers sometimes stop
+reading, or vanish. The seed decides all of it.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from random import Random
 
 import hiredis
 
-from riverbus.messages import ID_MIN, MessageId
-from riverbus.sim.checkers import Event, Operation, Result
+from riverbus.core.state.machine import StateMachine
+from riverbus.limits import DURABLE_KEEP_MS_DEFAULT
+from riverbus.messages import ID_MAX, ID_MIN, MessageId
+from riverbus.sim.checkers import TWIN, Event, Result
 from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.gateway import SimGateway
-from riverbus.sim.reconnecting import Reconnecting
+from riverbus.sim.reconnecting import Asking, Reconnecting, Subscribing, result_of
 from riverbus.wire.redis.parsing import GAP_CHANNEL
 
 _TAIL_COUNT = 30
@@ -70,10 +72,11 @@ class Publisher(Reconnecting):
         self._again: deque[tuple[str, str]] = deque()
         self._answered_at = 0.0
         self.last_ok = -1.0
+        self.must_stay = not self.is_forwarded
         super().__init__(world, name, seeds)
         world.clock.after(self.random.expovariate(rate), self._publish)
         if swarm.retries:
-            world.clock.after(self.random.uniform(3.0, 15.0), self._eat_acks)
+            self.now_and_then((3.0, 15.0), self._eat_acks)
 
     @property
     def is_idle(self) -> bool:
@@ -83,10 +86,6 @@ class Publisher(Reconnecting):
     def is_forwarded(self) -> bool:
         """A gateway leaves some of its commands to the home."""
         return self._stream is not None
-
-    @property
-    def must_stay(self) -> bool:
-        return not self.is_forwarded
 
     def urge(self, since: float) -> None:
         """Publish now and then, whatever the rate is, until a publish that was sent after `since` is acknowledged."""
@@ -142,11 +141,8 @@ class Publisher(Reconnecting):
 
     def _eat_acks(self) -> None:
         """Open publishes are never answered. They are sent again at once, on another connection."""
-        if self.is_stopped:
-            return
-        if self.connection is not None and self._waiting:
+        if self._waiting:
             self.leave()
-        self.world.clock.after(self.random.uniform(3.0, 15.0), self._eat_acks)
 
     def on_connected(self) -> None:
         if self.is_stopped:
@@ -166,8 +162,7 @@ class Publisher(Reconnecting):
                 is_early = self.world.swarm.is_memory
                 self._record(invoked, channel, value, "ok", None, is_early)
             case hiredis.ReplyError():
-                is_unknown = str(reply).startswith("UNKNOWN")
-                self._record(invoked, channel, value, "info" if is_unknown else "fail", None)
+                self._record(invoked, channel, value, result_of(reply), None)
                 self.world.refused += 1
                 if self.connection is not None and not self.is_forwarded:
                     self.world.gateway_checker.on_refused(self.connection.node, value, invoked, str(reply))
@@ -200,7 +195,7 @@ class Publisher(Reconnecting):
         self.world.record(_new(Event, event))
 
 
-class Listener(Reconnecting):
+class Listener(Subscribing):
     """Plain SUBSCRIBE, as any Redis client uses it: no ids, nothing from before, nothing missing while it is there."""
 
     def __init__(self, world: SimCluster, name: str, channel: str) -> None:
@@ -208,25 +203,11 @@ class Listener(Reconnecting):
         self.last_value: str | None = None
         super().__init__(world, name)
 
-    @property
-    def must_stay(self) -> bool:
-        return True
-
-    def wander(self, pause_s: tuple[float, float], vanishing: float) -> None:
-        """Go to another node now and then, without need."""
-
-        def move() -> None:
-            if not self.is_stopped:
-                self.leave(vanishing)
-                self.wander(pause_s, vanishing)
-
-        self.world.clock.after(self.random.uniform(*pause_s), move)
-
     def on_connected(self) -> None:
         self.send(command(b"SUBSCRIBE", self.channel.encode()))
 
     def on_reply(self, reply: object) -> None:
-        if self._is_unreadable(reply):
+        if self.is_unreadable(reply):
             return
         assert isinstance(reply, list), f"a subscriber got {reply!r}"
         if not reply[0].endswith(b"message"):
@@ -241,19 +222,11 @@ class Listener(Reconnecting):
     def _on_message(self, payload: bytes, id_: MessageId | None) -> None:
         self.world.delivered += 1
         self.last_value = value_of(payload)
-        self._record("deliver", self.last_value, id_, None)
+        self.record("deliver", self.channel, self.last_value, id_)
 
     def _on_gap(self, after: MessageId, until: MessageId, pattern: str | None = None) -> None:
         self.world.on_gap(self.channel, until)
-        self._record("gap", pattern, until, after)
-
-    def _session(self) -> str:
-        return f"{self.name}/{self.connections}"
-
-    def _record(self, operation: Operation, value: str | None, id_: MessageId | None, after: MessageId | None) -> None:
-        now = self.world.clock.now
-        event = (now, now, self._session(), operation, self.channel, value, "ok", id_, self.node_id, after, None, False)
-        self.world.record(_new(Event, event))
+        self.record("gap", self.channel, pattern, until, after)
 
 
 class Follower(Listener):
@@ -261,37 +234,27 @@ class Follower(Listener):
 
     def __init__(self, world: SimCluster, name: str, channel: str, is_lazy: bool) -> None:
         self.last = world.seen.get(channel, ID_MIN)
-        self._is_greeted = False
         super().__init__(world, name, channel)
         if is_lazy:
-            world.clock.after(self.random.uniform(1.0, 5.0), self._doze)
-        self.wander((5.0, 40.0), vanishing=0.5)
-
-    @property
-    def must_stay(self) -> bool:
-        """A gateway forwards HELLO."""
-        return self._is_greeted
+            self.now_and_then((7.0, 12.0), self._doze, first_s=(1.0, 5.0))
+        self.now_and_then((5.0, 40.0), lambda: self.leave(vanishing=0.5))
 
     def _doze(self) -> None:
-        if self.is_stopped:
-            return
         if self.connection is not None:
-            connection = self.connection
-            connection.stop_reading()
-            self.world.clock.after(self.random.uniform(0.5, 6.0), connection.read_again)
-        self.world.clock.after(self.random.uniform(7.0, 12.0), self._doze)
+            self.connection.stop_reading()
+            self.world.clock.after(self.random.uniform(0.5, 6.0), self.connection.read_again)
 
     def on_connected(self) -> None:
-        self._is_greeted = False
+        self.must_stay = False  # until the first reply: a gateway forwards HELLO
         self.send(
             command(b"HELLO", b"3") + command(b"BUS.SUBSCRIBE", self.channel.encode(), b"SINCE", self.last.to_bytes())
         )
-        self._record("subscribe", None, self.last, None)
+        self.record("subscribe", self.channel, None, self.last)
 
     def on_reply(self, reply: object) -> None:
-        self._is_greeted = True
+        self.must_stay = True
         if not isinstance(reply, list):
-            if isinstance(reply, Exception) and not self._is_unreadable(reply):
+            if isinstance(reply, Exception) and not self.is_unreadable(reply):
                 raise AssertionError(f"a subscriber got {reply!r}")
             return
         if reply[0] == b"bus.message":
@@ -305,14 +268,72 @@ class Follower(Listener):
         # else the confirmation, and HELLO's reply
 
 
-class Reader(Reconnecting):
+class DurableSubscriber(Listener):
+    """A Redis client with a durable name. Its connections are one session, and every gap in it must be announced.
+
+    It subscribes to a channel, or to a pattern that matches only this channel. One of two twins has a session for each
+    connection: what it missed in between, the other one may have (C22).
+    """
+
+    must_stay = False  # a durable name pins the connection to its gateway's home
+
+    def __init__(self, world: SimCluster, name: str, channel: str, has_pattern: bool, twin: int | None) -> None:
+        self._twin = twin
+        self._has_pattern = has_pattern
+        self._opened_ms: int | None = None  # time of the log when its subscription was last confirmed
+        self._forgotten = 0
+        self.is_confirmed = False
+        self.received = 0  # messages and gaps, since it was confirmed
+        super().__init__(world, name, channel)
+        self.name = name  # unchanged in a restored cluster, which has its offset
+        self.now_and_then((3.0, 20.0), lambda: self.leave(vanishing=0.3))
+
+    def on_connected(self) -> None:
+        self.is_confirmed = False
+        if self._twin is not None:
+            self.last_value = None
+        name = self.channel.encode()
+        subscribe = (b"PSUBSCRIBE", name + b"*") if self._has_pattern else (b"SUBSCRIBE", name)
+        self.send(command(b"CLIENT", b"SETNAME", b"durable:" + self.name.encode()) + command(*subscribe))
+        self.record("subscribe", self.channel, None, None)
+
+    def on_reply(self, reply: object) -> None:
+        if not isinstance(reply, list):
+            assert reply == b"OK", f"a subscriber got {reply!r}"
+        elif reply[0].endswith(b"message"):
+            self.received += 1
+            super().on_reply(reply)
+        else:
+            self._on_confirmed()
+
+    def _on_confirmed(self) -> None:
+        """A cluster whose time leapt, as one or two clocks can make it, forgot the name: a new session begins."""
+        self.is_confirmed, self.received = True, 0
+        now_ms = self.world.log_ms(self.channel)
+        if self._opened_ms is not None and now_ms - self._opened_ms > DURABLE_KEEP_MS_DEFAULT:
+            self._forgotten += 1
+            self.last_value = None
+        self._opened_ms = now_ms
+
+    def has_all(self, machine: StateMachine) -> bool:
+        """It has the newest retained message, or never got one: then it may have subscribed too late."""
+        newest = machine.range(self.channel.encode(), ID_MIN, ID_MAX, 1, reverse=True)
+        return self.last_value is None or not newest or value_of(newest[0].body) == self.last_value
+
+    def session(self) -> str:
+        session = f"{self.name}, forgotten {self._forgotten} times" if self._forgotten else self.name
+        if self._twin is not None:
+            session += f"{TWIN}{self.world.era}{self._twin}.{self.connections}"
+        return session
+
+
+class Reader(Asking):
     """Reads a channel, all of it by XRANGE or its newest part by XREVRANGE. Then it goes to another node."""
 
     def __init__(self, world: SimCluster, name: str, channels: list[str], period_s: float) -> None:
         self._channels = channels
         self._period_s = period_s
         self._reads = 0
-        self._reading: tuple[str, float, bool] | None = None
         self._on_done: Callable[[bool], None] | None = None
         super().__init__(world, name)
 
@@ -321,29 +342,22 @@ class Reader(Reconnecting):
             self.world.clock.after(self.random.uniform(0, self._period_s), self._maybe_read)
 
     def _maybe_read(self) -> None:
-        if self.connection is not None and not self.is_stopped and self._reading is None:
+        if self.connection is not None and not self.is_stopped and not self.awaited:
             self.read(self.random.choice(self._channels), self.random.random() < 0.1, None)
 
     def read(self, channel: str, is_whole: bool, on_done: Callable[[bool], None] | None) -> None:
         self._on_done = on_done
-        self._reading = (channel, self.world.clock.now, is_whole)
         option = (b"CHANNEL",) if self.world.swarm.is_apart and channel not in self.world.streams else ()
-        if is_whole:
-            self.send(command(b"XRANGE", channel.encode(), b"-", b"+", *option))
-        else:
-            self.send(command(b"XREVRANGE", channel.encode(), b"+", b"-", b"COUNT", b"%d" % _TAIL_COUNT, *option))
+        key, count = channel.encode(), b"%d" % _TAIL_COUNT
+        words = (b"XRANGE", key, b"-", b"+") if is_whole else (b"XREVRANGE", key, b"+", b"-", b"COUNT", count)
+        self.ask(partial(self._on_read, channel, self.world.clock.now, is_whole), (*words, *option), blocks_s=0.0)
 
-    def on_reply(self, reply: object) -> None:
-        assert self._reading is not None
-        channel, invoked, is_whole = self._reading
-        self._reading = None
-        is_ok = isinstance(reply, list)
+    def _on_read(self, channel: str, invoked: float, is_whole: bool, reply: object) -> None:
         if isinstance(reply, list):
             self._record(channel, invoked, reply if is_whole else reply[::-1], is_whole)
-        self.check_reply(reply, invoked)
         if (on_done := self._on_done) is not None:
             self._on_done = None
-            on_done(is_ok)
+            on_done(isinstance(reply, list))
         else:
             self.leave()
 
@@ -365,7 +379,7 @@ class Reader(Reconnecting):
         )
 
     def on_closed(self) -> None:
-        self._reading = None
+        super().on_closed()
         if (on_done := self._on_done) is not None:
             self._on_done = None
             on_done(False)
@@ -376,15 +390,8 @@ class Administrator(Reconnecting):
 
     def __init__(self, world: SimCluster, name: str, seeds: Random) -> None:
         super().__init__(world, name, seeds)
-        self._pause_s = self.random.choice((0.05, 1.0))
-        self._change()
+        self.keep_doing((0.0, self.random.choice((0.05, 1.0))), self._change)
 
     def _change(self) -> None:
-        if not self.is_stopped:
-            self.world.clock.after(self.random.uniform(0.0, self._pause_s), self._change)
-            if self.connection is not None:
-                self.send(command(b"ACL", b"SETUSER", b"nobody", self.random.choice((b"on", b"off"))))
-
-    def on_connected(self) -> None: ...
-
-    def on_reply(self, reply: object) -> None: ...
+        if self.connection is not None:
+            self.send(command(b"ACL", b"SETUSER", b"nobody", self.random.choice((b"on", b"off"))))

@@ -25,7 +25,6 @@ from riverbus.sim.cluster import SimCluster
 from riverbus.sim.collection_checker import as_of_backup, check_collections
 from riverbus.sim.collection_workload import are_queues_empty, collection_clients, compare_replicas
 from riverbus.sim.count_checker import wrong_counts
-from riverbus.sim.durable_workload import DurableSubscriber
 from riverbus.sim.excuses import count_unread, without_excused, without_lost
 from riverbus.sim.faults import Faults
 from riverbus.sim.gateway import feed_bounds
@@ -44,7 +43,7 @@ from riverbus.sim.transaction_checker import check_transactions
 from riverbus.sim.transaction_workload import Transactor
 from riverbus.sim.upgrader import Upgrader
 from riverbus.sim.wait_checker import ANSWER_S
-from riverbus.sim.workload import Administrator, Follower, Listener, Publisher, Reader, parse_id
+from riverbus.sim.workload import Administrator, DurableSubscriber, Follower, Listener, Publisher, Reader, parse_id
 
 ELECTION_S = limits.TICK_S * limits.ELECTION_TICKS * 2
 FOUNDING_S = 15.0
