@@ -162,7 +162,7 @@ class SimGateway(SimProcess):
         self.gateway = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
         gateway.is_worker = self.parent is not None
         self._observe(gateway.registry)
-        self._tick(self.boot, self._random.uniform(0.0, self._tick_s))
+        self._tick(self.life, self._random.uniform(0.0, self._tick_s))
         self._dial_after(0.0)
 
     def _observe(self, registry: Registry) -> None:

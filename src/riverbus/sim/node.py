@@ -114,7 +114,7 @@ class SimNode(SimProcess):
         self._begin_life()
         self.runs = self.levels
         self._is_syncing = False
-        if self._swarm.nodes == 1 and self.boot == 1 and not self.disk.identity.is_founded:
+        if self._swarm.nodes == 1 and self.life == 1 and not self.disk.identity.is_founded:
             self.disk.identity.found([])
         self.maybe_open()
 
@@ -157,7 +157,7 @@ class SimNode(SimProcess):
         self.engine = engine
         if not engine.members.peers:
             self.while_running(self._campaign)
-        self._tick(self.boot, delay)
+        self._tick(self.life, delay)
 
     def _defer_script(self, engine: ObservedEngine, step: Callable[[], None]) -> None:
         def take() -> None:
@@ -296,10 +296,10 @@ class SimNode(SimProcess):
     def _sync(self) -> None:
         """The writer thread of the log: one flush at a time, in order."""
         self._is_syncing = True
-        life = self.boot
+        life = self.life
 
         def finish() -> None:
-            if self.boot != life or self.engine is None:
+            if self.life != life or self.engine is None:
                 return
             if self.disk.is_stuck:
                 self.clock.after(0.05, finish)

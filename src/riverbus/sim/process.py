@@ -59,7 +59,7 @@ class SimProcess:
     def __init__(self, number: int, clock: Clock, boots: Random, turn_s: float, tick_s: float) -> None:
         self.id = number
         self.clock = clock
-        self.boot = 0
+        self.life = 0
         self.is_alive = False
         self.is_paused = False
         self.resumed_at = 0.0  # the end of its last pause, or its start
@@ -127,7 +127,7 @@ class SimProcess:
 
     def _begin_life(self) -> None:
         assert not self.is_alive
-        self.boot += 1
+        self.life += 1
         self.is_alive = True
         self.is_paused = self._has_turn = False
         self.resumed_at = self.clock.now
@@ -172,10 +172,10 @@ class SimProcess:
 
     def _in_this_life(self, event: Callable[[], None]) -> Callable[[], None]:
         """`event` for repeated use by the clock. It does nothing once the process has ended."""
-        life = self.boot
+        life = self.life
 
         def happen() -> None:
-            if self.boot == life:
+            if self.life == life:
                 self.while_running(event)
 
         return happen
@@ -202,7 +202,7 @@ class SimProcess:
 
     def _tick(self, life: int, delay: float) -> None:
         def tick() -> None:
-            if self.boot != life or self.core is None:
+            if self.life != life or self.core is None:
                 return
             if not self.is_paused:
                 self.while_running(self._on_tick)
