@@ -30,7 +30,7 @@ match = "*"
 history = { count = 100, age = "20s", bytes = "1MiB" }
 """
 # Names of what is gone, up to bounds of their own (TOMBSTONES_MAX, core/model/slots.py): and what each takes.
-REMEMBERED_BYTES = {"Tombstones._places": 300, "Tombstones._blocks": 0, "ShardMap._known": 150}
+REMEMBERED_BYTES = {"Tombstones._index": 300, "Tombstones._blocks": 0, "ShardMap._known": 150}
 STEP_SLACK_MS = 15.0  # a busy disk has more applied at once
 
 Line = dict[str, Any]

@@ -21,7 +21,7 @@ from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.replies import Outcome
 from riverbus.core.state.streams import deliveries
-from riverbus.core.state.streams.groups import Place, advance
+from riverbus.core.state.streams.groups import FoundGroup, advance
 from riverbus.core.state.streams.trimming import acknowledge
 from riverbus.messages import MessageId
 from riverbus.sim.swarm import Window
@@ -62,7 +62,7 @@ def acknowledgement_not_carried_out() -> Iterator[None]:
 def entry_handed_out_twice() -> Iterator[None]:
     """A group does not always move on with what it handed out."""
 
-    def lazy(place: Place, new: Excerpt) -> None:
+    def lazy(place: FoundGroup, new: Excerpt) -> None:
         before = place.group.last_id
         advance(place, new)
         if place.group.last_id.ms % 20 == 0:
@@ -76,7 +76,7 @@ def entry_handed_out_twice() -> Iterator[None]:
 def entry_skipped() -> Iterator[None]:
     """A group moves on past an entry that nobody was given."""
 
-    def eager(place: Place, new: Excerpt) -> None:
+    def eager(place: FoundGroup, new: Excerpt) -> None:
         advance(place, new)
         if place.group.last_id.ms % 20 == 0:
             place.group.last_id = place.channel.last_id

@@ -105,7 +105,7 @@ def test_beyond_the_limits_the_longest_untouched_goes_and_is_counted(
     assert [target.name for target in state.names[b"default", b"1"]] == [b"2", b"3"]
     for token in range(5):
         shard.do(save(token, C, at(token), name=b"4"))
-    places = state.names[b"default", b"4"][C].places
+    places = state.names[b"default", b"4"][C].offsets
     if level == LEVEL:  # all connections share one place
         assert (len(places), state.dropped) == (1, 1 + 3)
     else:
@@ -194,4 +194,4 @@ def test_a_cursor_of_the_level_before_goes_on_with_one_place() -> None:
         shard.do(save(token, C, at(ms)))
     shard.do(LevelSet(LEVEL))
     shard.do(save(1, C, at(55)))
-    assert shard.machine.keyspace.cursors.names[b"default", b"n"][C].places == {1: at(70)}
+    assert shard.machine.keyspace.cursors.names[b"default", b"n"][C].offsets == {1: at(70)}

@@ -76,7 +76,7 @@ def test_a_page_is_forgotten_after_some_time_but_not_while_it_is_connected(shard
     shard.tick(WEB_AWAY_MS)
     shard.do(WebClientLeft(b"here", b"2", (8, 8), (1,)))  # its node was only cut off
     assert opened(shard, b"here", b"3").mark == (8, 8)
-    assert list(shard.machine.keyspace.pages.places) == [b"here"]
+    assert list(shard.machine.keyspace.web_clients.offsets) == [b"here"]
 
 
 def test_if_there_are_too_many_those_go_that_have_been_away_longest(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,7 +86,7 @@ def test_if_there_are_too_many_those_go_that_have_been_away_longest(monkeypatch:
         opened(shard, page, b"1")
         shard.do(WebClientLeft(page, b"1", (2, 2), ()))
     opened(shard, b"c", b"1")
-    assert list(shard.machine.keyspace.pages.places) == [b"b", b"c"]
+    assert list(shard.machine.keyspace.web_clients.offsets) == [b"b", b"c"]
     opened(shard, b"d", b"1")
     assert shard.do(WebClientOpen(b"e", b"1", 1, (1, 1))) is None
     assert shard.do(WebClientLeft(b"e", b"1", (1, 1), ())) == 0
@@ -131,9 +131,9 @@ nouns = (
 
 
 def seen(shard: Shard) -> object:
-    pages, hooks = shard.machine.keyspace.pages, shard.machine.keyspace.hooks
+    pages, hooks = shard.machine.keyspace.web_clients, shard.machine.keyspace.hooks
     state = (
-        list(pages.places.items()),
+        list(pages.offsets.items()),
         list(pages.away),
         pages.frozen_floors(),
         pages.opened,

@@ -91,7 +91,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.KeyCount: lambda machine, query, _: machine.keyspace.sizes(query.database)[0],
     queries.LatestRules: lambda machine, *_: machine.rules,
     queries.CursorCount: lambda machine, query, _: len(machine.keyspace.cursors.names.get(query.owner, ())),
-    queries.ResumePosition: lambda machine, query, _: machine.keyspace.web_clients.places.get(query.name),
+    queries.ResumePosition: lambda machine, query, _: machine.keyspace.web_clients.offsets.get(query.name),
     queries.PresenceMembers: lambda machine, query, _: machine.keyspace.presence.members(query.channel),
     queries.IsPresenceFull: lambda machine, *_: machine.keyspace.presence.is_full,
     queries.LoggedCounts: lambda machine, *_: machine.keyspace.presence.counted,

@@ -8,7 +8,7 @@ keys, so memory that one command frees counts for the next. Once admitted, no co
 that is too low lets the shard exceed its memory a little, but never leaves a transaction half done.
 
 A script is a conflict if one of its stamps has changed (stamps.py). Where no stamps vouch for its writes to streams, as
-at level 6, it is rehearsed, and is a conflict unless they have the results that it was told (`Transaction.expected`).
+at level 6, it is rehearsed. It is then a conflict unless they have the results that it saw (`Transaction.expected`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Changes of the cluster itself within an entry: its members, in shard 0; the level of a shard's log; and tears."""
+"""Commands that change the cluster itself: the membership in shard 0, the level of a shard's log, and restore gaps."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from riverbus.messages import ErrorReply, Reply, unreadable
 
 
 def membership_set(space: Keyspace, command: MembershipSet) -> Reply:
-    """Of two commands that began with the same roster, one has an effect. The other one has to look again.
+    """A compare-and-swap: of two commands based on one version, the first wins. The other must be proposed anew.
 
-    The first roster of a log may follow the one that the founders had written down (runtime/disk/identity.py).
+    The first membership in a log may succeed the one that the founders stored on disk (runtime/disk/identity.py).
     """
     new = membership.from_bytes(command.table)
     if space.membership is not None and new.version != space.membership.version + 1:
@@ -35,5 +35,5 @@ def mark_restore(space: Keyspace, command: MarkRestore) -> Reply:
     if store.restore_gaps.due_since is None:
         return 0
     store.restore_gaps = store.restore_gaps.with_next(space.time_ms - 1)
-    space.cursors.postpone(store.restore_gaps.places[-1].pause_ms)
+    space.cursors.postpone(store.restore_gaps.gaps[-1].pause_ms)
     return 1

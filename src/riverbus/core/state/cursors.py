@@ -1,13 +1,13 @@
-"""The places of subscribers with a durable name, of one shard. They are replicated, so any node can continue for them.
+"""The offsets of a shard's durable subscribers. They are replicated, so a subscriber can resume at any node.
 
-A cursor belongs to (user, name, target). Its place is how far the name has come, and it never goes back: each
-connection reports where it is, and the furthest report counts. So a report may come late, or twice, or from a dead
-connection whose node does not know it yet: none makes the client get again what it has.
+A cursor belongs to (user, name, target). Its offset never goes back: each connection reports its own, and the furthest
+one counts. So a report may come late, or twice, or from a dead connection whose node has not noticed yet. None of these
+makes the client get a message again.
 
-That holds from level AT_HOME on. Below it, a cursor has a place for each connection, by its token; whoever opens the
-cursor begins at the earliest place, and the others are forgotten.
+That holds from level AT_HOME on. Below it, a cursor has an offset for each connection, by its token. A connection that
+opens the cursor begins at the earliest offset, and the others are forgotten.
 
-A cursor lives for `keep_ms` after the last report, by the time of the entries. If a limit is exceeded, the user whose
+A cursor expires `keep_ms` after the last report, by the time of the entries. If a limit is exceeded, the user whose
 cursors take the most memory loses those that were untouched for longest. They are counted.
 """
 
@@ -55,18 +55,18 @@ class UserCursors:
 
 
 class Cursor(msgspec.Struct, gc=False, frozen=True):
-    """`places` has one place, under the token of the connection that opened the cursor last. Only it can give it up.
+    """`offsets` has one offset, under the token of the connection that opened the cursor last. Only that may delete it.
 
-    Below level AT_HOME there is a place for each token, and the token that saved last comes last.
+    Below level AT_HOME there is an offset for each token, and the token that saved last comes last.
     """
 
     expire_ms: int
-    places: Mapping[int, DurableOffset]
+    offsets: Mapping[int, DurableOffset]
 
     @property
     def memory(self) -> int:
-        names = sum(EXACT_COST + len(name) for place in self.places.values() for name, _ in place.exact)
-        return CURSOR_COST + OFFSET_COST * len(self.places) + names
+        names = sum(EXACT_COST + len(name) for offset in self.offsets.values() for name, _ in offset.exact)
+        return CURSOR_COST + OFFSET_COST * len(self.offsets) + names
 
 
 class FrozenCursor(NamedTuple):
@@ -76,7 +76,7 @@ class FrozenCursor(NamedTuple):
     durable: bytes
     target: DurableTarget
     expire_ms: int
-    places: tuple[tuple[int, DurableOffset], ...]
+    offsets: tuple[tuple[int, DurableOffset], ...]
 
 
 class Cursors:
@@ -90,14 +90,14 @@ class Cursors:
         self.memory = 0
 
     def open(self, command: DurableOpen, time_ms: int, now: Callable[[DurableTarget], DurableOffset]) -> list[object]:
-        """See DurableOpen. `now` gives the place of a subscriber that has received everything."""
+        """See DurableOpen. `now` gives the offset of a subscriber that has received everything."""
         owner = (command.user, command.durable)
         replies: list[object] = []
         for target in command.targets:
-            places = self._places(owner, target, time_ms)
-            place = reduce(earlier, places.values()) if places else now(target)
-            self._put(owner, target, Cursor(time_ms + command.keep_ms, {command.token: place}))
-            replies.append([place, bool(places)])
+            offsets = self._offsets(owner, target, time_ms)
+            offset = reduce(earlier, offsets.values()) if offsets else now(target)
+            self._put(owner, target, Cursor(time_ms + command.keep_ms, {command.token: offset}))
+            replies.append([offset, bool(offsets)])
         self._tidy(time_ms)
         return replies
 
@@ -109,33 +109,34 @@ class Cursors:
         return self.count
 
     def _save(self, command: DurableCursor, time_ms: int, has_one_offset: bool) -> None:
-        owner = (command.user, command.durable)
-        if command.place is None:
-            cursor = self.names.get(owner, {}).get(command.target)
-            if cursor is not None and (command.token in cursor.places or not has_one_offset):
-                self._remove(owner, command.target)
+        user, durable, token, keep_ms, target, offset = command
+        owner = (user, durable)
+        if offset is None:
+            cursor = self.names.get(owner, {}).get(target)
+            if cursor is not None and (token in cursor.offsets or not has_one_offset):
+                self._remove(owner, target)
             return
-        places = dict(self._places(owner, command.target, time_ms))
+        offsets = dict(self._offsets(owner, target, time_ms))
         if has_one_offset:
-            places = {next(iter(places), command.token): reduce(further, places.values(), command.place)}
+            offsets = {next(iter(offsets), token): reduce(further, offsets.values(), offset)}
         else:
-            places.pop(command.token, None)
-            places[command.token] = command.place
-        if len(places) > DURABLE_CONNECTIONS_MAX:
-            del places[next(iter(places))]
+            offsets.pop(token, None)
+            offsets[token] = offset
+        if len(offsets) > DURABLE_CONNECTIONS_MAX:
+            del offsets[next(iter(offsets))]
             self.dropped += 1
-        self._put(owner, command.target, Cursor(time_ms + command.keep_ms, places))
+        self._put(owner, target, Cursor(time_ms + keep_ms, offsets))
 
-    def _places(self, owner: Owner, target: DurableTarget, time_ms: int) -> Mapping[int, DurableOffset]:
-        """None if the cursor has expired."""
+    def _offsets(self, owner: Owner, target: DurableTarget, time_ms: int) -> Mapping[int, DurableOffset]:
+        """Empty if the cursor is missing or has expired."""
         cursor = self.names.get(owner, {}).get(target)
-        return cursor.places if cursor is not None and cursor.expire_ms > time_ms else {}
+        return cursor.offsets if cursor is not None and cursor.expire_ms > time_ms else {}
 
     def postpone(self, pause_ms: int) -> None:
         """Lets all cursors expire later: the shard stood still for so long, and nobody could save a cursor."""
         for held in self.names.values():
             for target, cursor in held.items():
-                held[target] = Cursor(cursor.expire_ms + pause_ms, cursor.places)
+                held[target] = Cursor(cursor.expire_ms + pause_ms, cursor.offsets)
 
     # --- the table ----------------------------------------------------------------------------------------------------
 
@@ -204,12 +205,12 @@ class Cursors:
 
     def restore(self, frozen: Sequence[FrozenCursor]) -> None:
         """Takes cursors from a snapshot, in their order. Raises ValueError."""
-        for user, durable, target, expire_ms, places in frozen:
+        for user, durable, target, expire_ms, offsets in frozen:
             cursor = self.names.get((user, durable), {}).get(target)
-            before = {} if cursor is None else cursor.places  # one with several places may come in parts
-            if not places or any(token in before for token, _ in places):
-                raise ValueError(f"a place of {durable!r} is there twice, or there is none")
-            self._put((user, durable), target, Cursor(expire_ms, {**before, **dict(places)}))
+            before = {} if cursor is None else cursor.offsets  # one with several offsets may come in parts
+            if not offsets or any(token in before for token, _ in offsets):
+                raise ValueError(f"an offset of {durable!r} is there twice, or there is none")
+            self._put((user, durable), target, Cursor(expire_ms, {**before, **dict(offsets)}))
 
     def invariants(self) -> None:
         memory = 0
@@ -217,7 +218,7 @@ class Cursors:
             assert 0 < len(held) <= DURABLE_CURSORS_PER_NAME_MAX
             memory += NAME_COST + sum(map(len, owner))
             for target, cursor in held.items():
-                assert 0 < len(cursor.places) <= DURABLE_CONNECTIONS_MAX
+                assert 0 < len(cursor.offsets) <= DURABLE_CONNECTIONS_MAX
                 memory += cursor.memory + len(target.name)
         assert memory == self.memory == sum(user.memory for user in self._users.values())
         assert {user for user, _ in self.names} == self._users.keys()
@@ -228,9 +229,9 @@ class Cursors:
 
 
 def frozen_cursors(owner: Owner, held: Sequence[tuple[DurableTarget, Cursor]]) -> list[FrozenCursor]:
-    return [FrozenCursor(*owner, target, each.expire_ms, tuple(each.places.items())) for target, each in held]
+    return [FrozenCursor(*owner, target, each.expire_ms, tuple(each.offsets.items())) for target, each in held]
 
 
 def offset_now(space: str, last_id: MessageId, time_ms: int) -> DurableOffset:
-    """The place of a subscriber that has everything. For a pattern, messages of this millisecond may still come."""
+    """The offset of a subscriber that has everything. For a pattern, messages of this millisecond may still come."""
     return DurableOffset(whole_ms(time_ms - 1) if space == "pattern" else last_id)

@@ -1,7 +1,7 @@
 """Carries out the commands of an entry, alone or in a transaction, and the reads of the local replica.
 
 The annotation of a function's second parameter is the type of the command that the function carries out. So a new
-command needs a function in one of `_PLACES`, and no line here. A test checks that every command of the log has one.
+command needs a function in one of `_NAMESPACES`, and no line here. A test checks that every command of the log has one.
 
 A transaction is one operation: nothing comes between its commands, and none is carried out if a watched key changed.
 """
@@ -30,7 +30,7 @@ from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)
 _COLLECTIONS = (hashes, lists, pops, sets, sorted_sets)
-_PLACES = (
+_NAMESPACES = (
     *_STREAMS,
     *_COLLECTIONS,
     cluster,
@@ -51,7 +51,7 @@ Read = Callable[[Keyspace, Any, int], Reply | Steps]  # the last parameter is th
 def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
     """The public functions of a keyspace with so many parameters, by each type that the second one may be."""
     table: dict[type[AnyCommand], Any] = {}
-    for name, function in (item for place in _PLACES for item in vars(place).items()):
+    for name, function in (item for namespace in _NAMESPACES for item in vars(namespace).items()):
         if name[0] == "_" or not isfunction(function) or function.__code__.co_argcount != parameter_count:
             continue
         first, hint = map(get_type_hints(function).get, function.__code__.co_varnames[:2])

@@ -1,8 +1,8 @@
 """One shard's queue of hooks for the apps' webhooks. It is replicated, so the death of a node loses none.
 
-The entry that changes the attendance also queues its hooks. So each is there once, whoever made the change. The shard's
-leader posts them (core/pusher/hooks.py), and writes which ones have arrived. If there are too many, the oldest go
-first. Events that pages send to each other take at most half of the room, so hooks about presence still fit.
+The entry that changes presence also queues its hooks, so each is queued once, whoever made the change. The shard's
+leader posts them (core/pusher/hooks.py), and logs which ones have arrived. If there are too many, the oldest go first.
+Events that web clients send to each other take at most half of the room, so hooks about presence still fit.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from riverbus.commands import Hook, HooksSeen
 from riverbus.limits import HOOKS_BYTES_MAX, HOOKS_MAX
 
 HOOK_COST = 300
-ORIGINS_MAX = 64  # for so many lives of nodes the last number is known; a node repeats it for some seconds only
+ORIGINS_MAX = 64  # boot ids whose last number is remembered; a node repeats a number for some seconds only
 
 
 class HookQueue:
@@ -24,7 +24,7 @@ class HookQueue:
         self.next_number = 1
         self.memory = 0
         self.dropped = 0
-        self.sequences: dict[int, int] = {}  # the last `HooksSeen` number of each life of a node, the latest last
+        self.sequences: dict[int, int] = {}  # the last `HooksSeen` number of each boot id, the latest last
 
     def add_seen(self, command: HooksSeen) -> int:
         """Returns how many were queued."""

@@ -197,7 +197,7 @@ class StateMachine:
 
     @property
     def membership(self) -> Membership | None:
-        """The roster, which only shard 0 has. None while the founders are the members."""
+        """Only shard 0 has it. None while the founders are the members."""
         return self.keyspace.membership
 
     @property
@@ -223,7 +223,7 @@ class StateMachine:
 
     @property
     def has_memory_rules(self) -> bool:
-        """Is there a rule of durability memory? Then the nodes tell each other what they have in memory."""
+        """Is there a rule of durability memory? Then the nodes report to each other what they have in memory."""
         return self._store.has_memory_rules
 
     def rule_of(self, channel: bytes) -> ChannelRule:
@@ -405,7 +405,7 @@ class StateMachine:
 
     @property
     def restore_gap_count(self) -> int:
-        return len(self._store.restore_gaps.places)
+        return len(self._store.restore_gaps.gaps)
 
     def skip(self, ms: int) -> None:
         """Entries are missing here, and the next one is of a later time than `ms`. Only for a salvage."""

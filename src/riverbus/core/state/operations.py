@@ -1,4 +1,4 @@
-"""How a command stands in the log: a code for its type, and the msgpack array of its fields.
+"""How a command is encoded in the log: a code for its type, and the msgpack array of its fields.
 
 The codes are in the log for ever: never reuse one, never change the order of a command's fields. A command may get
 further fields at its end, with defaults. A code or a field that this node does not know was written by a newer one.
@@ -157,10 +157,9 @@ _CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
 
 def _decoder(command: type[AnyCommand]) -> tuple[Callable[[Any], AnyCommand], Callable[[AnyCommand], object] | None]:
     decode = msgspec.msgpack.Decoder(command).decode
-    return partial(_decode_ack, command, decode) if command in (
-        commands.XAck,
-        commands.BusAck,
-    ) else decode, _CHECKS.get(command)
+    if command in (commands.XAck, commands.BusAck):
+        return partial(_decode_ack, command, decode), _CHECKS.get(command)
+    return decode, _CHECKS.get(command)
 
 
 _IN_TRANSACTIONS = {code: _decoder(kind) for code, kind in TYPES.items() if kind is not Transaction}

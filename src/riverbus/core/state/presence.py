@@ -1,9 +1,10 @@
-"""The members that are present in each channel. This is replicated, so all nodes tell their pages the same.
+"""The presence members of each channel. They are replicated, so all nodes show their web clients the same members.
 
-A member is held by *origins*: the lives of nodes that have a page of the member connected. A page that moves to another
-node is held by both for a moment, so nobody notices. Two things are told: the first origin came, the last one went.
+A member is held by *origins*: the boot ids of the nodes to which the member is connected. A client that moves to
+another node is held by both for a moment, so nobody notices. A member joins with its first origin, and leaves with its
+last one.
 
-A life that is over can't say that its members are gone. The shard's leader says it (core/cluster/departed.py).
+A dead node cannot remove its presence entries, so the shard's leader does it (core/cluster/departed.py).
 
 A channel's members are copied before their first change after a snapshot began. So a snapshot copies only references.
 """

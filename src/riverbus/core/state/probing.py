@@ -1,8 +1,8 @@
 """Guesses what entries will read from the archive, and makes one job that fetches it.
 
-A probe does the reads of each command without its changes: it trims and deletes in copies. It can't look beyond a miss,
-so it is repeated after the job. It knows the state before the entries, and follows only their appends, trims and group
-reads. A wrong guess costs a blocking read, and never changes a result.
+A probe does the reads of each command without its changes: it trims and deletes in copies. It can't get past a cache
+miss, so it is repeated after the job. It knows the state before the entries, and follows only their appends, trims and
+group reads. A wrong guess costs a blocking read, and never changes a result.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0,
         if cold and (cold := _may_be_read(uses, cold, len(uses))):
             _Probe(space, time_ms or max(now_ms, space.time_ms)).run(uses, cold)
     except HistoryDamaged:
-        pass  # a name is in quarantine, and whoever looks at it gets the error
+        pass  # a name is in quarantine, and a read of it gets the error
     finally:
         job = store.catalog.archive.end_probe(
             unknown, _PAGES_AHEAD << min(tries, _DOUBLINGS_MAX), limits.PREFETCH_BYTES_MAX
@@ -253,19 +253,19 @@ def _xsetid(probe: _Probe, command: commands.XSetId, channel: Channel) -> None:
 def _xreadgroup(probe: _Probe, command: commands.XReadGroup, channel: Channel) -> None:
     if (key := channel.stream) is None or key.name not in command.keys:
         return
-    after, place = command.after[command.keys.index(key.name)], (channel.name, command.group)
+    after, log_and_group = command.after[command.keys.index(key.name)], (channel.name, command.group)
     if after is not None or command.claim_ms is not None:
         estimate = Estimate(lambda _: probe.space)
         measure(channel, sorted(candidates(estimate, estimate.expect(key.name), command, after)))
     group = key.groups.get(command.group)
-    if after is None and (position := probe.positions.get(place, None if group is None else group.last_id)):
+    if after is None and (position := probe.positions.get(log_and_group, None if group is None else group.last_id)):
         most = command.limit or limits.READ_GROUP_ENTRIES_MAX
         if new := Excerpt(channel, position, most, limits.READ_GROUP_BYTES_MAX):
-            probe.positions[place] = new.last_id
+            probe.positions[log_and_group] = new.last_id
 
 
 @_READS.register
-def _place_group(
+def _position_group(
     probe: _Probe, command: commands.XGroupCreate | commands.ChannelGroupCreate | commands.XGroupSetId, channel: Channel
 ) -> None:
     probe.positions[channel.name, command.group] = command.after or ID_MAX

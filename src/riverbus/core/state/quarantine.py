@@ -1,4 +1,4 @@
-"""Lets a state go on past a logged operation that it can't carry out, because a file of its history is damaged.
+"""Lets a replica continue past a logged operation that it can't carry out, because a file of its history is damaged.
 
 Such an operation may have been acknowledged before a restart. So it is not dropped: it is *skipped*, and its names are
 quarantined. Reads of them fail, and later operations on them are skipped too, with all of their names. The rest of the
@@ -47,7 +47,7 @@ class _FailingJob:
 
 
 class Quarantine:
-    """Of one state machine. Its catalog has it once the state differs from that of other replicas."""
+    """The quarantine of one state machine. The catalog keeps it once the state differs from other replicas."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine

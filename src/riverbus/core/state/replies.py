@@ -1,7 +1,7 @@
 """The replies of commands on keys: the errors in Redis' own words, and replies with messages.
 
-A reply with messages is `Deferred`. To apply an entry is only to find the pieces that hold them, which never change;
-the node whose client waits for the reply makes it of them. `effect` is the part of the reply that the running hash
+A reply with messages is `Deferred`. Applying an entry only finds the pieces that hold the messages, which never change.
+Only the node whose client waits renders the reply from them. `effect` is the part of the reply that the running hash
 covers.
 """
 

@@ -154,10 +154,8 @@ class Restore:
             self._store.memory_max = self._store.share
         elif kind == RECORD_RESTORE_GAPS:
             (since,) = RESTORE_GAPS.unpack_from(record, RECORD.size)
-            places = [
-                RestoreGap(*fields) for fields in RESTORE_GAP.iter_unpack(record[RECORD.size + RESTORE_GAPS.size :])
-            ]
-            self._store.restore_gaps = RestoreGaps(places, None if since < 0 else since)
+            gaps = map(RestoreGap._make, RESTORE_GAP.iter_unpack(record[RECORD.size + RESTORE_GAPS.size :]))
+            self._store.restore_gaps = RestoreGaps(list(gaps), None if since < 0 else since)
         elif kind == RECORD_TOMBSTONES:
             self._take_tombstones(record)
         elif kind in RECORDS and self._has_keys:

@@ -1,4 +1,4 @@
-"""Disk channels are in no heap. A leader scans them, and names in a `Sweep` those that have something to give back.
+"""Applies a `Sweep`. Disk channels are in no heap, so a leader scans them, and names those that can free space.
 
 A sweep also moves channels to the disk, after an upgrade or a change of their rule, and forgets expired IDMP producers.
 

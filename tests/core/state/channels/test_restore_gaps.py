@@ -120,14 +120,14 @@ def test_a_snapshot_keeps_tears(is_due: bool) -> None:
     restored.invariants()
     assert restored.awaits_restore_gap == is_due
     assert read_all(restored, b"a", ID_MIN) == read_all(machine, b"a", ID_MIN)
-    assert restored._store.restore_gaps.places == machine._store.restore_gaps.places
+    assert restored._store.restore_gaps.gaps == machine._store.restore_gaps.gaps
 
 
 def test_tears_are_bounded_and_in_order() -> None:
     restore_gaps = RestoreGaps()
     for day in range(1, RESTORE_GAPS_MAX + 10):
-        restore_gaps = RestoreGaps(restore_gaps.places, (day - 1) * DAY_MS).with_next(day * DAY_MS)
-    assert len(restore_gaps.places) == RESTORE_GAPS_MAX
+        restore_gaps = RestoreGaps(restore_gaps.gaps, (day - 1) * DAY_MS).with_next(day * DAY_MS)
+    assert len(restore_gaps.gaps) == RESTORE_GAPS_MAX
     assert restore_gaps.last == MessageId((RESTORE_GAPS_MAX + 9) * DAY_MS, 0)
     for wrong in (
         [RestoreGap(2, 0), RestoreGap(1, 0)],

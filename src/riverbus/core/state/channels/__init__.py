@@ -1,1 +1,1 @@
-"""Channels: how their messages lie in memory, and how they are read and dropped."""
+"""Channels: how their messages are stored, read and dropped."""

@@ -72,7 +72,7 @@ class Catalog:
         self.failure: str | None = None  # of the last flush
         self._released: list[int] = []  # dead numbers that no flush has written yet
         self._hand = 0  # the partition from which channels are evicted next
-        self._may_evict = True  # since the last round that freed nothing, a name was loaded, flushed or let go
+        self._may_evict = True  # since the last round that freed nothing, a name was loaded, flushed or released
 
     def _table(self, name: bytes) -> dict[bytes, Channel | None]:
         if (resident := self._store.resident) is None:
@@ -212,7 +212,7 @@ class Catalog:
 
     @property
     def unflushed_bytes(self) -> int:
-        """About the memory that the next flush would let go."""
+        """About the memory that the next flush would make evictable."""
         store = self._store
         changed = min(store.resident_bytes, store.unflushed_bytes + _EMPTY_COST * len(self.dirty))
         return changed + _HOLE_COST * store.unflushed_holes

@@ -47,7 +47,7 @@ class Piece(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """A message whose body is still in its chunk: only who needs it pays for a copy."""
+    """A message whose body is still in its chunk, so only a caller that needs the body pays for a copy."""
 
     id: MessageId
     kind: int
@@ -75,7 +75,7 @@ class View(msgspec.Struct, frozen=True, gc=False):
     def pages(
         self, volume: Volume, first: MessageId, last: MessageId, limit: int, reverse: bool
     ) -> Iterator[list[Message] | int]:
-        """A range in parts, as it is when the first is read. Numbers are steps of `fetching`, to be yielded on."""
+        """A range in pages, as of the first read. A number is a step of `fetching`, which the caller must yield."""
         most = entries_per_quantum(self.body_bytes)
         view, cold_most = self, max(1, most // _COLD_SHARE)
         while first <= last:
@@ -95,7 +95,7 @@ class View(msgspec.Struct, frozen=True, gc=False):
             first, last = (first, end.previous()) if reverse else (end.next(), last)
 
     def frozen(self) -> View:
-        """The channel as it is now, whatever happens to it later. Its files stay on disk as long as the copy lives."""
+        """The channel as it is now, whatever happens to it later. Its files stay on disk while the copy exists."""
         return View(self.channel.frozen(), self.cut_ms)
 
 
@@ -153,7 +153,7 @@ def read_after(
 
 
 def is_bulky(channel: Channel) -> bool:
-    """Is it on disk, with messages so large that a command can't read all the pending ones that it may look at?
+    """Is it on disk, with messages so large that a command can't read all the pending ones that it may examine?
 
     XAUTOCLAIM depends on it, so a change needs a new level.
     """

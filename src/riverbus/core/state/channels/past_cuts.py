@@ -1,4 +1,4 @@
-"""What was too old by earlier rules stays hidden in disk channels, until a sweep of all of them has dropped it."""
+"""Messages of disk channels that were too old under earlier rules stay hidden, until a full sweep has dropped them."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ from riverbus.core.state.channels.windows import Window
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
-SWEEP_STEPS = 256  # channels that one entry looks at
+SWEEP_STEPS = 256  # channels that one entry examines
 EVICT_STEPS = 512  # chunks that one entry drops for lack of memory, besides those that make up for what it added
 SHARE_STEPS = 4096  # in place of EVICT_STEPS when an entry takes memory from the shard: frees tens of MB in some ms
 RANKED_FROM = 0.75  # the ranking is built while the memory fills up from this part of its limit
@@ -236,11 +236,11 @@ class Store(ChannelStore):
         if on_disk:
             self.catalog.add(channel)
         else:
-            self._place(channel)
+            self._insert(channel)
             self.enqueue(channel, window)
         return channel
 
-    def _place(self, channel: Channel) -> None:
+    def _insert(self, channel: Channel) -> None:
         name = channel.name
         self.partitions[crc32(name) % PARTITIONS][name] = channel
         self.memory_bytes += CHANNEL_COST + len(name)
@@ -264,7 +264,7 @@ class Store(ChannelStore):
         """Makes a memory channel of an empty disk channel that is no stream. It is in no heap yet."""
         self.catalog.remove(channel)
         channel.rule = self.window_for(channel.name)
-        self._place(channel)
+        self._insert(channel)
 
     def open(self, name: bytes, time_ms: int) -> Channel:
         """The channel of a name that is no stream, ready to be changed, and under the present rules."""
@@ -392,7 +392,7 @@ class Store(ChannelStore):
         self.enqueue(channel, window)
 
     def requeue(self, channel: Channel) -> None:
-        """Call it if a channel's oldest chunk may end earlier than its place in the heap says."""
+        """Call it if a channel's oldest chunk may end earlier than its key in the heap says."""
         window = channel.home
         if window is None or channel.key() >= channel.queued:
             return
@@ -505,7 +505,7 @@ class Store(ChannelStore):
     def invariants(self, keyspace_memory: int) -> None:
         channels = list(self)
         for channel in channels:
-            check_invariants(channel, bool(self.restore_gaps.places) or self.restore_gaps.due_since is not None)
+            check_invariants(channel, bool(self.restore_gaps.gaps) or self.restore_gaps.due_since is not None)
         self.catalog.invariants([channel for channel in channels if channel.is_on_disk])
         homes = {id(channel): channel.home for channel in channels}
         windows = (*self.retired, *self.windows)

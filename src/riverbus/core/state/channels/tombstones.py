@@ -26,11 +26,11 @@ def unpack(packed_id: int) -> MessageId:
 class Tombstones:
     """The last ids, by name. An id is packed as `ms << 64 | seq`: one object instead of three."""
 
-    __slots__ = ("_blocks", "_count", "_last", "_places", "_unread", "weight")
+    __slots__ = ("_blocks", "_count", "_index", "_last", "_unread", "weight")
 
     def __init__(self, partitions: int = 1) -> None:
         self._blocks: dict[int, Block] = {}  # none is empty
-        self._places: list[dict[bytes, int]] = [{} for _ in range(partitions)]  # the block of each name
+        self._index: list[dict[bytes, int]] = [{} for _ in range(partitions)]  # the block of each name
         self._count = 0
         self.weight = 0  # of their names
         self._last = 0  # number of the newest block
@@ -40,10 +40,10 @@ class Tombstones:
         return self._count
 
     def __contains__(self, name: bytes) -> bool:
-        return name in self._places_of(name)
+        return name in self._index_of(name)
 
     def get(self, name: bytes) -> int | None:
-        number = self._places_of(name).get(name)
+        number = self._index_of(name).get(name)
         return None if number is None else self._blocks[number][name]
 
     def add(self, name: bytes, packed_id: int) -> None:
@@ -51,12 +51,12 @@ class Tombstones:
         if len(self._blocks.get(self._last, ())) >= BLOCK_MAX:
             self._last += 1
         self._writable(self._last)[name] = packed_id
-        self._places_of(name)[name] = self._last
+        self._index_of(name)[name] = self._last
         self._count += 1
         self.weight += weight_of(name)
 
     def pop(self, name: bytes) -> int | None:
-        number = self._places_of(name).pop(name, None)
+        number = self._index_of(name).pop(name, None)
         if number is None:
             return None
         self._count -= 1
@@ -74,8 +74,8 @@ class Tombstones:
         assert packed_id is not None
         return packed_id
 
-    def _places_of(self, name: bytes) -> dict[bytes, int]:
-        return self._places[crc32(name) % len(self._places)]
+    def _index_of(self, name: bytes) -> dict[bytes, int]:
+        return self._index[crc32(name) % len(self._index)]
 
     def _writable(self, number: int) -> Block:
         block = self._blocks.setdefault(number, {})
@@ -89,7 +89,7 @@ class Tombstones:
 
     def of_partition(self, partition: int) -> Iterator[tuple[bytes, int]]:
         """The tombstones of one partition, in no meaningful order."""
-        for name, number in self._places[partition].items():
+        for name, number in self._index[partition].items():
             yield name, self._blocks[number][name]
 
     def frozen(self) -> Iterator[tuple[bytes, int]]:
@@ -101,11 +101,11 @@ class Tombstones:
         self._unread = {}
 
     def invariants(self) -> None:
-        places = {name: number for places in self._places for name, number in places.items()}
-        assert places == {name: number for number, block in self._blocks.items() for name in block}
-        assert all(name in self for name in places)
-        assert len(places) == self._count
-        assert self.weight == sum(map(weight_of, places))
+        indexed = {name: number for partition in self._index for name, number in partition.items()}
+        assert indexed == {name: number for number, block in self._blocks.items() for name in block}
+        assert all(name in self for name in indexed)
+        assert len(indexed) == self._count
+        assert self.weight == sum(map(weight_of, indexed))
         assert all(self._blocks.values())
         assert list(self._blocks) == sorted(self._blocks)
 

@@ -12,7 +12,7 @@ from riverbus.core.model.rules import NONE, ChannelRule
 if TYPE_CHECKING:
     from riverbus.core.state.channels.channel import Channel
 
-_SCAN_PLACES = 32  # each removal clears so many places of the heap, so removed channels stay a small part of it
+_SCAN_ITEMS = 32  # each removal checks so many items of the heap, so removed channels stay a small part of it
 
 
 class Window(Retention):
@@ -41,7 +41,7 @@ class Window(Retention):
         channel.home = None
         heap = self.heap
         start = self._scan_at if self._scan_at < len(heap) else 0
-        self._scan_at = start + _SCAN_PLACES
+        self._scan_at = start + _SCAN_ITEMS
         for at, each in enumerate(heap[start : self._scan_at], start):
             if each.home is None and at < len(heap) and heap[at] is each:
                 self._delete(at)

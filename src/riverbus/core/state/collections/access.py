@@ -1,4 +1,4 @@
-"""How a command gets at a collection, and what its work is estimated to be.
+"""How a command opens a collection, and how its work is estimated.
 
 A write opens its key with `for_adding` or `for_changing`, changes `key.items`, and then calls `changed`. No collection
 is empty between two commands.

@@ -1,1 +1,1 @@
-"""Remembers earlier publishes: a client that tries again gets the id that it missed, and no second message."""
+"""Remembers earlier publishes: a client that retries gets the original id, and no second message is made."""

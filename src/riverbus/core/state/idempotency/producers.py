@@ -13,7 +13,7 @@ from riverbus.limits import IDMP_DURATION_S_DEFAULT, IDMP_PRODUCERS_MAX, IDMP_SI
 from riverbus.messages import MessageId
 
 PRODUCER_COST = 300
-USED_COST = 250  # memory of a key and its value, and of their place
+USED_COST = 250  # memory of a key, its value and their slot in the dict
 
 
 class Used(msgspec.Struct, gc=False, frozen=True):

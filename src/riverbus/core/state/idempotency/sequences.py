@@ -23,7 +23,7 @@ from riverbus.messages import MessageId
 STRETCH_COST = 250
 PRODUCER_COST = 400
 FORGET_STEPS = 1024  # stretches that one run may make the shard forget
-HEAD_MAX = 64  # so many forgotten places at the front of a producer's lists are cut away
+HEAD_MAX = 64  # the forgotten items at the front of a producer's lists are deleted once there are more
 
 FORGOTTEN = "forgotten"
 
@@ -79,10 +79,10 @@ class Sequences:
         firsts, stretches = producer.firsts, producer.stretches
         at = first
         end = first + count
-        place = max(bisect_right(firsts, at, producer.head) - 1, producer.head)
-        while place < len(firsts) and at < end:
-            stretch = stretches[place]
-            place += 1
+        position = max(bisect_right(firsts, at, producer.head) - 1, producer.head)
+        while position < len(firsts) and at < end:
+            stretch = stretches[position]
+            position += 1
             stop = stretch.first + stretch.count
             if stop <= at:
                 continue
@@ -128,9 +128,9 @@ class Sequences:
                 return
         stretch = Stretch(first, count, *id_, time_ms, self._next_number)
         self._next_number += 1
-        place = len(firsts) if firsts and firsts[-1] < first else bisect_right(firsts, first, producer.head)
-        firsts.insert(place, first)
-        stretches.insert(place, stretch)
+        position = len(firsts) if firsts and firsts[-1] < first else bisect_right(firsts, first, producer.head)
+        firsts.insert(position, first)
+        stretches.insert(position, stretch)
         self._made.append((name, first, time_ms))
         self.count += 1
 
@@ -145,14 +145,14 @@ class Sequences:
             return
         if producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
-        place = producer.head
-        if producer.firsts[place] != first:
-            place = bisect_right(producer.firsts, first, place) - 1
-        stretch = producer.stretches[place]
+        position = producer.head
+        if producer.firsts[position] != first:
+            position = bisect_right(producer.firsts, first, position) - 1
+        stretch = producer.stretches[position]
         producer.below = max(producer.below, stretch.first + stretch.count)
-        if place > producer.head:
-            del producer.firsts[place]
-            del producer.stretches[place]
+        if position > producer.head:
+            del producer.firsts[position]
+            del producer.stretches[position]
             return
         producer.head += 1
         if producer.head > HEAD_MAX and 2 * producer.head > len(producer.firsts):

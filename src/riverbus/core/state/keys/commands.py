@@ -47,7 +47,7 @@ from riverbus.messages import OK, Reply, Status
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
 
 
-# --- looking ----------------------------------------------------------------------------------------------------------
+# --- reads ------------------------------------------------------------------------------------------------------------
 
 
 def exists(space: Keyspace, command: Exists, now_ms: int) -> Reply:
@@ -158,10 +158,10 @@ def flush_database(space: Keyspace, command: FlushDatabase) -> Reply:
 
 def _remove_keys(space: Keyspace, command: FlushDatabase) -> int:
     """Goes through whole partitions, as SCAN does. Returns the next cursor."""
-    number, looked_at = command.cursor, 0
-    while number < PARTITIONS and (command.is_whole or looked_at < WRITE_ITEMS_MAX):
+    number, examined = command.cursor, 0
+    while number < PARTITIONS and (command.is_whole or examined < WRITE_ITEMS_MAX):
         partition = space.partition(number)
-        looked_at += 1 + len(partition)
+        examined += 1 + len(partition)
         for name in sorted(key.name for key in space.of(command.database, partition)):
             if (key := space.find(name)) is not None:
                 space.remove(key)
@@ -295,20 +295,20 @@ def persist(space: Keyspace, command: Persist) -> Reply:
 # --- strings ----------------------------------------------------------------------------------------------------------
 
 
-def set_(space: Keyspace, noun: SetString) -> Reply:
-    name, value, ms, is_absolute, keep_ttl, nx, xx, wants_old, command = noun
+def set_(space: Keyspace, command: SetString) -> Reply:
+    name, value, ms, is_absolute, keep_ttl, nx, xx, wants_old, verb = command
     expire_ms = NO_EXPIRY
     if ms is not None:
         expire_ms = ms if is_absolute else space.time_ms + ms
         if ms <= 0 or expire_ms > I64_MAX:
-            return replies.invalid_expire(command)
+            return replies.invalid_expire(verb)
     key, old = space.take(name), None
     if wants_old and key is not None:
         if not isinstance(key, StringKey):
             return replies.WRONG_TYPE
         old = key.value
     if xx if key is None else nx:
-        return 0 if command == "setnx" else old
+        return 0 if verb == "setnx" else old
     if not space.admits(KEY_COST + len(name) + len(value), key, value):
         return replies.OUT_OF_MEMORY
     if keep_ttl and key is not None:
@@ -326,7 +326,7 @@ def set_(space: Keyspace, noun: SetString) -> Reply:
         space.event("$", "set", name)
         if ms is not None:
             space.event("g", "expire", name)
-    return 1 if command == "setnx" else old if wants_old else OK
+    return 1 if verb == "setnx" else old if wants_old else OK
 
 
 def getdel(space: Keyspace, command: GetDel) -> Reply:

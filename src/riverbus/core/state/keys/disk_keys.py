@@ -1,6 +1,6 @@
 """The keys that are stored in the catalog, with their channels: those of disk streams without groups and producers.
 
-They are in no partition of the keyspace, and count as no memory. The resident ones have places in the heap of expiries.
+They are in no partition of the keyspace, and count as no memory. The resident ones are in the heap of expiries.
 The others are loaded when they are due, by an index in the catalog, so keys expire in the same order on every replica.
 """
 
@@ -128,7 +128,7 @@ class DiskKeys:
         self.next_due = _NEVER
 
     def due_names(self, time_ms: int, count: int, changing: Container[bytes]) -> Iterator[bytes]:
-        """The names that `load_due` may look at once some keys have changed, as far as the index is cached."""
+        """The names that `load_due` may need once some keys have changed, as far as the index is cached."""
         with suppress(NotYet):
             for due_ms, name in self._index():
                 if due_ms > time_ms or not count:

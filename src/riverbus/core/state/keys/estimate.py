@@ -3,8 +3,8 @@
 An entry is applied without a pause. So the route keeps heavy writes in separate entries, and a transaction or script
 with too much work is refused. No estimate changes what an entry does.
 
-A command's fixed work stands in its row. If stored data matters, a function beside the command's own is registered
-in one of the tables below. Most commands need none.
+A command's fixed work is part of its declaration. If stored data matters, a function next to the command's own is
+registered in one of the tables below. Most commands need none.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class Estimate:
         self.forecasts: defaultdict[bytes, Forecast] = defaultdict(Forecast)
 
     def add(self, commands: Iterable[Command]) -> bool:
-        """False if the work is above `work_max`. From then on, stored data is not looked at."""
+        """False if the work is above `work_max`. From then on, stored data is not examined."""
         for command in commands:
             facts, weigh = FACTS[type(command)], WORK.get(type(command))
             self.work += 1 if facts.work is None else facts.work(command)

@@ -1,12 +1,12 @@
 """When the keys of a shard expire, in the order of (time, name), which is the same on every replica.
 
-Each key that expires has a place in a heap, at its time or before it. The place is corrected when it comes to the top,
-so a key whose expiry is renewed all the time costs its heap nothing. The old places of changed and deleted keys are
-stale. Once these are more than half, a new heap begins, and each change moves a few places from the end of the old one:
-what is left of it is a heap all the while. To move a million places at once would take 1.7 s. A stale place
-keeps its name in memory, so one with a long name counts as several.
+Each key that expires has an item in a heap, with its time of expiry or an earlier one. The item is corrected when it
+comes to the top, so a key whose expiry is renewed all the time costs its heap nothing. Changed and deleted keys leave
+stale items behind. Once these are more than half, a new heap begins, and each change moves a few items from the end of
+the old one, which so remains a heap. To move a million items at once would take 1.7 s. A stale item keeps its name in
+memory, so one with a long name counts as several.
 
-keyspace.py decides what expiry does. Replicas may differ in their stale places, which have no effect.
+keyspace.py decides what expiry does. Replicas may differ in their stale items, which have no effect.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from heapq import heappop, heappush
 
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, Key
 
-SLACK = 1024  # so many stale places are always allowed
-TIDY_STEPS = 16  # places that a change takes from the old heap, which so shrinks faster than the new one grows
-FREE_STEPS = 8192  # places that an entry gives back to the allocator
+SLACK = 1024  # so many stale items are always allowed
+TIDY_STEPS = 16  # items that a change takes from the old heap, which so shrinks faster than the new one grows
+FREE_STEPS = 8192  # items that an entry gives back to the allocator
 
 Find = Callable[[bytes], Key | None]
 
@@ -28,14 +28,14 @@ class Expiries:
         self.count = 0  # keys that expire
         self.heap: list[tuple[int, bytes]] = []
         self.old: list[tuple[int, bytes]] = []
-        self._number = 0  # the number of `heap`: a key has the number of the heap that its place is in
-        self._surplus = 0  # what the long names of stale places add to their count
+        self._number = 0  # the number of `heap`: a key has the number of the heap that its item is in
+        self._surplus = 0  # what the long names of stale items add to their count
         self.garbage: list[list[tuple[int, bytes]]] = []  # old heaps, to be freed in parts
 
     def enter(self, key: Key) -> None:
         """A key that expires was added to the keyspace."""
         self.count += 1
-        self._place(key)
+        self._enqueue(key)
 
     def leave(self, key: Key, find: Find) -> None:
         """A key that expires was taken out of the keyspace."""
@@ -53,10 +53,10 @@ class Expiries:
         if expire_ms == NO_EXPIRY:
             key.queued_ms = NO_EXPIRY
         elif not was_queued or expire_ms < key.queued_ms:
-            self._place(key)
+            self._enqueue(key)
         self._tidy(find)
 
-    def _place(self, key: Key) -> None:
+    def _enqueue(self, key: Key) -> None:
         key.queued_ms = key.expire_ms
         key.queued_in = self._number
         heappush(self.heap, (key.expire_ms, key.name))
@@ -64,15 +64,15 @@ class Expiries:
     # --- what is due --------------------------------------------------------------------------------------------------
 
     def pop_due(self, now_ms: int, find: Find) -> Key | None:
-        """The next key that has expired. It has lost its place, so the caller must delete it."""
+        """The next key that has expired. It has lost its item, so the caller must delete it."""
         while (heap := self._earlier()) and heap[0][0] <= now_ms:
-            place = heappop(heap)
-            key = self._key_of(place, heap is self.old, find)
+            item = heappop(heap)
+            key = self._key_of(item, heap is self.old, find)
             if key is None:
                 continue
-            if key.expire_ms == place[0]:
+            if key.expire_ms == item[0]:
                 return key
-            self._place(key)
+            self._enqueue(key)
         return None
 
     @property
@@ -86,14 +86,14 @@ class Expiries:
         heap, old = self.heap, self.old
         return old if old and (not heap or old[0] < heap[0]) else heap
 
-    def _key_of(self, place: tuple[int, bytes], is_old: bool, find: Find) -> Key | None:
-        """The key that has this place; None if the place is stale."""
-        key = find(place[1])
-        if key is None or key.queued_ms != place[0] or (key.queued_in != self._number) != is_old:
+    def _key_of(self, item: tuple[int, bytes], is_old: bool, find: Find) -> Key | None:
+        """The key that has this item; None if the item is stale."""
+        key = find(item[1])
+        if key is None or key.queued_ms != item[0] or (key.queued_in != self._number) != is_old:
             return None
         return key
 
-    # --- stale places -------------------------------------------------------------------------------------------------
+    # --- stale items --------------------------------------------------------------------------------------------------
 
     def _tidy(self, find: Find) -> None:
         if not self.old:
@@ -103,15 +103,15 @@ class Expiries:
             self._number += 1
         old = self.old
         for _ in range(min(TIDY_STEPS, len(old))):
-            place = old.pop()  # a leaf, so the rest is still a heap
-            key = self._key_of(place, True, find)
+            item = old.pop()  # a leaf, so the rest is still a heap
+            key = self._key_of(item, True, find)
             if key is not None:
                 key.queued_in = self._number
-                heappush(self.heap, place)
+                heappush(self.heap, item)
 
     def clear(self) -> None:
-        """No key expires any more. Later entries free the places, a part each."""
-        # The lists are kept as they are: to copy half a million places takes 20 ms.
+        """No key expires any more. Later entries free the items, a part each."""
+        # The lists are kept as they are: to copy half a million items takes 20 ms.
         self.garbage += filter(None, (self.old, self.heap))
         self.heap, self.old = [], []
         self.count = 0

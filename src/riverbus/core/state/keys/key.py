@@ -17,7 +17,7 @@ from riverbus.core.state.idempotency.producers import Producers
 from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, Pending
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
-KEY_COST = 200  # memory of a key's object, its name, and its place in the keyspace
+KEY_COST = 200  # memory of a key's object, its name, and its slot in the keyspace
 STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
 COLLECTION_COST = 340  # like KEY_COST, with an empty container
 ELEMENT_COST_MIN, ELEMENT_COST_MAX = 48, 136  # what large containers charge for an element beside its strings
@@ -38,7 +38,7 @@ class StringKey(msgspec.Struct, gc=False):
     version: int  # index of the entry that changed it last
     first: bytes
     expire_ms: int = NO_EXPIRY
-    queued_ms: int = NO_EXPIRY  # its place in a heap of expiries.py, at or below `expire_ms`
+    queued_ms: int = NO_EXPIRY  # its time in a heap of expiries.py, at or below `expire_ms`
     queued_in: int = 0  # the number of that heap
     appended: tuple[bytes, ...] = ()  # a tuple, since copies of the key share it
 

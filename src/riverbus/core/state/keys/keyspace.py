@@ -2,7 +2,7 @@
 
 Time is that of the entries. From its `expire_ms` on a key does not exist, though it may still hold memory. The first
 command that names it frees it; otherwise a sweep at the end of an entry does. All replicas free keys in the order of
-(time, name), and tell it as an `expired` event.
+(time, name), and emit an `expired` event for each.
 
 A `version` is the index of the entry that last changed the key. For a name without a key it is that of the last
 deletion in its partition: EXEC may be aborted once too often, but never too seldom.
@@ -81,9 +81,9 @@ class Keyspace:
         self.forgotten = array("Q", bytes(8 * PARTITIONS))  # the index of the last deletion in each partition
         self.publish_keys = PublishKeys()
         self.sequences = Sequences()
-        self.cursors = Cursors()  # the places of subscribers with a durable name
-        self.presence = PresenceState()  # the members that pages make present
-        self.hooks = HookQueue()  # the hooks that wait for the webhooks of the pages' apps
+        self.cursors = Cursors()  # the offsets of durable subscribers
+        self.presence = PresenceState()  # the members of presence channels
+        self.hooks = HookQueue()  # events that wait to be posted to webhooks
         self.web_clients = WebOffsets()
         self.users = AclState()  # only in shard 0
         self.settings: dict[bytes, bytes] = {}  # only in shard 0: the settings of CONFIG SET
@@ -141,7 +141,7 @@ class Keyspace:
             if not self.others[database][0]:
                 del self.others[database]
 
-    # --- looking ------------------------------------------------------------------------------------------------------
+    # --- reading ------------------------------------------------------------------------------------------------------
 
     def find(self, name: bytes) -> Key | None:
         """The key, even if it has expired."""
@@ -410,7 +410,7 @@ class Keyspace:
     def set_expiry(self, key: Key, expire_ms: int) -> None:
         """Sets when a key expires. With `NO_EXPIRY` it never does. The key is new, or `changed` was called."""
         if NO_EXPIRY < key.expire_ms <= expire_ms:
-            key.expire_ms = expire_ms  # its place in the heap may be too early
+            key.expire_ms = expire_ms  # its time in the heap may be too early
             return
         if self.others:
             self._count(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
@@ -443,7 +443,7 @@ class Keyspace:
         due_ms, absent_ms = self._expiries.next_ms, self.disk_keys.next_due[0]
         return min(due_ms or absent_ms, absent_ms) if self.disk_keys.absent_expiring else due_ms
 
-    # --- what has no key ----------------------------------------------------------------------------------------------
+    # --- state other than keys ----------------------------------------------------------------------------------------
 
     @property
     def memory(self) -> int:
@@ -471,7 +471,7 @@ class Keyspace:
         return OK
 
     def open_cursors(self, command: DurableOpen) -> Reply:
-        reply = self.cursors.open(command, self.time_ms, self._place_now)
+        reply = self.cursors.open(command, self.time_ms, self._offset_now)
         self.recount()
         return reply
 
@@ -508,13 +508,13 @@ class Keyspace:
         return there
 
     def dismiss(self, command: Dismiss) -> Reply:
-        """Changes nothing, as the state has no pages. Each node that applies this looks at its own pages."""
+        """Changes nothing, as connections are not replicated. Each node that applies this checks its own clients."""
         return 1
 
     def open_web_client(self, command: WebClientOpen) -> Reply:
-        place = self.web_clients.open(command, self.time_ms, self.level >= DISTINCT_SOCKETS)
+        offset = self.web_clients.open(command, self.time_ms, self.level >= DISTINCT_SOCKETS)
         self.recount()
-        return place
+        return offset
 
     def change_web_offsets(self, command: WebClientLeft | WebClientsLost) -> Reply:
         web_clients, time_ms = self.web_clients, self.time_ms
@@ -529,7 +529,7 @@ class Keyspace:
     def advance_web_offsets(self, command: WebClientsAt) -> Reply:
         return self.web_clients.advance(command)
 
-    def _place_now(self, target: DurableTarget) -> DurableOffset:
+    def _offset_now(self, target: DurableTarget) -> DurableOffset:
         last_id = max(self.store.last_id(target.name, self.time_ms), self.store.restore_gaps.last)
         return offset_now(target.space, last_id, self.time_ms)
 

@@ -1,7 +1,7 @@
 """The records of a snapshot that describe history on disk: ARCHIVE, PINNED*. A shard without a disk budget has none.
 
 ARCHIVE names the trees, and has the totals of the channels in them. PINNED is the catalog's record of a stream whose
-key is in the snapshot. So a snapshot is read without a look into any tree.
+key is in the snapshot. So a snapshot can be restored without reading any tree.
 """
 
 from __future__ import annotations

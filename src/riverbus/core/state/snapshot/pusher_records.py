@@ -1,6 +1,6 @@
-"""The records of a snapshot for pages: who is present, which hooks wait, and the places of pages.
+"""The records of a snapshot for the Pusher protocol: presence, waiting hooks, and the offsets of web clients.
 
-records.py says where they stand, and has those of everything else.
+records.py gives their order in the snapshot, and has the other records of the keyspace.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from riverbus.core.state.presence import FrozenRoom, frozen_rooms
 from riverbus.core.state.web_offsets import FrozenOffset
 
 PRESENCE, HOOKS = range(28, 30)
-COUNTED, SEEN, PLACES = range(40, 43)
+COUNTED, SEEN, WEB_OFFSETS = range(40, 43)
 ITEMS_PER_RECORD = 512
 
 Record = tuple[int, bytes]
@@ -28,7 +28,7 @@ class _Hooks(NamedTuple):
     hooks: tuple[tuple[int, Hook], ...]
 
 
-class _Places(NamedTuple):
+class _WebOffsets(NamedTuple):
     opened: int
     floors: tuple[tuple[int, int, Mark], ...]
     web_clients: tuple[FrozenOffset, ...]
@@ -39,18 +39,18 @@ _decode_rooms = msgspec.msgpack.Decoder(tuple[FrozenRoom, ...]).decode
 _decode_hooks = msgspec.msgpack.Decoder(_Hooks).decode
 _decode_counted = msgspec.msgpack.Decoder(tuple[tuple[bytes, int], ...]).decode
 _decode_seen = msgspec.msgpack.Decoder(tuple[tuple[int, int], ...]).decode
-_decode_places = msgspec.msgpack.Decoder(_Places).decode
+_decode_offsets = msgspec.msgpack.Decoder(_WebOffsets).decode
 
 
 class FrozenPusher(NamedTuple):
-    """The replicated state of pages, as it was when the snapshot began."""
+    """The replicated state of the Pusher protocol, as it was when the snapshot began."""
 
     rooms: list[tuple[bytes, dict[bytes, Present], int]]
     next_hook: int
     hooks: tuple[tuple[int, Hook], ...]
     counted: tuple[tuple[bytes, int], ...]
     seen: tuple[tuple[int, int], ...]
-    places: _Places
+    offsets: _WebOffsets
 
     @classmethod
     def of(cls, space: Keyspace) -> FrozenPusher:
@@ -61,11 +61,11 @@ class FrozenPusher(NamedTuple):
             tuple(hooks.waiting.items()),
             tuple(space.presence.counted.items()),
             tuple(hooks.sequences.items()),
-            _Places(web_clients.opened, web_clients.frozen_floors(), tuple(web_clients.places.items())),
+            _WebOffsets(web_clients.opened, web_clients.frozen_floors(), tuple(web_clients.offsets.items())),
         )
 
     def records(self) -> Iterator[Record]:
-        """Older releases know only the first two kinds, and the others need a level that these don't know."""
+        """Older releases know only the first two kinds. The others occur only at levels that those releases refuse."""
         for rooms in frozen_rooms(self.rooms, ITEMS_PER_RECORD):
             yield PRESENCE, _encode(rooms)
         if self.next_hook > 1:
@@ -75,9 +75,9 @@ class FrozenPusher(NamedTuple):
             yield COUNTED, _encode(self.counted[at : at + ITEMS_PER_RECORD])
         if self.seen:
             yield SEEN, _encode(self.seen)
-        if (web_clients := self.places.web_clients) or self.places.opened:
+        if (web_clients := self.offsets.web_clients) or self.offsets.opened:
             for at in range(0, len(web_clients) or 1, ITEMS_PER_RECORD):
-                yield PLACES, _encode(self.places._replace(web_clients=web_clients[at : at + ITEMS_PER_RECORD]))
+                yield WEB_OFFSETS, _encode(self.offsets._replace(web_clients=web_clients[at : at + ITEMS_PER_RECORD]))
 
 
 def restore(space: Keyspace, kind: int, payload: bytes) -> None:
@@ -92,4 +92,4 @@ def restore(space: Keyspace, kind: int, payload: bytes) -> None:
     elif kind == SEEN:
         space.hooks.sequences.update(_decode_seen(payload))
     else:
-        space.web_clients.restore(*_decode_places(payload))
+        space.web_clients.restore(*_decode_offsets(payload))

@@ -40,9 +40,9 @@ from riverbus.core.state.snapshot.pusher_records import (
     COUNTED,
     HOOKS,
     ITEMS_PER_RECORD,
-    PLACES,
     PRESENCE,
     SEEN,
+    WEB_OFFSETS,
     FrozenPusher,
     Record,
 )
@@ -50,9 +50,9 @@ from riverbus.messages import MessageId
 
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
-_OF_PAGES = (PRESENCE, HOOKS, COUNTED, SEEN, PLACES)
-RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS, *_OF_PAGES)
-CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact places
+_OF_PUSHER = (PRESENCE, HOOKS, COUNTED, SEEN, WEB_OFFSETS)
+RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS, *_OF_PUSHER)
+CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
 
 _Item = TypeVar("_Item")
 _UsedItem = tuple[bytes, int, int, int]  # key, time, id
@@ -151,7 +151,7 @@ class FrozenKeyspace(NamedTuple):
     sequences: list[tuple[bytes, sequences.RunProducer]]
     cursors: list[tuple[Owner, list[tuple[DurableTarget, Cursor]]]]
     cluster: _Cluster
-    web_clients: FrozenPusher
+    pusher: FrozenPusher
     settings: dict[bytes, bytes]
     erased: int
     flushes: bytes
@@ -195,7 +195,7 @@ class FrozenKeyspace(NamedTuple):
             yield ERASED, self.erased.to_bytes(8, "big")
         if self.flushes:
             yield FLUSHES, self.flushes
-        yield from self.web_clients.records()
+        yield from self.pusher.records()
 
 
 def _parts(items: Sequence[_Item]) -> Iterator[Sequence[_Item]]:
@@ -272,7 +272,7 @@ class KeyspaceRestore:
                 raise ValueError(fault_of(self._space.level))
         elif kind == SETTINGS:
             self._space.settings = _decode_settings(payload)
-        elif kind in _OF_PAGES:
+        elif kind in _OF_PUSHER:
             pusher_records.restore(self._space, kind, payload)
         elif kind == ERASED:
             self._space.erased = int.from_bytes(payload, "big")

@@ -59,10 +59,10 @@ def import_live_rows(restore: ArchiveRestore, rows: LiveRows, volume: Volume | N
     Raises DamagedSnapshot, OSError.
     """
     _, _, layers, segments = restore.manifest
-    places = [(False, (layers[0][1][0], layers[-1][1][1])), *((True, each) for _, each in segments)] if layers else []
+    expected = [(False, (layers[0][1][0], layers[-1][1][1])), *((True, each) for _, each in segments)] if layers else []
     taking, rest = Import(volume), iter(rows)
     try:
-        trees = [(is_segment, taking.tree(is_segment, flushes, next(rest, ()))) for is_segment, flushes in places]
+        trees = [(is_segment, taking.tree(is_segment, flushes, next(rest, ()))) for is_segment, flushes in expected]
     except ValueError as error:
         if type(error) is not ValueError:  # it is the reader's own
             raise

@@ -35,16 +35,15 @@ MAGIC = b"RBUS\x02\x00\x00\x00"  # with the version of the format
 MAGIC_WITHOUT_KEYS = b"RBUS\x01\x00\x00\x00"  # version 1 had no keyspace: still read
 FRAME = Struct("<IQ")
 RECORD = Struct("<BI")
-RECORD_HEAD, RECORD_TOMBSTONES, RECORD_CHANNEL, RECORD_CHUNK, RECORD_END, RECORD_SHARE, RECORD_RESTORE_GAPS = range(
-    1, 8
-)
+RECORD_HEAD, RECORD_TOMBSTONES, RECORD_CHANNEL, RECORD_CHUNK, RECORD_END = range(1, 6)
+RECORD_SHARE, RECORD_RESTORE_GAPS = 6, 7
 # Index, time, hash, floor; channels, messages, bytes, memory, explicit bytes, dropped messages; the size of the rules,
 # which follow. After them come the next rules, if a change waits.
 HEAD = Struct("<8sQQ16sQQQQQQQQI")
 CHANNEL = Struct("<9QIIQIIIqHB")
 TOMBSTONE = Struct("<QQH")
 SHARE = Struct("<Q")  # the shard's part of the node's memory, if leaders have set one
-RESTORE_GAPS = Struct("<q")  # the time since when a tear is due, or -1; all tears follow
+RESTORE_GAPS = Struct("<q")  # the time since when a restore gap is due, or -1; all gaps follow
 RESTORE_GAP = Struct("<QQ")
 END = Struct("<QQ16s")  # tombstones, chunks, digest
 NOT_RETIRED = -(2**63)  # in place of `cut_ms`, if the channel is under a present rule
@@ -229,9 +228,9 @@ class SnapshotWriter:
         if self._share:
             yield _record(RECORD_SHARE, SHARE.pack(self._share))
         since = self._restore_gaps.due_since
-        if self._restore_gaps.places or since is not None:
-            places = [RESTORE_GAP.pack(*place) for place in self._restore_gaps.places]
-            yield _record(RECORD_RESTORE_GAPS, b"".join((RESTORE_GAPS.pack(-1 if since is None else since), *places)))
+        if self._restore_gaps.gaps or since is not None:
+            gaps = starmap(RESTORE_GAP.pack, self._restore_gaps.gaps)
+            yield _record(RECORD_RESTORE_GAPS, b"".join((RESTORE_GAPS.pack(-1 if since is None else since), *gaps)))
         while some := list(islice(self._tombstones, TOMBSTONES_PER_RECORD)):
             parts: list[bytes] = []
             for name, packed in some:

@@ -28,7 +28,7 @@ from riverbus.core.state.keys.key import UNKNOWN, Consumer, Group
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.pending import DELIVERIES_MAX, NOBODY, PENDING_COST, PendingEntry
 from riverbus.core.state.replies import Deferred, Outcome
-from riverbus.core.state.streams.groups import Place, advance, consumer_of, find_group, has_room_for, touched
+from riverbus.core.state.streams.groups import FoundGroup, advance, consumer_of, find_group, has_room_for, touched
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, delete_by_references
 from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
@@ -60,37 +60,37 @@ class _Budget:
 
 def xreadgroup(space: Keyspace, command: XReadGroup) -> Outcome:
     group_name, consumer_name, names, afters, limit, _, no_ack, claim_ms = command
-    places = []
+    targets = []
     for name in names:
-        place = find_group(space, name, group_name)
-        if not isinstance(place, Place):
-            return place or replies.no_group_to_read(name, group_name)
-        places.append(place)
-    is_whole = len(places) > 1 and space.level >= ALL_OR_NOTHING
-    if is_whole and not all(has_room_for(place.group, consumer_name) for place in places):
+        target = find_group(space, name, group_name)
+        if not isinstance(target, FoundGroup):
+            return target or replies.no_group_to_read(name, group_name)
+        targets.append(target)
+    is_whole = len(targets) > 1 and space.level >= ALL_OR_NOTHING
+    if is_whole and not all(has_room_for(target.group, consumer_name) for target in targets):
         return replies.TOO_MANY_CONSUMERS
     consumers = []
-    for place in places:
-        space.touch(place.key)
-        consumer = place.group.consumers.get(consumer_name) or consumer_of(space, place, consumer_name)
+    for target in targets:
+        space.touch(target.key)
+        consumer = target.group.consumers.get(consumer_name) or consumer_of(space, target, consumer_name)
         if isinstance(consumer, ErrorReply):
             return consumer
         consumer.seen_ms = space.time_ms
         consumers.append(consumer)
     if claim_ms is not None:
-        return _read_and_claim(space, command, places, consumers, claim_ms)
+        return _read_and_claim(space, command, targets, consumers, claim_ms)
     answers: list[tuple[bytes, Excerpt | list[Reply]]] = []
     effect: list[int] = []
     most = limit if limit and limit < READ_GROUP_ENTRIES_MAX else READ_GROUP_ENTRIES_MAX
-    for place, consumer, after in zip(places, consumers, afters, strict=True):
+    for target, consumer, after in zip(targets, consumers, afters, strict=True):
         if after is None:
-            if new := Excerpt(place.channel, place.group.last_id, most, READ_GROUP_BYTES_MAX):
-                _hand_out(space, place, consumer, no_ack, new)
-                answers.append((place.key.name, new))
+            if new := Excerpt(target.channel, target.group.last_id, most, READ_GROUP_BYTES_MAX):
+                _hand_out(space, target, consumer, no_ack, new)
+                answers.append((target.key.name, new))
                 effect += new.effect()
         elif after != ID_MAX:  # there is no id above it
-            found = _read_history(space, place, consumer, after, _Budget(limit))
-            answers.append((place.key.name, found))
+            found = _read_history(space, target, consumer, after, _Budget(limit))
+            answers.append((target.key.name, found))
             effect.append(len(found))
     return Deferred(partial(_render, answers), (len(answers), *effect)) if answers else NULL_ARRAY
 
@@ -102,25 +102,25 @@ def _render(answers: Sequence[tuple[bytes, Excerpt | list[Reply]]]) -> Reply:
     return _new(Pairs, (tuple(items),))
 
 
-def _hand_out(space: Keyspace, place: Place, consumer: Consumer, no_ack: bool, new: Excerpt) -> None:
-    advance(place, new)
+def _hand_out(space: Keyspace, target: FoundGroup, consumer: Consumer, no_ack: bool, new: Excerpt) -> None:
+    advance(target, new)
     if no_ack:
         return
-    if place.group.pending.append(new, space.time_ms, consumer.number):
+    if target.group.pending.append(new, space.time_ms, consumer.number):
         consumer.pending += len(new)
-        space.charge_stream(place.key, PENDING_COST * len(new))
+        space.charge_stream(target.key, PENDING_COST * len(new))
     else:  # after XGROUP SETID some of them may be pending already
         for id_ in new.ids():
-            _give(space, place, consumer, PendingEntry(id_, space.time_ms, 1, consumer.number))
+            _give(space, target, consumer, PendingEntry(id_, space.time_ms, 1, consumer.number))
     consumer.active_ms = space.time_ms
 
 
-def _give(space: Keyspace, place: Place, consumer: Consumer, entry: PendingEntry) -> None:
+def _give(space: Keyspace, target: FoundGroup, consumer: Consumer, entry: PendingEntry) -> None:
     """Makes the entry pending for this consumer, whoever had it before."""
-    group = place.group
+    group = target.group
     before = group.pending.find(entry.id)
     if before is None:
-        space.charge_stream(place.key, PENDING_COST)
+        space.charge_stream(target.key, PENDING_COST)
     else:
         group.numbers[before.consumer].pending -= 1
     consumer.pending += 1
@@ -128,23 +128,25 @@ def _give(space: Keyspace, place: Place, consumer: Consumer, entry: PendingEntry
 
 
 def _with_messages(
-    place: Place, entries: Sequence[PendingEntry]
+    target: FoundGroup, entries: Sequence[PendingEntry]
 ) -> Iterator[tuple[PendingEntry, history.Stored | None]]:
-    return zip(entries, history.read_ids(place.channel, [entry.id for entry in entries]), strict=True)
+    return zip(entries, history.read_ids(target.channel, [entry.id for entry in entries]), strict=True)
 
 
-def _read_history(space: Keyspace, place: Place, consumer: Consumer, after: MessageId, budget: _Budget) -> list[Reply]:
+def _read_history(
+    space: Keyspace, target: FoundGroup, consumer: Consumer, after: MessageId, budget: _Budget
+) -> list[Reply]:
     """Delivers a consumer's own pending entries above `after` again. `after` is not the highest id of all."""
     if not consumer.pending:
         return []
     found: list[Reply] = []
     held: list[PendingEntry] = []
     entries_max = min(budget.entries, READ_GROUP_PENDING_MAX)
-    for entry in place.group.pending.entries(after.next(), ID_MAX, consumer.number):
+    for entry in target.group.pending.entries(after.next(), ID_MAX, consumer.number):
         held.append(entry)
         if len(held) >= entries_max:
             break
-    for entry, message in _with_messages(place, held):
+    for entry, message in _with_messages(target, held):
         if budget.bytes <= 0:
             break
         if message is None:
@@ -152,52 +154,52 @@ def _read_history(space: Keyspace, place: Place, consumer: Consumer, after: Mess
             continue
         found.append(replies.entry(message.copied()))
         budget.take(1, len(message.body))
-        place.group.pending.put(PendingEntry(entry.id, space.time_ms, entry.deliveries + 1, consumer.number))
+        target.group.pending.put(PendingEntry(entry.id, space.time_ms, entry.deliveries + 1, consumer.number))
     return found
 
 
 def _read_and_claim(
-    space: Keyspace, command: XReadGroup, places: Sequence[Place], consumers: Sequence[Consumer], claim_ms: int
+    space: Keyspace, command: XReadGroup, targets: Sequence[FoundGroup], consumers: Sequence[Consumer], claim_ms: int
 ) -> Outcome:
     """XREADGROUP with CLAIM: first entries that have been idle for long, then new ones. COUNT is for all streams."""
     budget = _Budget(command.limit)
     claimed: list[list[Reply]] = []
-    for place, consumer, after in zip(places, consumers, command.after, strict=True):
-        claimed.append(_claim_idle(space, place, consumer, claim_ms, budget) if after is None else [])
+    for target, consumer, after in zip(targets, consumers, command.after, strict=True):
+        claimed.append(_claim_idle(space, target, consumer, claim_ms, budget) if after is None else [])
     answers: list[tuple[bytes, list[Reply]]] = []
-    for place, consumer, after, found in zip(places, consumers, command.after, claimed, strict=True):
+    for target, consumer, after, found in zip(targets, consumers, command.after, claimed, strict=True):
         if after is not None:
             if after != ID_MAX:
-                answers.append((place.key.name, _read_history(space, place, consumer, after, _Budget(command.limit))))
+                answers.append((target.key.name, _read_history(space, target, consumer, after, _Budget(command.limit))))
             continue
-        if not budget.is_spent and (new := Excerpt(place.channel, place.group.last_id, budget.entries, budget.bytes)):
-            _hand_out(space, place, consumer, command.no_ack, new)
+        if not budget.is_spent and (new := Excerpt(target.channel, target.group.last_id, budget.entries, budget.bytes)):
+            _hand_out(space, target, consumer, command.no_ack, new)
             budget.take(len(new), new.bytes)
             for (ms, seq), kind, bodies in new.runs(EntryRun):
                 found += [
                     [b"%d-%d" % (ms, at), message_fields(kind, body), 0, 0] for at, body in enumerate(bodies, seq)
                 ]
         if found:
-            answers.append((place.key.name, found))
+            answers.append((target.key.name, found))
     return Pairs(tuple(answers)) if answers else NULL_ARRAY
 
 
-def _claim_idle(space: Keyspace, place: Place, consumer: Consumer, claim_ms: int, budget: _Budget) -> list[Reply]:
+def _claim_idle(space: Keyspace, target: FoundGroup, consumer: Consumer, claim_ms: int, budget: _Budget) -> list[Reply]:
     found: list[Reply] = []
     now_ms = space.time_ms
     if budget.is_spent or claim_ms > now_ms:
         return found
-    held = place.group.pending.delivered_until(now_ms - claim_ms, min(budget.entries, READ_GROUP_PENDING_MAX))
-    for entry, message in _with_messages(place, held):
+    held = target.group.pending.delivered_until(now_ms - claim_ms, min(budget.entries, READ_GROUP_PENDING_MAX))
+    for entry, message in _with_messages(target, held):
         if budget.is_spent:
             break
         if message is None:
-            acknowledge(space, place.key, place.group.name, [entry.id])
+            acknowledge(space, target.key, target.group.name, [entry.id])
             continue
         fields = [message.id.to_bytes(), message_fields(message.kind, bytes(message.body))]
         found.append([*fields, now_ms - max(0, entry.time_ms), entry.deliveries])
         budget.take(1, len(message.body))
-        _give(space, place, consumer, PendingEntry(entry.id, now_ms, entry.deliveries + 1, consumer.number))
+        _give(space, target, consumer, PendingEntry(entry.id, now_ms, entry.deliveries + 1, consumer.number))
         consumer.active_ms = now_ms
     return found
 
@@ -206,34 +208,34 @@ def _claim_idle(space: Keyspace, place: Place, consumer: Consumer, claim_ms: int
 
 
 def xack(space: Keyspace, command: XAck) -> Reply:
-    place = find_group(space, command.key, command.group)
-    if not isinstance(place, Place):
-        return place or 0
-    space.touch(place.key)
-    return acknowledge(space, place.key, command.group, command.ids)
+    target = find_group(space, command.key, command.group)
+    if not isinstance(target, FoundGroup):
+        return target or 0
+    space.touch(target.key)
+    return acknowledge(space, target.key, command.group, command.ids)
 
 
 def xackdel(space: Keyspace, command: XAckDel) -> Reply:
-    place = find_group(space, command.key, command.group)
-    if not isinstance(place, Place):
-        return place or [-1] * len(command.ids)
+    target = find_group(space, command.key, command.group)
+    if not isinstance(target, FoundGroup):
+        return target or [-1] * len(command.ids)
     answers = []
     for id_ in command.ids:
-        if not acknowledge(space, touched(space, place).key, command.group, [id_]):
+        if not acknowledge(space, touched(space, target).key, command.group, [id_]):
             answers.append(-1)
             continue
-        [answer] = delete_by_references(space, Found(place.key, place.channel), [id_], command.references)
+        [answer] = delete_by_references(space, Found(target.key, target.channel), [id_], command.references)
         answers.append(1 if answer == -1 else answer)
     return answers
 
 
 def xnack(space: Keyspace, command: XNack) -> Reply:
-    place = find_group(space, command.key, command.group)
-    if not isinstance(place, Place):
-        return place or replies.no_group(command.key, command.group)
-    group = touched(space, place).group
+    target = find_group(space, command.key, command.group)
+    if not isinstance(target, FoundGroup):
+        return target or replies.no_group(command.key, command.group)
+    group = touched(space, target).group
     nobody = group.nobody
-    there = {each.id for each in history.read_ids(place.channel, command.ids) if each} if command.force else ()
+    there = {each.id for each in history.read_ids(target.channel, command.ids) if each} if command.force else ()
     before = nobody.seen_ms
     for id_ in command.ids:
         entry = group.pending.find(id_)
@@ -243,7 +245,7 @@ def xnack(space: Keyspace, command: XNack) -> Reply:
             continue
         nobody.seen_ms += 1
         deliveries = _deliveries_after(command, 0 if entry is None else entry.deliveries)
-        _give(space, place, nobody, PendingEntry(id_, nobody.seen_ms, deliveries, NOBODY))
+        _give(space, target, nobody, PendingEntry(id_, nobody.seen_ms, deliveries, NOBODY))
     return nobody.seen_ms - before
 
 
@@ -256,10 +258,10 @@ def _deliveries_after(command: XNack, deliveries: int) -> int:
 
 
 def xclaim(space: Keyspace, command: XClaim) -> Reply:
-    place = find_group(space, command.key, command.group)
-    if not isinstance(place, Place):
-        return place or replies.no_group(command.key, command.group)
-    group = touched(space, place).group
+    target = find_group(space, command.key, command.group)
+    if not isinstance(target, FoundGroup):
+        return target or replies.no_group(command.key, command.group)
+    group = touched(space, target).group
     now_ms = space.time_ms
     if command.last_id is not None and command.last_id > group.last_id:
         group.last_id = command.last_id
@@ -268,14 +270,14 @@ def xclaim(space: Keyspace, command: XClaim) -> Reply:
         time_ms = now_ms - command.idle_ms
     if time_ms is None or not 0 <= time_ms <= now_ms:
         time_ms = now_ms
-    consumer = consumer_of(space, place, command.consumer)
+    consumer = consumer_of(space, target, command.consumer)
     if isinstance(consumer, ErrorReply):
         return consumer
     consumer.seen_ms = now_ms
     found: list[Reply] = []
-    for id_, message in zip(command.ids, history.read_ids(place.channel, command.ids), strict=True):
+    for id_, message in zip(command.ids, history.read_ids(target.channel, command.ids), strict=True):
         if message is None:
-            acknowledge(space, place.key, command.group, [id_])
+            acknowledge(space, target.key, command.group, [id_])
             continue
         entry = group.pending.find(id_)
         if entry is None and not command.force:
@@ -287,25 +289,25 @@ def xclaim(space: Keyspace, command: XClaim) -> Reply:
             count = command.retry_count
         elif not command.just_id:
             count += 1
-        _give(space, place, consumer, PendingEntry(id_, time_ms, count, consumer.number))
+        _give(space, target, consumer, PendingEntry(id_, time_ms, count, consumer.number))
         consumer.active_ms = now_ms
         found.append(id_.to_bytes() if command.just_id else replies.entry(message.copied()))
     return found
 
 
 def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
-    place = find_group(space, command.key, command.group)
-    if not isinstance(place, Place):
-        return place or replies.no_group(command.key, command.group)
-    group = touched(space, place).group
-    consumer = consumer_of(space, place, command.consumer)
+    target = find_group(space, command.key, command.group)
+    if not isinstance(target, FoundGroup):
+        return target or replies.no_group(command.key, command.group)
+    group = touched(space, target).group
+    consumer = consumer_of(space, target, command.consumer)
     if isinstance(consumer, ErrorReply):
         return consumer
     now_ms = space.time_ms
     consumer.seen_ms = now_ms
     budget = _Budget(max(command.limit, 1), READ_GROUP_PENDING_MAX)
-    attempts, must_read = _attempts(group, command), _must_read(space, place.channel, command, now_ms)
-    messages = history.read_ids(place.channel, [entry.id for entry in attempts if must_read(entry)])
+    attempts, must_read = _attempts(group, command), _must_read(space, target.channel, command, now_ms)
+    messages = history.read_ids(target.channel, [entry.id for entry in attempts if must_read(entry)])
     found: list[Reply] = []
     deleted: list[Reply] = []
     at = 0
@@ -315,14 +317,14 @@ def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
         at += 1
         message = next(messages) if must_read(entry) else _UNREAD
         if message is None:
-            acknowledge(space, place.key, command.group, [entry.id])
+            acknowledge(space, target.key, command.group, [entry.id])
             deleted.append(entry.id.to_bytes())
             budget.take(1, 0)
             continue
         if now_ms - entry.time_ms < command.min_idle_ms:
             continue
         count = entry.deliveries + (not command.just_id)
-        _give(space, place, consumer, PendingEntry(entry.id, now_ms, count, consumer.number))
+        _give(space, target, consumer, PendingEntry(entry.id, now_ms, count, consumer.number))
         consumer.active_ms = now_ms
         found.append(entry.id.to_bytes() if command.just_id else replies.entry(message.copied()))
         budget.take(1, 0 if command.just_id else len(message.body))
@@ -334,7 +336,7 @@ def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
 
 
 def _attempts(group: Group, command: XAutoClaim) -> list[PendingEntry]:
-    """The pending entries that it may look at."""
+    """The pending entries that it may examine."""
     most = min(max(command.limit, 1) * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX)
     return list(islice(group.pending.entries(command.start, ID_MAX), most))
 

@@ -1,13 +1,13 @@
 """BUS.ACK: acknowledges messages, and then applies the channel's rule to those that all groups are done with.
 
 Only commands take entries out of a stream, so a channel with a group would grow for ever. To delete each message when
-its last group acknowledges it (XACKDEL) is no way out: other subscribers may lag or be away. They would miss the
-message, and nobody would tell them. So it stays as long as the channel's rule keeps it. A subscriber that comes later
-is told of a gap, as in a channel without groups.
+its last group acknowledges it (XACKDEL) is no solution: other subscribers may lag or be away, and would miss the
+message without notice. So it stays as long as the channel's rule keeps it. A subscriber that comes later gets a gap,
+as in a channel without groups.
 
-Chunk after chunk goes, the oldest first, so the work of a command does not depend on the channel's length. A message
-that somebody has not acknowledged, perhaps because it can't be worked on, is left behind alone. It is then at or below
-the channel's dropped id, where subscribers find a gap, and its groups still find it.
+Whole chunks are dropped, the oldest first, so the work of a command does not depend on the channel's length. A message
+that some group has not acknowledged, perhaps because it can't be processed, is left behind alone. It is then at or
+below the channel's dropped id, where subscribers find a gap, and its groups still find it.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.streams.groups import Place, find_group, touched
+from riverbus.core.state.streams.groups import FoundGroup, find_group, touched
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, delete, drop, is_referenced, unreferenced
 from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, ACK_MORE_CHUNKS
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId, Reply
 
-LEFT_BEHIND_EXAMINED = 256  # a command without ids looks at so many messages
+LEFT_BEHIND_EXAMINED = 256  # a command without ids examines so many messages
 DISK_CHUNK = 64, 2048  # replicas have a disk channel in different chunks, so at most these messages and bytes are one
 
 
@@ -39,13 +39,13 @@ class Summary(NamedTuple):
 
 
 def bus_ack(space: Keyspace, command: BusAck) -> Reply:
-    place = find_group(space, command.key, command.group)
-    if not isinstance(place, Place):
-        return place or 0
-    count = acknowledge(space, touched(space, place).key, command.group, command.ids)
-    found = Found(place.key, place.channel)
+    target = find_group(space, command.key, command.group)
+    if not isinstance(target, FoundGroup):
+        return target or 0
+    count = acknowledge(space, touched(space, target).key, command.group, command.ids)
+    found = Found(target.key, target.channel)
     if _has_left_behind(found.channel):
-        _look_behind(space, found, command.ids)
+        _drop_left_behind(space, found, command.ids)
     if found.channel.dropped_id != ID_MAX:  # there is no id above it
         _drop_done(space, found, _chunks_max(command))
     return count
@@ -70,7 +70,7 @@ def _has_left_behind(channel: Channel) -> bool:
     return channel.length > 0 and channel.first_id <= channel.dropped_id
 
 
-def _look_behind(space: Keyspace, found: Found, ids: Sequence[MessageId]) -> None:
+def _drop_left_behind(space: Keyspace, found: Found, ids: Sequence[MessageId]) -> None:
     """Drops messages that were left behind for a group, and that no group needs any more."""
     gone = found.channel.dropped_id
     if not ids:  # they may have been acknowledged by XACK, or the group is gone

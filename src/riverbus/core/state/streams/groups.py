@@ -39,7 +39,7 @@ Name = TypeVar("Name")
 Item = TypeVar("Item")
 
 
-class Place(msgspec.Struct, gc=False):
+class FoundGroup(msgspec.Struct, gc=False):
     """A group for a command that may change it. `touch` the key before the change."""
 
     key: StreamKey
@@ -47,18 +47,18 @@ class Place(msgspec.Struct, gc=False):
     group: Group
 
 
-def find_group(space: Keyspace, name: bytes, group_name: bytes) -> Place | ErrorReply | None:
+def find_group(space: Keyspace, name: bytes, group_name: bytes) -> FoundGroup | ErrorReply | None:
     key = space.take(name)
     if not isinstance(key, StreamKey):
         return None if key is None else replies.WRONG_TYPE
     group, channel = key.groups.get(group_name), space.store.get(key.log_name)
     assert channel is not None, "a stream has a channel"
-    return None if group is None else Place(key, channel, group)
+    return None if group is None else FoundGroup(key, channel, group)
 
 
-def touched(space: Keyspace, place: Place) -> Place:
-    space.touch(place.key)
-    return place
+def touched(space: Keyspace, target: FoundGroup) -> FoundGroup:
+    space.touch(target.key)
+    return target
 
 
 # --- XGROUP -----------------------------------------------------------------------------------------------------------
@@ -102,23 +102,23 @@ def _misses_messages(space: Keyspace, key: StreamKey) -> bool:
     return channel is not None and visible_length(channel, space.store.cut_ms(channel, space.time_ms)) > 0
 
 
-def _place_for_xgroup(space: Keyspace, name: bytes, group_name: bytes) -> Place | ErrorReply:
+def _find_for_xgroup(space: Keyspace, name: bytes, group_name: bytes) -> FoundGroup | ErrorReply:
     found = find(space, name)
     if found is None:
         return replies.NO_KEY_FOR_GROUP
     if isinstance(found, ErrorReply):
         return found
     group = found.key.groups.get(group_name)
-    return replies.no_group_in_key(name, group_name) if group is None else Place(*found, group)
+    return replies.no_group_in_key(name, group_name) if group is None else FoundGroup(*found, group)
 
 
 def xgroup_setid(space: Keyspace, command: XGroupSetId) -> Reply:
-    place = _place_for_xgroup(space, command.key, command.group)
-    if isinstance(place, ErrorReply):
-        return place
-    group = touched(space, place).key.groups[command.group]
-    group.last_id = place.channel.last_id if command.after is None else command.after
-    group.entries_read = _stated_read(space, place.channel, command.entries_read)
+    target = _find_for_xgroup(space, command.key, command.group)
+    if isinstance(target, ErrorReply):
+        return target
+    group = touched(space, target).key.groups[command.group]
+    group.last_id = target.channel.last_id if command.after is None else command.after
+    group.entries_read = _stated_read(space, target.channel, command.entries_read)
     space.event("t", "xgroup-setid", command.key)
     return OK
 
@@ -147,22 +147,22 @@ def xgroup_destroy(space: Keyspace, command: XGroupDestroy) -> Reply:
 
 
 def xgroup_createconsumer(space: Keyspace, command: XGroupCreateConsumer) -> Reply:
-    place = _place_for_xgroup(space, command.key, command.group)
-    if isinstance(place, ErrorReply):
-        return place
-    if command.consumer in place.group.consumers:
+    target = _find_for_xgroup(space, command.key, command.group)
+    if isinstance(target, ErrorReply):
+        return target
+    if command.consumer in target.group.consumers:
         return 0
     if not space.admits(CONSUMER_COST + len(command.consumer)):
         return replies.OUT_OF_MEMORY
-    consumer = consumer_of(space, touched(space, place), command.consumer)
+    consumer = consumer_of(space, touched(space, target), command.consumer)
     return consumer if isinstance(consumer, ErrorReply) else 1
 
 
 def xgroup_delconsumer(space: Keyspace, command: XGroupDelConsumer) -> Reply:
-    place = _place_for_xgroup(space, command.key, command.group)
-    if isinstance(place, ErrorReply):
-        return place
-    group = touched(space, place).group
+    target = _find_for_xgroup(space, command.key, command.group)
+    if isinstance(target, ErrorReply):
+        return target
+    group = touched(space, target).group
     consumer = group.consumers.pop(command.consumer, None)
     if consumer is None:
         return 0
@@ -172,7 +172,7 @@ def xgroup_delconsumer(space: Keyspace, command: XGroupDelConsumer) -> Reply:
         space.work += group.pending.length // _SEARCHED_PER_WRITE
         group.pending.remove_consumer(consumer.number)
     held = CONSUMER_COST + len(consumer.name) + PENDING_COST * consumer.pending
-    space.charge_stream(place.key, -held)
+    space.charge_stream(target.key, -held)
     space.event("t", "xgroup-delconsumer", command.key)
     return consumer.pending
 
@@ -188,9 +188,9 @@ def has_room_for(group: Group, consumer: bytes) -> bool:
     return consumer in group.consumers or len(group.consumers) < CONSUMERS_PER_GROUP_MAX
 
 
-def consumer_of(space: Keyspace, place: Place, name: bytes) -> Consumer | ErrorReply:
+def consumer_of(space: Keyspace, target: FoundGroup, name: bytes) -> Consumer | ErrorReply:
     """The consumer, which is made if it is new. The caller has touched the key."""
-    group = place.group
+    group = target.group
     consumer = group.consumers.get(name)
     if consumer is None:
         if not has_room_for(group, name):
@@ -201,8 +201,8 @@ def consumer_of(space: Keyspace, place: Place, name: bytes) -> Consumer | ErrorR
         consumer = Consumer(name, number, space.time_ms)
         group.next_number += 1
         group.consumers[name] = group.numbers[consumer.number] = consumer
-        space.charge_stream(place.key, CONSUMER_COST + len(name))
-        space.event("t", "xgroup-createconsumer", place.key.name)
+        space.charge_stream(target.key, CONSUMER_COST + len(name))
+        space.event("t", "xgroup-createconsumer", target.key.name)
     return consumer
 
 
@@ -240,21 +240,21 @@ def estimate_read(key: StreamKey, channel: Channel, id_: MessageId) -> int:
     return UNKNOWN
 
 
-def _can_count(place: Place) -> bool:
+def _can_count(target: FoundGroup) -> bool:
     """Can the group simply count its next entry? Then it can count all that follow."""
-    group = place.group
-    is_counted = group.entries_read != UNKNOWN and group.last_id >= place.channel.first_id
-    return is_counted and not has_tombstones(place.key, place.channel, group.last_id)
+    group = target.group
+    is_counted = group.entries_read != UNKNOWN and group.last_id >= target.channel.first_id
+    return is_counted and not has_tombstones(target.key, target.channel, group.last_id)
 
 
-def advance(place: Place, new: Excerpt) -> None:
+def advance(target: FoundGroup, new: Excerpt) -> None:
     """The group delivers these entries, which are above its last one."""
-    group, left = place.group, len(new)
-    for id_ in () if _can_count(place) else new.ids():
-        if place.channel.added:
-            group.entries_read = estimate_read(place.key, place.channel, id_)
+    group, left = target.group, len(new)
+    for id_ in () if _can_count(target) else new.ids():
+        if target.channel.added:
+            group.entries_read = estimate_read(target.key, target.channel, id_)
         group.last_id, left = id_, left - 1
-        if _can_count(place):
+        if _can_count(target):
             break
     group.entries_read += left
     group.last_id = new.last_id
