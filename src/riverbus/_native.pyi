@@ -213,7 +213,7 @@ class PendingEntry:
 
 @final
 class Pending:
-    """See core/state/keys/pending.py."""
+    """See `Group` in core/state/keys/key.py."""
 
     length: int
     first_id: MessageId  # both are 0-0 if there is none

@@ -7,6 +7,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from riverbus._native import Pending
 from riverbus.commands import (
     Command,
     Trim,
@@ -21,7 +22,6 @@ from riverbus.commands import (
     XRange,
     XTrim,
 )
-from riverbus.core.state.keys.pending import Pending
 from riverbus.limits import GROUPS_PER_STREAM_MAX
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from tests.core.churn import Client, Node

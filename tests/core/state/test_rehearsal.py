@@ -10,7 +10,6 @@ from riverbus.commands import Erase, FlushAll, FlushDatabase, PublishOnce, Trans
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.execute import query
-from riverbus.core.state.keys import pending
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
@@ -31,7 +30,7 @@ _NOT_IN_SCRIPTS = (Erase, FlushAll, FlushDatabase, PublishOnce, Transaction)
 def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
     seed: int, has_snapshots: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pending, "BLOCK_ENTRIES", 8)
+    monkeypatch.setattr("riverbus.core.state.keys.key.BLOCK_ENTRIES", 8)
     monkeypatch.setattr(traffic, "some_settings", lambda dice: [])  # memory has no limit in a rehearsal
     dice = random.Random(seed)
     machine, at_ms = StateMachine(RULES), START_MS

@@ -1,11 +1,32 @@
-"""Commands that change the cluster itself: the membership in shard 0, the level of a shard's log, and restore gaps."""
+"""Commands that configure the cluster: membership, levels, restore gaps, channel rules and shares of memory.
+
+Only shard 0 has the membership. BUS.RULE changes the commanded rules of shard 0, and the other shards copy them.
+model/rules.py says what a rule means, and handlers/rules.py how all shards get it.
+"""
 
 from __future__ import annotations
 
-from riverbus.commands import LevelSet, MarkRestore, MembershipSet, Unreadable
+import msgspec
+
+from riverbus.commands import (
+    LevelSet,
+    MarkRestore,
+    MembershipSet,
+    MemoryShare,
+    RuleDel,
+    RulesCopy,
+    RuleSet,
+    RuleSetStorage,
+    RuleSetStreams,
+    Unreadable,
+)
 from riverbus.core.model import membership
+from riverbus.core.model.rules import ChannelRule, commanded_from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.messages import ErrorReply, Reply, unreadable
+from riverbus.limits import RULES_MAX
+from riverbus.messages import OK, ErrorReply, Reply, unreadable
+
+_TOO_MANY_RULES = ErrorReply(f"ERR there are {RULES_MAX} rules already: delete some with BUS.RULE DEL")
 
 
 def membership_set(space: Keyspace, command: MembershipSet) -> Reply:
@@ -37,3 +58,71 @@ def mark_restore(space: Keyspace, command: MarkRestore) -> Reply:
     store.restore_gaps = store.restore_gaps.with_next(space.time_ms - 1)
     space.cursors.postpone(store.restore_gaps.gaps[-1].pause_ms)
     return 1
+
+
+# --- rules and memory -------------------------------------------------------------------------------------------------
+
+
+def rule_set(space: Keyspace, command: RuleSet | RuleSetStreams | RuleSetStorage) -> Reply:
+    """Replaces the rule with the same pattern in its place. A new rule comes after the other commanded ones."""
+    rules = space.store.latest_rules
+    streams = storage = ""
+    if isinstance(command, RuleSetStorage):
+        command, streams, storage = command
+    elif isinstance(command, RuleSetStreams):
+        command, streams = command
+    given = {
+        "count": command.messages,
+        "age_ms": command.age_ms,
+        "bytes": command.size,
+        "window_ms": command.window_ms,
+        "payload": command.payload,
+    }
+    changes = {name: value for name, value in given.items() if value is not None}
+    try:
+        match = command.pattern.decode()
+        kept = {"count": rules.default.count, "age_ms": rules.default.age_ms, "bytes": rules.default.bytes}
+        rule = ChannelRule(
+            match=match,
+            durability=command.durability,
+            streams=streams or msgspec.UNSET,
+            storage=storage or msgspec.UNSET,
+            **{**kept, **changes},
+        )
+    except ValueError as error:
+        return ErrorReply(f"ERR {error}".replace("\r", " ").replace("\n", " "))
+    known = [each.match for each in rules.commanded]
+    if match in known:
+        at = known.index(match)
+        _change_rules(space, (*rules.commanded[:at], rule, *rules.commanded[at + 1 :]))
+    elif len(known) < RULES_MAX:
+        _change_rules(space, (*rules.commanded, rule))
+    else:
+        return _TOO_MANY_RULES
+    return OK
+
+
+def rule_del(space: Keyspace, command: RuleDel) -> Reply:
+    commanded = space.store.latest_rules.commanded
+    kept = tuple(each for each in commanded if each.match.encode() != command.pattern)
+    if len(kept) == len(commanded):
+        return 0
+    _change_rules(space, kept)
+    return 1
+
+
+def rules_copy(space: Keyspace, command: RulesCopy) -> Reply:
+    if command.version > space.store.latest_rules.version:
+        _change_rules(space, commanded_from_bytes(command.commanded), command.version)
+    return OK
+
+
+def memory_share(space: Keyspace, command: MemoryShare) -> Reply:
+    space.store.take_share(command.size)
+    return OK
+
+
+def _change_rules(space: Keyspace, commanded: tuple[ChannelRule, ...], version: int | None = None) -> None:
+    rules = space.store.latest_rules
+    version = rules.version + 1 if version is None else version
+    space.store.change_rules(msgspec.structs.replace(rules, commanded=commanded, version=version), space.time_ms)

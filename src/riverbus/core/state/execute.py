@@ -18,17 +18,17 @@ from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction
 from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
-from riverbus.core.state import cluster, publishing, rule_changes, scanning, sweeping
+from riverbus.core.state import cluster, publishing, scanning, sweeping
 from riverbus.core.state.collections import hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys import strings
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, together
-from riverbus.core.state.streams import append, deliveries, done, erasing, groups, inspection, stream, trimming
+from riverbus.core.state.streams import append, deliveries, done, groups, inspection, stream, trimming
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
-_STREAMS = (append, deliveries, done, erasing, groups, inspection, stream, trimming)
+_STREAMS = (append, deliveries, done, groups, inspection, stream, trimming)
 _COLLECTIONS = (hashes, lists, pops, sets, sorted_sets)
 _NAMESPACES = (
     *_STREAMS,
@@ -38,7 +38,6 @@ _NAMESPACES = (
     key_commands,
     scanning,
     strings,
-    rule_changes,
     sweeping,
     Keyspace,
 )

@@ -38,12 +38,12 @@ from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
-from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.apart import is_of_xadd
 from riverbus.core.state.streams.append import open_channel
 from riverbus.messages import Message, MessageId, Reply
 
+_RELEASED_PER_STEP = 2000  # channels and keys, which take about a millisecond
 _pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
 
 
@@ -426,3 +426,40 @@ class StateMachine:
     def invariants(self) -> None:
         self._store.invariants(self.keyspace.memory)
         self.keyspace.invariants()
+
+
+def release_some(keyspace: Keyspace) -> bool:
+    """Frees a bounded part of a state that was replaced. False once nothing is left.
+
+    To free it all at once would stop the event loop. It can't be left to the collector either: channels and their
+    windows refer to each other, and nothing collects old cycles (runtime/collector.py).
+    """
+    store = keyspace.store
+    for window in (*store.windows, *store.retired):
+        window.heap = []
+    if store.aborted:
+        if store.aborted[-1].discard_some():
+            store.aborted.pop()
+        return True
+    freed = 0
+    while store.resident and freed < _RELEASED_PER_STEP:
+        freed += len(store.resident.pop())
+    if store.resident:
+        return True
+    while keyspace.flushed and freed < _RELEASED_PER_STEP:
+        freed += 1 + len(keyspace.flushed.pop())
+    if len(keyspace.garbage) > _RELEASED_PER_STEP:
+        del keyspace.garbage[-_RELEASED_PER_STEP:]
+        return True
+    partitions, keys = store.partitions, keyspace.partitions
+    if freed + len(partitions) + store.channels + keyspace.count <= _RELEASED_PER_STEP:
+        partitions.clear()  # a small state goes at once, without the loop below
+        keys.clear()
+        store.ranking.heaps.clear()
+    while partitions and freed < _RELEASED_PER_STEP:
+        freed += 1 + len(partitions.pop()) + len(keys.pop())
+        del store.ranking.heaps[len(partitions) :]
+    if not partitions:  # these two refer back to the state, and would keep its trees on the disk
+        vars(store.catalog).clear()
+        vars(keyspace.disk_keys).clear()
+    return bool(partitions)

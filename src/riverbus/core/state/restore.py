@@ -19,10 +19,9 @@ from riverbus.core.state.channels.restore_gaps import RestoreGap, RestoreGaps
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.machine import StateMachine, release_some
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, ArchiveRestore
 from riverbus.core.state.snapshot.records import RECORDS, KeyspaceRestore
-from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import (
     CHANNEL,
     END,

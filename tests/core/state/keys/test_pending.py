@@ -6,8 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from riverbus._native import Excerpt
-from riverbus.core.state.keys.pending import Pending, PendingEntry
+from riverbus._native import Excerpt, Pending, PendingEntry
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from tests.core.state.channels.test_channel import append, empty_channel
 

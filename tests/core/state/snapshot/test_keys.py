@@ -19,7 +19,6 @@ from riverbus.commands import (
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.entries import encode_entry
-from riverbus.core.state.keys import pending
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import DamagedSnapshot, Restore
 from riverbus.core.state.snapshot import records
@@ -44,7 +43,7 @@ def restore(slices: Sequence[bytes]) -> StateMachine:
 def test_a_snapshot_in_the_middle_of_traffic_is_the_state_where_it_began(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pending, "BLOCK_ENTRIES", 8)
+    monkeypatch.setattr("riverbus.core.state.keys.key.BLOCK_ENTRIES", 8)
     monkeypatch.setattr(records, "ITEMS_PER_RECORD", 3)
     dice = random.Random(seed)
     machine = StateMachine(RULES)

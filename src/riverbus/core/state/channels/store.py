@@ -17,8 +17,11 @@ from heapq import heappush
 from typing import Any, Protocol
 from zlib import crc32
 
+import msgspec
+
 from riverbus._native import CHUNK_COST, Archive, ChannelStore, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, Sweep, split_name
+from riverbus.commands.bounds import Count
 from riverbus.core.model.glob_index import GlobIndex
 from riverbus.core.model.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.model.long_names import weight_of
@@ -26,12 +29,10 @@ from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED, Rules
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
-from riverbus.core.state.channels.database_flush import DatabaseFlush
-from riverbus.core.state.channels.past_cuts import PastCut, PastCuts
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.restore_gaps import RestoreGaps
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
-from riverbus.core.state.channels.windows import Window
+from riverbus.core.state.channels.windows import PastCut, PastCuts, Window
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
@@ -56,6 +57,23 @@ class Snapshot(Protocol):
 
     def discard_some(self) -> bool:
         """Frees a bounded part of a snapshot that was given up. True once nothing is left."""
+
+
+class DatabaseFlush(msgspec.Struct, array_like=True, gc=False):
+    """What a shard remembers of a FLUSHDB until all its keys are freed (keys/flushing.py).
+
+    The database's keys whose version is at most `index` are deleted, unless they are `spared`.
+    """
+
+    index: Count  # of the entry
+    keys: Count  # deleted, and still stored
+    expiring: Count  # the part of `keys` that has a time of expiry
+    cursor: Count = 0  # the partitions below it have none of them
+    spared: dict[bytes, None] = msgspec.field(default_factory=dict)  # the names that the same entry made afterwards
+
+    @property
+    def is_only_on_disk(self) -> bool:
+        return self.cursor >= PARTITIONS
 
 
 class Store(ChannelStore):

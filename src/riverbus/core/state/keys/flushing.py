@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.channels.database_flush import DatabaseFlush
+from riverbus.core.state.channels.store import DatabaseFlush
 from riverbus.core.state.keys.key import Key, StreamKey
 
 if TYPE_CHECKING:

@@ -12,9 +12,8 @@ from typing import Any, ClassVar, Self
 
 import msgspec
 
-from riverbus._native import Deque, Table
+from riverbus._native import Deque, Pending, Table
 from riverbus.core.state.idempotency.producers import Producers
-from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, Pending
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
 KEY_COST = 200  # memory of a key's object, its name, and its slot in the keyspace
@@ -23,9 +22,13 @@ COLLECTION_COST = 340  # like KEY_COST, with an empty container
 ELEMENT_COST_MIN, ELEMENT_COST_MAX = 48, 136  # what large containers charge for an element beside its strings
 GROUP_COST = 500
 CONSUMER_COST = 250
+PENDING_COST = 40  # memory of a pending entry
+BLOCK_ENTRIES = 512  # pending entries in a block: so few that each snapshot may copy a whole block
 PIECE_BYTES = 64 * 1024  # a piece of a string grows until it has this size: to copy it takes some microseconds
 NO_EXPIRY = -1
 UNKNOWN = -1  # `entries_read` of a group that cannot know it
+NOBODY = 2**32 - 1  # the consumer's number of an entry that XNACK gave back
+DELIVERIES_MAX = 2**63 - 1  # more are not counted
 
 
 class StringKey(msgspec.Struct, gc=False):
@@ -92,8 +95,20 @@ class Consumer(msgspec.Struct, gc=False):
     pending: int = 0
 
 
+def new_pending() -> Pending:
+    return Pending(BLOCK_ENTRIES)
+
+
 class Group(msgspec.Struct, gc=False):
-    """After the first XNACK, `numbers` also has `nobody`, who counts the entries without a consumer."""
+    """A consumer group. `pending` has the entries that were delivered but not acknowledged yet, in id order.
+
+    That class is native (native/src/pending.rs, decision 33). No stored entry is an object, so a million of them cost
+    the cyclic collector nothing.
+
+    XNACK gives an entry back: it has no consumer then, and its time is negative and higher than that of the one before.
+    So a command that claims idle entries finds these first, in the order in which they were given back. After the first
+    XNACK, `numbers` also has `nobody`, who counts them.
+    """
 
     name: bytes
     last_id: MessageId  # the last one that was delivered

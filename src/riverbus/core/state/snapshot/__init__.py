@@ -1,1 +1,1 @@
-"""Writes a shard's state as a snapshot while it changes, and frees a state that was replaced."""
+"""The records of a snapshot, and how a shard's state is written while it changes."""

@@ -13,7 +13,7 @@ import msgspec
 
 from riverbus._native import Tree
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.past_cuts import PastCut, PastCuts
+from riverbus.core.state.channels.windows import PastCut, PastCuts
 from riverbus.core.state.keys.keyspace import Keyspace
 
 ARCHIVE, PINNED = 8, 9

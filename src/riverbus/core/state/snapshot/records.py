@@ -5,37 +5,46 @@
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
-be long comes in several records: pending entries, consumers, and windows of idempotency. The reader trusts nothing:
-whatever does not add up is a ValueError.
+be long comes in several records: pending entries, consumers, windows of idempotency, and the elements of a collection.
+ELEMENTS has a list's values, or else alternating names and values. The reader trusts nothing: whatever does not add up
+is a ValueError.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
+from riverbus._native import Deque, Table
 from riverbus.commands import DurableTarget
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.access.rules import User
 from riverbus.core.model.levels import LEVEL, fault_of
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.channels.database_flush import DatabaseFlush
+from riverbus.core.state.channels.store import DatabaseFlush
+from riverbus.core.state.collections.reading import chunks_of
 from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner, frozen_cursors
 from riverbus.core.state.idempotency import sequences
 from riverbus.core.state.idempotency.producers import Producers, Used
-from riverbus.core.state.keys.key import CollectionKey, Consumer, Group, Key, StreamKey, StringKey
-from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.pending import NOBODY, new_pending
-from riverbus.core.state.snapshot import pusher_records
-from riverbus.core.state.snapshot.collection_records import (
-    COLLECTION,
-    ELEMENTS,
-    CollectionRestore,
-    records_of_collection,
+from riverbus.core.state.keys.key import (
+    NOBODY,
+    CollectionKey,
+    Consumer,
+    Group,
+    HashKey,
+    Key,
+    ListKey,
+    SetKey,
+    SortedSetKey,
+    StreamKey,
+    StringKey,
+    new_pending,
 )
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.snapshot import pusher_records
 from riverbus.core.state.snapshot.pusher_records import (
     COUNTED,
     HOOKS,
@@ -50,9 +59,11 @@ from riverbus.messages import MessageId
 
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
+COLLECTION, ELEMENTS = 60, 61
 _OF_PUSHER = (PRESENCE, HOOKS, COUNTED, SEEN, WEB_OFFSETS)
 RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS, *_OF_PUSHER)
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
+_KINDS = {kind.type_name: kind for kind in (HashKey, SetKey, SortedSetKey, ListKey)}
 
 _Item = TypeVar("_Item")
 _UsedItem = tuple[bytes, int, int, int]  # key, time, id
@@ -209,7 +220,7 @@ def records_of(key: Key) -> Iterator[Record]:
         yield STRING, _encode(_String(key.name, key.version, key.expire_ms, key.value))
         return
     if isinstance(key, CollectionKey):
-        yield from records_of_collection(key)
+        yield from _records_of_collection(key)
         return
     producers = key.producers
     idmp = (producers.duration_s, producers.size, producers.added, producers.duplicates)
@@ -233,6 +244,62 @@ def records_of(key: Key) -> Iterator[Record]:
     for name, producer in producers.by_name.items():
         for used in _parts(list(producer.used.items())):
             yield PRODUCER, _encode(_Producer(name, tuple((k, u.time_ms, u.ms, u.seq) for k, u in used)))
+
+
+# --- collections ------------------------------------------------------------------------------------------------------
+
+
+class _Collection(NamedTuple):
+    name: bytes
+    version: int
+    expire_ms: int
+    type_name: str
+    encoding: str
+    length: int
+    digest: int
+
+
+_decode_collection = msgspec.msgpack.Decoder(_Collection).decode
+_decode_elements = msgspec.msgpack.Decoder(tuple[bytes | float, ...]).decode
+
+
+def _head_of(key: CollectionKey) -> _Collection:
+    items = key.items
+    return _Collection(key.name, key.version, key.expire_ms, key.type_name, items.encoding, len(items), items.digest)
+
+
+def _records_of_collection(key: CollectionKey) -> Iterator[Record]:
+    yield COLLECTION, _encode(_head_of(key))
+    for chunk in chunks_of(key.items, Deque.values if isinstance(key, ListKey) else Table.flat, 0, len(key.items)):
+        yield ELEMENTS, _encode(chunk)
+
+
+class CollectionRestore:
+    """Reads one collection. Raises ValueError for what does not add up."""
+
+    def __init__(self, payload: bytes) -> None:
+        self._head = head = _decode_collection(payload)
+        if (kind := _KINDS.get(head.type_name)) is None or head.length < 1:
+            raise ValueError(f"a {head.type_name!r} of {head.length} elements")
+        self._key = kind(head.name, 0, head.version, kind.new_items(head.encoding), expire_ms=head.expire_ms)
+
+    def take(self, payload: bytes) -> CollectionKey | None:
+        """Returns the key once it is complete."""
+        key = self._key
+        elements: tuple[Any, ...] = _decode_elements(payload)
+        try:
+            if isinstance(key.items, Deque):
+                key.items.push(elements, False)
+            else:
+                key.items.update(elements)
+        except TypeError as error:
+            raise ValueError(f"an element of {key.name!r} has the wrong type") from error
+        if len(key.items) < self._head.length:
+            return None
+        if _head_of(key) != self._head:
+            raise ValueError(f"{key.name!r} does not hold what was announced")
+        key.charged = key.items.memory
+        return key
 
 
 # --- reading ----------------------------------------------------------------------------------------------------------

@@ -28,8 +28,7 @@ from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import Key
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.snapshot.archive_records import Totals, archive_records
-from riverbus.core.state.snapshot.collection_records import ELEMENTS
-from riverbus.core.state.snapshot.records import FrozenKeyspace, records_of
+from riverbus.core.state.snapshot.records import ELEMENTS, FrozenKeyspace, records_of
 
 MAGIC = b"RBUS\x02\x00\x00\x00"  # with the version of the format
 MAGIC_WITHOUT_KEYS = b"RBUS\x01\x00\x00\x00"  # version 1 had no keyspace: still read

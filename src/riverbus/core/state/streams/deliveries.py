@@ -15,7 +15,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from riverbus import limits
-from riverbus._native import Excerpt
+from riverbus._native import Excerpt, PendingEntry
 from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup, keys_of
 from riverbus.commands.fields import field_count
 from riverbus.core.model.levels import ALL_OR_NOTHING, STREAMS_OF_8_8, UNREAD_ATTEMPTS
@@ -24,9 +24,8 @@ from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.entries import message_fields
 from riverbus.core.state.keys.estimate import BOUND, GROWTH, IDS_MAX, WORK, Clock, Estimate, Expected, KeyspaceOf
-from riverbus.core.state.keys.key import UNKNOWN, Consumer, Group
+from riverbus.core.state.keys.key import DELIVERIES_MAX, NOBODY, PENDING_COST, UNKNOWN, Consumer, Group
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.pending import DELIVERIES_MAX, NOBODY, PENDING_COST, PendingEntry
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.streams.groups import FoundGroup, advance, consumer_of, find_group, has_room_for, touched
 from riverbus.core.state.streams.stream import Found

@@ -25,9 +25,18 @@ from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
-from riverbus.core.state.keys.key import CONSUMER_COST, GROUP_COST, UNKNOWN, Consumer, Group, StreamKey
+from riverbus.core.state.keys.key import (
+    CONSUMER_COST,
+    GROUP_COST,
+    NOBODY,
+    PENDING_COST,
+    UNKNOWN,
+    Consumer,
+    Group,
+    StreamKey,
+    new_pending,
+)
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.pending import NOBODY, PENDING_COST, new_pending
 from riverbus.core.state.streams.stream import Found, create, find
 from riverbus.limits import CONSUMERS_PER_GROUP_MAX, GROUPS_PER_STREAM_MAX
 from riverbus.messages import ID_MIN, OK, ErrorReply, MessageId, Reply

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import attrgetter
 
-from riverbus._native import node_entries
+from riverbus._native import Pending, PendingEntry, node_entries
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
 from riverbus.commands.fields import field_count
 from riverbus.core.loop.steps import Steps, costing, slices, whole
@@ -23,9 +23,8 @@ from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.keys.estimate import WORK, Estimate
-from riverbus.core.state.keys.key import UNKNOWN, Group, StreamKey
+from riverbus.core.state.keys.key import BLOCK_ENTRIES, NOBODY, UNKNOWN, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.pending import BLOCK_ENTRIES, NOBODY, Pending, PendingEntry
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
 from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX

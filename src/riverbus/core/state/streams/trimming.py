@@ -1,4 +1,4 @@
-"""Takes entries out of a stream, as Redis does: XTRIM, XDEL, XDELEX, and the trimming of XADD.
+"""Takes entries out of a stream, as Redis does: XTRIM, XDEL, XDELEX, and the trimming of XADD. Also BUS.ERASE.
 
 `~` trims whole nodes (native/src/channel/trim.rs), counted in the order of their entries. After deletions from
 the middle, the nodes of Redis hold fewer entries than these, so Redis may trim a little more. As in Redis 8.2, groups
@@ -11,14 +11,14 @@ from collections.abc import Sequence
 from itertools import islice
 
 from riverbus import limits
-from riverbus.commands import BusAck, Trim, XAckDel, XAdd, XDel, XDelEx, XTrim
+from riverbus.commands import BusAck, Erase, Trim, XAckDel, XAdd, XDel, XDelEx, XTrim
 from riverbus.core.model.levels import DERIVED_NODES, STREAMS_OF_8_8
+from riverbus.core.ports.results import ERASED
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.estimate import BOUND, IDS_MAX, WORK, Clock, Estimate, KeyspaceOf
-from riverbus.core.state.keys.key import StreamKey
+from riverbus.core.state.keys.key import PENDING_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.pending import PENDING_COST
 from riverbus.core.state.streams.stream import Found, find
 from riverbus.messages import ID_MIN, MessageId, Reply
 
@@ -153,6 +153,48 @@ def delete_by_references(space: Keyspace, found: Found, ids: Sequence[MessageId]
         answers.append(2 if id_ in there else 1 if id_ in gone else -1)
         gone.discard(id_)  # an id that is given twice no longer exists the second time
     return answers
+
+
+# --- BUS.ERASE --------------------------------------------------------------------------------------------------------
+
+
+def erase(space: Keyspace, command: Erase) -> Reply:
+    """Removes messages from streams and channels for good, whoever published them and whatever would keep them.
+
+    They leave the disk, too: each node sees from `Keyspace.erased` that its log and snapshots have to be written anew
+    (storage/cleaning.py). The groups of a stream stay, and ids are never used again.
+    """
+    space.erased = space.index
+    space.changes += [("", ERASED, name) for name in command.channels]
+    ids = command.ids
+    return sum(_erase_stream(space, name, ids) + _erase_channel(space, name, ids) for name in command.channels)
+
+
+def _erase_stream(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> int:
+    found = find(space, name)
+    if not isinstance(found, Found):
+        return 0
+    if ids:
+        return len(delete(space, found, ids))
+    count = found.channel.length
+    drop(space, found.channel, count)
+    space.changed(found.key)
+    return count
+
+
+def _erase_channel(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> int:
+    store = space.store
+    channel = store.get(name)
+    if channel is None or channel.is_explicit:
+        return 0
+    store.preserve(channel)
+    if ids:
+        count = len(store.delete(channel, ids))
+        store.requeue(channel)
+    else:
+        count = history.visible_length(channel, store.cut_ms(channel, space.time_ms))
+        store.discard(channel)
+    return count
 
 
 # --- the work of asking every group: DELREF, ACKED and BUS.ACK --------------------------------------------------------
