@@ -21,7 +21,7 @@ from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Transaction, split_name, touched_by
 from riverbus.core.model.levels import COLLECTIONS, LAZY_FLUSHDB, STAMPS
-from riverbus.core.state import execute, replies
+from riverbus.core.state import execute, legacy, replies
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.flushing import memory_by_partition
 from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, Key, StreamKey, StringKey
@@ -163,7 +163,7 @@ def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
         return True
     store, converted = space.store, set[bytes]()  # names whose channel may become a stream
     if store.level < STAMPS:
-        growth = sum([_growth_at_level_6(space, command, converted) for command in transaction.commands])
+        growth = sum([legacy.growth_at_level_6(space, command, converted) for command in transaction.commands])
     else:
         growth = size_of(transaction.commands, _ITEM_COST) + _WRITE_COST * len(transaction.commands)
         if store.memory_bytes + growth > store.memory_max:
@@ -194,35 +194,6 @@ def _has_large_collection(space: Keyspace, transaction: Transaction, growth: int
     size = sum(items.size for items in stored) + growth
     is_too_much = length > limits.POPPED_ELEMENTS_MAX or size > limits.POPPED_BYTES_MAX
     return length >= limits.COLLECTION_ELEMENTS_MAX or (may_pop and is_too_much)
-
-
-def _growth_at_level_6(space: Keyspace, command: AnyCommand, streams: set[bytes]) -> int:
-    """Never changes, as it decides what old entries do. Adds the names that may become streams to `streams`."""
-    match command:
-        case commands.SetString() | commands.Append():
-            return _WRITE_COST + len(command.value)
-        case commands.XAdd():
-            streams.add(command.key)
-            return _WRITE_COST + len(command.body)
-        case commands.Publish() | commands.PublishRun() | commands.PublishOnce():
-            if isinstance(command, commands.Publish) and command.kind == XADD:
-                streams.add(command.channel)
-            elif command.channel not in streams and space.find(command.channel) is None:
-                return 0  # the history of a plain channel makes room by itself
-            payloads = (command.payload,) if isinstance(command, commands.PublishOnce) else command.payloads
-            return _WRITE_COST + 4 * len(payloads) + sum(map(len, payloads))
-        case commands.XAddCapped():
-            streams.update(command.keys)
-            return _WRITE_COST * len(command.keys) + sum(map(len, command.bodies))
-        case commands.MSet():
-            return _WRITE_COST * len(command.keys) + sum(map(len, command.values))
-        case commands.XGroupCreate() | commands.Rename() | commands.Move():
-            streams.add(touched_by(command)[-1])
-            return _WRITE_COST
-        case commands.Increase() | commands.IncreaseFloat() | commands.XGroupCreateConsumer():
-            return _WRITE_COST
-        case _:
-            return 0
 
 
 def _is_near_a_limit(space: Keyspace, transaction: Transaction, growth: int) -> bool:

@@ -18,7 +18,7 @@ from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction
 from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
-from riverbus.core.state import cluster, publishing, scanning, sweeping
+from riverbus.core.state import cluster, legacy, publishing, scanning, sweeping
 from riverbus.core.state.collections import hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys import strings
@@ -30,17 +30,8 @@ from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, groups, inspection, stream, trimming)
 _COLLECTIONS = (hashes, lists, pops, sets, sorted_sets)
-_NAMESPACES = (
-    *_STREAMS,
-    *_COLLECTIONS,
-    cluster,
-    publishing,
-    key_commands,
-    scanning,
-    strings,
-    sweeping,
-    Keyspace,
-)
+_KEYS = (key_commands, scanning, strings)
+_NAMESPACES = (*_STREAMS, *_COLLECTIONS, *_KEYS, cluster, legacy, publishing, sweeping, Keyspace)
 _ITEM_BYTES = 8  # about the framing of a string in a reply
 
 Write = Callable[[Keyspace, Any], Outcome]

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from itertools import accumulate, repeat
 
-from riverbus.commands import Publish, PublishOnce, PublishRun, PublishRuns, Receivers
+from riverbus.commands import Publish, PublishOnce, PublishRun, Receivers
 from riverbus.core.state import replies
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.replies import Deferred, together
+from riverbus.core.state.replies import Deferred
 from riverbus.core.state.streams.append import append
 from riverbus.messages import PUBLISH, ErrorReply, MessageId, Reply
 
@@ -20,7 +19,7 @@ def publish(space: Keyspace, command: Publish) -> list[Reply]:
     channel, kind, payloads, style = command
     first = append(space, channel, kind, payloads)
     if style == "id" or type(first) is ErrorReply:
-        return _ids([(len(payloads), first)])
+        return id_replies([(len(payloads), first)])
     return [tuple.__new__(Receivers, (channel, kind))] * len(payloads)
 
 
@@ -49,25 +48,10 @@ def publish_run(space: Keyspace, command: PublishRun) -> Deferred:
             first = known if isinstance(known, MessageId) else replies.FORGOTTEN
         parts.append((count, first))
         effect += (count, first.ms, first.seq) if type(first) is MessageId else (count, 0)
-    return Deferred(partial(_ids, parts), tuple(effect))
+    return Deferred(partial(id_replies, parts), tuple(effect))
 
 
-def publish_runs(space: Keyspace, command: PublishRuns) -> Deferred:
-    runs = command.runs[: len(command.channels)]
-    *numbers, end = accumulate(map(len, runs), initial=command.sequence)
-    count = end - command.sequence
-    singles = map(PublishRun, command.channels, repeat(command.producer), numbers, map(tuple, runs))
-    if space.sequences.split(command.producer, command.sequence, count) != [(0, count, None)]:
-        return together([publish_run(space, each) for each in singles])
-    # If all numbers are new, all runs are appended before their numbers take memory.
-    parts = [(len(each.payloads), append(space, each.channel, PUBLISH, each.payloads)) for each in singles]
-    for number, (count, first) in zip(numbers, parts, strict=True):
-        if isinstance(first, MessageId):
-            space.remember_run(command.producer, number, count, first)
-    return together([_ids([part]) for part in parts])
-
-
-def _ids(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:
+def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:
     """Each part is a count, and the first of so many ids or their refusal."""
     ids: list[Reply] = []
     for count, first in parts:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from xxhash import xxh3_128_digest
 
 from riverbus._native import Channel, Run, most_fields
-from riverbus.commands import Publish, Trim, XAdd, XAddCapped
+from riverbus.commands import Publish, XAdd
 from riverbus.core.model.levels import STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id, visible_length
@@ -148,13 +148,6 @@ def _append_growth(estimate: Estimate, command: XAdd | Publish) -> None:
     coming.largest = max(coming.largest, *map(len, bodies))
     if isinstance(command, XAdd) or command.kind == XADD:
         coming.widest = max(coming.widest, most_fields(bodies))
-
-
-def xadd_capped(space: Keyspace, command: XAddCapped) -> Reply:
-    return [
-        xadd(space, XAdd(name, body, trim=Trim(command.maxlen, None, True, command.limit, node_entries=node)))
-        for name, body, node in zip(command.keys, command.bodies, command.nodes, strict=False)
-    ]
 
 
 def _top(space: Keyspace, channel: Channel | None) -> Id:
