@@ -101,11 +101,3 @@ def read_work(estimate: Estimate, name: bytes, count: int | None = None) -> int:
     length, size = key.elements + key.coming.entries, key.size + key.coming.size
     count = length if count is None else min(count, length)
     return count // limits.READ_ELEMENTS_PER_WRITE + size * count // max(1, length) // estimate.unit_bytes
-
-
-def picks_work(estimate: Estimate, name: bytes, count: int | None) -> int:
-    """To pick one element takes as long as a small write. A negative count may exceed the length."""
-    if count is not None and count < 0:
-        return -count * (1 + read_work(estimate, name, 1))
-    count, length = count or 1, expected_length(estimate, name)
-    return read_work(estimate, name, count) + (count if count < length else 0)

@@ -28,15 +28,13 @@ from riverbus.core.state.collections.access import (
     for_changing,
     for_reading,
     note_growth,
-    picks_work,
-    read_work,
 )
-from riverbus.core.state.collections.reading import gathered, listing, random_name, random_picks, scan_page
-from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
+from riverbus.core.state.collections.reading import gathered, listing, random_picks, scan_page
+from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import HashKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.numbers import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
-from riverbus.messages import OK, Couples, ErrorReply, Fields, Reply
+from riverbus.messages import OK, ErrorReply, Fields, Reply
 
 _NOT_AN_INTEGER = ErrorReply("ERR hash value is not an integer")
 _NOT_A_FLOAT = ErrorReply("ERR hash value is not a float")
@@ -166,27 +164,10 @@ def hstrlen(space: Keyspace, command: HStrLen, now_ms: int) -> Reply:
 
 def hrandfield(space: Keyspace, command: HRandField, now_ms: int) -> Reply:
     name, picks, with_values, seed = command
-    key = for_reading(space, name, HashKey, now_ms)
-    if not isinstance(key, HashKey):
-        return key or (None if picks is None else [])
-    if picks is None:
-        return random_name(key.items, seed)
-    if with_values:
-        return random_picks(key.items, Table.pairs, picks, seed, Couples)
-    return random_picks(key.items, Table.names, picks, seed)
+    return random_picks(for_reading(space, name, HashKey, now_ms), picks, seed, with_values)
 
 
 def hscan(space: Keyspace, command: HScan, now_ms: int) -> Reply:
     if isinstance(fields := _fields(space, command.key, now_ms), ErrorReply):
         return fields
     return scan_page(command, fields, lambda page: list(chain.from_iterable(page)))
-
-
-@WORK.register
-def _read_work(estimate: Estimate, command: HGetAll) -> int:
-    return read_work(estimate, command.key)
-
-
-@WORK.register
-def _picks_work(estimate: Estimate, command: HRandField) -> int:
-    return picks_work(estimate, command.key, command.picks)

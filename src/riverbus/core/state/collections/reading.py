@@ -9,13 +9,14 @@ from typing import Any, TypeAlias
 from xxhash import xxh3_64_intdigest
 
 from riverbus._native import Deque, Table, size_of
-from riverbus.commands import HScan, SScan, ZScan
+from riverbus.commands import HGetAll, HRandField, HScan, SMembers, SPop, SRandMember, SScan, ZRandMember, ZScan
 from riverbus.core.loop.steps import LazyArray, Wrap, costing, streamed
 from riverbus.core.model.glob import Glob
-from riverbus.core.state.collections.access import read_work
+from riverbus.core.state.collections.access import expected_length, read_work
 from riverbus.core.state.keys.estimate import WORK, Estimate
+from riverbus.core.state.keys.key import CollectionKey
 from riverbus.limits import CHUNK_ELEMENTS, ELEMENT_CHUNK_BYTES, SCAN_KEYS_MAX, SCAN_MATCH_US_MAX
-from riverbus.messages import ErrorReply, Reply
+from riverbus.messages import Couples, ErrorReply, Reply
 
 Items: TypeAlias = Table[Any] | Deque
 Read: TypeAlias = Callable[[Any, int, int], list[Any]]  # a method of `Items` that reads a range
@@ -87,16 +88,20 @@ def random_ranks(length: int, count: int, seed: int) -> Iterator[int]:
             moved[chosen] = moved.pop(at, at)
 
 
-def random_name(items: Table[Any], seed: int) -> bytes:
-    [rank] = random_ranks(len(items), 1, seed)
-    return items.names(rank, rank + 1)[0]
-
-
-def random_picks(items: Table[Any], read: Read, count: int, seed: int, wrap: Wrap = None) -> Reply:
-    if count >= len(items):
-        return listing(items, read, 0, count, wrap)
+def random_picks(key: CollectionKey | ErrorReply | None, picks: int | None, seed: int, with_values: bool) -> Reply:
+    """The reply of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. Without `picks` it is one name, and no array."""
+    if not isinstance(key, CollectionKey):
+        return key or (None if picks is None else [])
+    items: Table[Any] = key.items
+    if picks is None:
+        [rank] = random_ranks(len(items), 1, seed)
+        return items.names(rank, rank + 1)[0]
+    read: Read = Table.pairs if with_values else Table.names
+    wrap: Wrap = Couples if with_values else None
+    if picks >= len(items):
+        return listing(items, read, 0, picks, wrap)
     frozen = items.frozen()
-    return gathered((read(frozen, rank, rank + 1)[0] for rank in random_ranks(len(items), count, seed)), wrap)
+    return gathered((read(frozen, rank, rank + 1)[0] for rank in random_ranks(len(items), picks, seed)), wrap)
 
 
 def scan_page(command: HScan | SScan | ZScan, items: Table[Any], show: Callable[[Page], list[bytes]]) -> Reply:
@@ -115,6 +120,21 @@ def scan_page(command: HScan | SScan | ZScan, items: Table[Any], show: Callable[
 def _page_bytes(glob: Glob | None) -> int:
     """A slow pattern gets smaller pages."""
     return ELEMENT_CHUNK_BYTES // (1 if glob is None else 1 + glob.cost_us(ELEMENT_CHUNK_BYTES) // _PAGE_US)
+
+
+@WORK.register
+def _listing_work(estimate: Estimate, command: HGetAll | SMembers) -> int:
+    return read_work(estimate, command.key)
+
+
+@WORK.register
+def _picks_work(estimate: Estimate, command: HRandField | SPop | SRandMember | ZRandMember) -> int:
+    """To pick one element takes as long as a small write. A negative count may exceed the length."""
+    name, count = command.key, command.picks
+    if count is not None and count < 0:
+        return -count * (1 + read_work(estimate, name, 1))
+    count, length = count or 1, expected_length(estimate, name)
+    return read_work(estimate, name, count) + (count if count < length else 0)
 
 
 @WORK.register

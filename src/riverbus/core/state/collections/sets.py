@@ -13,20 +13,17 @@ from riverbus.core.state.collections.access import (
     for_changing,
     for_reading,
     note_growth,
-    picks_work,
-    read_work,
     refusal_to_create,
     refusal_to_grow,
 )
 from riverbus.core.state.collections.reading import (
     gathered,
     listing,
-    random_name,
     random_picks,
     random_ranks,
     scan_page,
 )
-from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
+from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import SetKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Members, Reply
@@ -135,23 +132,10 @@ def smismember(space: Keyspace, command: SMIsMember, now_ms: int) -> Reply:
 
 def srandmember(space: Keyspace, command: SRandMember, now_ms: int) -> Reply:
     name, picks, seed = command
-    key = for_reading(space, name, SetKey, now_ms)
-    if not isinstance(key, SetKey):
-        return key or (None if picks is None else [])
-    return random_name(key.items, seed) if picks is None else random_picks(key.items, Table.names, picks, seed)
+    return random_picks(for_reading(space, name, SetKey, now_ms), picks, seed, with_values=False)
 
 
 def sscan(space: Keyspace, command: SScan, now_ms: int) -> Reply:
     if isinstance(members := _members(space, command.key, now_ms), ErrorReply):
         return members
     return scan_page(command, members, lambda page: [member for member, _ in page])
-
-
-@WORK.register
-def _read_work(estimate: Estimate, command: SMembers) -> int:
-    return read_work(estimate, command.key)
-
-
-@WORK.register
-def _picks_work(estimate: Estimate, command: SPop | SRandMember) -> int:
-    return picks_work(estimate, command.key, command.picks)

@@ -36,10 +36,9 @@ from riverbus.core.state.collections.access import (
     for_changing,
     for_reading,
     note_growth,
-    picks_work,
     read_work,
 )
-from riverbus.core.state.collections.reading import gathered, listing, random_name, random_picks, scan_page
+from riverbus.core.state.collections.reading import gathered, listing, random_picks, scan_page
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -208,14 +207,7 @@ def zrange(space: Keyspace, command: ZRange, now_ms: int) -> Reply:
 
 def zrandmember(space: Keyspace, command: ZRandMember, now_ms: int) -> Reply:
     name, picks, with_scores, seed = command
-    key = for_reading(space, name, SortedSetKey, now_ms)
-    if not isinstance(key, SortedSetKey):
-        return key or (None if picks is None else [])
-    if picks is None:
-        return random_name(key.items, seed)
-    if with_scores:
-        return random_picks(key.items, Table.pairs, picks, seed, Couples)
-    return random_picks(key.items, Table.names, picks, seed)
+    return random_picks(for_reading(space, name, SortedSetKey, now_ms), picks, seed, with_scores)
 
 
 def zscan(space: Keyspace, command: ZScan, now_ms: int) -> Reply:
@@ -260,8 +252,3 @@ def _removal_work(estimate: Estimate, command: ZRemRange) -> int:
 def _pop_work(estimate: Estimate, command: ZPop) -> int:
     count = min(command.limit or 1, expected_length(estimate, command.key))
     return count // SCORED_PER_WRITE + read_work(estimate, command.key, count)
-
-
-@WORK.register
-def _picks_work(estimate: Estimate, command: ZRandMember) -> int:
-    return picks_work(estimate, command.key, command.picks)

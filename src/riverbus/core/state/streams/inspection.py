@@ -70,11 +70,6 @@ def _log(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | No
     return channel
 
 
-def _key_of(channel: Channel) -> StreamKey | None:
-    """The channel's key, or None if the channel is not a stream."""
-    return channel.stream if isinstance(channel.stream, StreamKey) else None
-
-
 def _cut_ms(space: Keyspace, channel: Channel) -> int:
     return space.store.cut_ms(channel, space.time_ms)
 
@@ -101,7 +96,7 @@ def _messages(
         if end in (ID_MIN, ID_MAX):
             return
         if is_reverse:
-            last = MessageId(end.ms, end.seq - 1) if end.seq else MessageId(end.ms - 1, ID_MAX.seq)
+            last = end.previous()
         else:
             first = end.next()
 
@@ -266,7 +261,7 @@ def xinfo_groups(space: Keyspace, command: XInfoGroups, now_ms: int) -> Reply:
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
-    key = _key_of(channel)
+    key = channel.stream
     if key is None:
         return []
     rows = [
@@ -281,7 +276,7 @@ def xinfo_consumers(space: Keyspace, command: XInfoConsumers, now_ms: int) -> Re
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
-    key = _key_of(channel)
+    key = channel.stream
     group = key.groups.get(command.group) if key is not None else None
     if group is None:
         return replies.no_group_in_key(command.key, command.group)
@@ -310,7 +305,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
-    reply, key, view = _stream_head(space, channel), _key_of(channel), View(channel, _cut_ms(space, channel))
+    reply, key, view = _stream_head(space, channel), channel.stream, View(channel, _cut_ms(space, channel))
     if not command.full:
         reply[b"groups"] = len(key.groups) if key is not None else 0
         return _stream_plain(reply, [view.range(ID_MIN, ID_MAX, 1, is_reverse) for is_reverse in (False, True)])
@@ -320,7 +315,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
 
 
 def _stream_head(space: Keyspace, channel: Channel) -> Map:
-    key = _key_of(channel)
+    key = channel.stream
     first = next(_messages(channel, _cut_ms(space, channel), ID_MIN, ID_MAX, 1, False), None)
     length = history.visible_length(channel, _cut_ms(space, channel))
     # Nodes of the release before have to find the same in a transaction: its replies are in the running hash.
