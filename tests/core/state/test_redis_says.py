@@ -241,7 +241,7 @@ def test_rename_brings_groups_and_the_published_name_goes_on_with_rising_ids(sha
 def test_an_expired_stream_takes_publishes_as_a_plain_channel(shard: Shard) -> None:
     shard.add(b"s", "1")
     shard.do(Expire(b"s", 50, False))
-    assert shard.machine.next_key_expiry_ms == shard.at_ms + 50
+    assert shard.machine.keyspace.next_expiry_ms == shard.at_ms + 50
     assert shard.ask(XLen(b"s"), 49) == 1
     assert (shard.ask(XLen(b"s"), 50), shard.ask(Exists((b"s",)), 50)) == (0, 0)
     shard.at_ms += 50

@@ -262,7 +262,7 @@ class Maintenance:
             return
         if expiry_ms > now_ms:
             return
-        key_ms = machine.next_key_expiry_ms
+        key_ms = machine.keyspace.next_expiry_ms
         is_key_due = key_ms is not None and key_ms <= now_ms  # a client may wait for its event
         has_backlog = expiry_ms <= machine.time_ms  # one entry frees a bounded part of what has expired
         was_long_ago = now - self._clock_entry_at.get(shard.number, 0.0) >= limits.CLOCK_ENTRY_S

@@ -16,7 +16,7 @@ from typing import Any
 
 from xxhash import xxh3_128_digest
 
-from riverbus._native import Cut, Job, Volume, apply_batch
+from riverbus._native import Job, Volume, apply_batch
 from riverbus.commands import OTHERS, Transaction, plain_name
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.model.membership import Membership
@@ -25,10 +25,8 @@ from riverbus.core.ports.history import ReadResult
 from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.state.admission import execute_whole
 from riverbus.core.state.channels import history
-from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import View
-from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.entries import Entry, decode_entry
@@ -63,11 +61,15 @@ class StateMachine:
     """`rules` hold until an entry replaces them. The log begins after `applied_index`."""
 
     def __init__(self, rules: Rules, applied_index: int = 0, volume: Volume | None = None) -> None:
-        self._store = Store(rules, volume)
-        self.keyspace = Keyspace(self._store)
+        self._take_state(Keyspace(Store(rules, volume)), applied_index, 0, bytes(16))
+
+    def _take_state(self, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes) -> None:
+        self.keyspace = keyspace
+        self._store = store = keyspace.store
+        self.catalog, self.ranking, self.cut = store.catalog, store.ranking, store.cut
         self.applied_index = applied_index
-        self.time_ms = 0
-        self.running_hash = bytes(16)
+        self.time_ms = time_ms
+        self.running_hash = running_hash
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
@@ -138,11 +140,6 @@ class StateMachine:
             return self.time_ms
         due_ms, key_ms = self._store.next_due_ms(self.time_ms), self.keyspace.next_expiry_ms
         return due_ms if key_ms is None else key_ms if due_ms is None else min(due_ms, key_ms)
-
-    @property
-    def next_key_expiry_ms(self) -> int | None:
-        """Like `next_expiry_ms`, but only for keys."""
-        return self.keyspace.next_expiry_ms
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
@@ -280,18 +277,6 @@ class StateMachine:
         """The part of `memory_bytes` that belongs to keys and streams, which are never dropped."""
         return self._store.explicit_bytes
 
-    @property
-    def catalog(self) -> Catalog:
-        return self._store.catalog
-
-    @property
-    def ranking(self) -> Ranking:
-        return self._store.ranking
-
-    @property
-    def cut(self) -> Cut:
-        return self._store.cut
-
     # --- history ------------------------------------------------------------------------------------------------------
 
     def channel(self, name: bytes) -> Channel | None:
@@ -391,10 +376,7 @@ class StateMachine:
     def restored(cls, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes) -> StateMachine:
         """The state that `Restore` has read."""
         machine = cls.__new__(cls)
-        machine._store, machine.keyspace = keyspace.store, keyspace
-        machine.applied_index = applied_index
-        machine.time_ms = time_ms
-        machine.running_hash = running_hash
+        machine._take_state(keyspace, applied_index, time_ms, running_hash)
         keyspace.time_ms, keyspace.index = time_ms, applied_index
         return machine
 

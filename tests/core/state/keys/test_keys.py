@@ -295,7 +295,7 @@ def test_many_keys_expire_in_order_of_time_whatever_became_stale(
             assert len(shard.applied.events) <= steps
             told += [key for _, _, key in shard.applied.events]
         assert told == sorted(due, key=lambda key: (due[key], key))
-        assert shard.machine.next_key_expiry_ms is None
+        assert shard.machine.keyspace.next_expiry_ms is None
 
 
 def test_a_key_that_was_put_off_expires_although_the_heap_is_made_anew_meanwhile(

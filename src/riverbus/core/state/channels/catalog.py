@@ -10,6 +10,7 @@ Each snapshot begins with a flush. A flush captures each dirty channel before th
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Generator, Iterator
+from dataclasses import dataclass, field
 from itertools import chain, compress, count, islice
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -28,6 +29,7 @@ _CAPTURES_PER_STEP = 256
 
 # A set in a fixed order, so that the simulator can replay a run. In a flush, True marks the names that are captured.
 Names = dict[bytes, bool | None]
+_Records = list[tuple[bytes, bytes]]  # each with its name
 
 
 class KeyRecords(Protocol):
@@ -177,7 +179,7 @@ class Catalog:
         yield from [each for table in (store.resident or [])[start:stop] for each in table.values() if each is not None]
         yield from copies
 
-    def copies(self, records: list[tuple[bytes, bytes]]) -> list[Channel]:
+    def copies(self, records: _Records) -> list[Channel]:
         """The channels of those records whose names are not resident. They must not be changed."""
         return [self._decode(name, record) for name, record in records if name not in self._table(name)]
 
@@ -263,7 +265,7 @@ class Catalog:
         if is_pinned:
             flush.pinned_records.append((name, record))
 
-    def finish_flush(self, start: Callable[[Job], object]) -> Generator[bytes, None, list[tuple[bytes, bytes]]]:
+    def finish_flush(self, start: Callable[[Job], object]) -> Generator[bytes, None, _Records]:
         """Yields b"" after each step. Returns the records of the pinned channels. Raises OSError."""
         flush = self._flush
         assert flush is not None
@@ -309,14 +311,14 @@ class Catalog:
         assert all(channel.name in self.dirty for channel in channels if channel.epoch == store.epoch)
 
 
+@dataclass(eq=False)
 class _Flush:
-    def __init__(self, batch: Flush, names: Names, pinned: Names, size: int) -> None:
-        self.batch = batch
-        self.names = names
-        self.pinned = pinned
-        self.bytes = size
-        self.pinned_records: list[tuple[bytes, bytes]] = []
-        self.job: Job | None = None
+    batch: Flush
+    names: Names
+    pinned: Names
+    bytes: int
+    job: Job | None = None
+    pinned_records: _Records = field(default_factory=list)
 
 
 def _cost(name: bytes, channel: Channel | None) -> int:
