@@ -77,7 +77,7 @@ def test_no_command_is_carried_out_by_two_functions(monkeypatch: pytest.MonkeyPa
     def another_xack(space: Keyspace, noun: XAck) -> Reply:
         return 0
 
-    monkeypatch.setattr(execute, "_NAMESPACES", (deliveries, SimpleNamespace(another_xack=another_xack)))
+    monkeypatch.setattr(execute, "_MODULES", (deliveries, SimpleNamespace(another_xack=another_xack)))
     with pytest.raises(AssertionError, match="XAck is carried out twice"):
         execute._by_type(2)
 

@@ -1,7 +1,7 @@
-"""Commands that configure the cluster: membership, levels, restore gaps, channel rules and shares of memory.
+"""Commands that configure the cluster: membership, levels, restore gaps, users, settings, rules and shares of memory.
 
-Only shard 0 has the membership. BUS.RULE changes the commanded rules of shard 0, and the other shards copy them.
-model/rules.py says what a rule means, and handlers/rules.py how all shards get it.
+Only shard 0 has the membership, the users and the settings. BUS.RULE changes the commanded rules of shard 0, and the
+other shards copy them. model/rules.py says what a rule means, and handlers/rules.py how all shards get it.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from __future__ import annotations
 import msgspec
 
 from riverbus.commands import (
+    AclDelUser,
+    AclSetUser,
     LevelSet,
     MarkRestore,
     MembershipSet,
@@ -18,9 +20,11 @@ from riverbus.commands import (
     RuleSet,
     RuleSetStorage,
     RuleSetStreams,
+    SettingsChange,
     Unreadable,
 )
 from riverbus.core.model import membership
+from riverbus.core.model.levels import USER_VERSIONS
 from riverbus.core.model.rules import ChannelRule, commanded_from_bytes
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.limits import RULES_MAX
@@ -58,6 +62,18 @@ def mark_restore(space: Keyspace, command: MarkRestore) -> Reply:
     store.restore_gaps = store.restore_gaps.with_next(space.time_ms - 1)
     space.cursors.postpone(store.restore_gaps.gaps[-1].pause_ms)
     return 1
+
+
+def change_users(space: Keyspace, command: AclSetUser | AclDelUser) -> Reply:
+    reply = space.users.apply(command, space.index, space.level >= USER_VERSIONS)
+    space.recount()
+    return reply
+
+
+def change_settings(space: Keyspace, command: SettingsChange) -> Reply:
+    space.settings = {**space.settings, **dict(command.settings)}
+    space.wants_events = True  # for the rest of this entry: they may have been turned on
+    return OK
 
 
 # --- rules and memory -------------------------------------------------------------------------------------------------

@@ -27,7 +27,6 @@ from riverbus.commands import (
     DurableTarget,
     earlier,
     further,
-    whole_ms,
 )
 from riverbus.limits import (
     DURABLE_BYTES_MAX,
@@ -36,7 +35,6 @@ from riverbus.limits import (
     DURABLE_CURSORS_PER_NAME_MAX,
     DURABLE_NAMES_MAX,
 )
-from riverbus.messages import MessageId
 
 NAME_COST, CURSOR_COST, OFFSET_COST, EXACT_COST = 300, 300, 200, 150
 SWEEP_NAMES = 4  # names that each write checks for expired cursors, the longest untouched ones
@@ -230,8 +228,3 @@ class Cursors:
 
 def frozen_cursors(owner: Owner, held: Sequence[tuple[DurableTarget, Cursor]]) -> list[FrozenCursor]:
     return [FrozenCursor(*owner, target, each.expire_ms, tuple(each.offsets.items())) for target, each in held]
-
-
-def offset_now(space: str, last_id: MessageId, time_ms: int) -> DurableOffset:
-    """The offset of a subscriber that has everything. For a pattern, messages of this millisecond may still come."""
-    return DurableOffset(whole_ms(time_ms - 1) if space == "pattern" else last_id)

@@ -1,7 +1,7 @@
 """Carries out the commands of an entry, alone or in a transaction, and the reads of the local replica.
 
 The annotation of a function's second parameter is the type of the command that the function carries out. So a new
-command needs a function in one of `_NAMESPACES`, and no line here. A test checks that every command of the log has one.
+command needs a function in one of `_MODULES`, and no line here. A test checks that every command of the log has one.
 
 A transaction is one operation: nothing comes between its commands, and none is carried out if a watched key changed.
 """
@@ -18,7 +18,7 @@ from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction
 from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
-from riverbus.core.state import cluster, legacy, publishing, scanning, sweeping
+from riverbus.core.state import cluster, legacy, publishing, scanning, subscribers, sweeping
 from riverbus.core.state.collections import hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys import strings
@@ -31,7 +31,7 @@ from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 _STREAMS = (append, deliveries, done, groups, inspection, stream, trimming)
 _COLLECTIONS = (hashes, lists, pops, sets, sorted_sets)
 _KEYS = (key_commands, scanning, strings)
-_NAMESPACES = (*_STREAMS, *_COLLECTIONS, *_KEYS, cluster, legacy, publishing, sweeping, Keyspace)
+_MODULES = (*_STREAMS, *_COLLECTIONS, *_KEYS, cluster, legacy, publishing, subscribers, sweeping)
 _ITEM_BYTES = 8  # about the framing of a string in a reply
 
 Write = Callable[[Keyspace, Any], Outcome]
@@ -39,13 +39,13 @@ Read = Callable[[Keyspace, Any, int], Reply | Steps]  # the last parameter is th
 
 
 def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
-    """The public functions of a keyspace with so many parameters, by each type that the second one may be."""
+    """The public functions with so many parameters, of which the first is a keyspace, by each type of the second."""
     table: dict[type[AnyCommand], Any] = {}
-    for name, function in (item for namespace in _NAMESPACES for item in vars(namespace).items()):
+    for name, function in (item for module in _MODULES for item in vars(module).items()):
         if name[0] == "_" or not isfunction(function) or function.__code__.co_argcount != parameter_count:
             continue
         first, hint = map(get_type_hints(function).get, function.__code__.co_varnames[:2])
-        if first not in (Keyspace, None):  # None: a method of it
+        if first is not Keyspace:
             continue
         for command in hint.__args__ if isinstance(hint, UnionType) else (hint,):
             if command in CODES:

@@ -22,13 +22,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.state import replies
-from riverbus.core.state.collections.access import (
-    changed,
-    for_adding,
-    for_changing,
-    for_reading,
-    note_growth,
-)
+from riverbus.core.state.collections.access import changed, for_adding, for_changing, for_reading, note_growth
 from riverbus.core.state.collections.reading import gathered, listing, random_picks, scan_page
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import HashKey

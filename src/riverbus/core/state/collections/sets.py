@@ -16,13 +16,7 @@ from riverbus.core.state.collections.access import (
     refusal_to_create,
     refusal_to_grow,
 )
-from riverbus.core.state.collections.reading import (
-    gathered,
-    listing,
-    random_picks,
-    random_ranks,
-    scan_page,
-)
+from riverbus.core.state.collections.reading import gathered, listing, random_picks, random_ranks, scan_page
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import SetKey
 from riverbus.core.state.keys.keyspace import Keyspace

@@ -21,35 +21,17 @@ from zlib import crc32
 from riverbus.commands import (
     APART_PREFIX,
     OTHERS,
-    AclDelUser,
-    AclSetUser,
-    CountSubscribers,
-    Dismiss,
-    DurableOffset,
-    DurableOpen,
-    DurableSave,
-    DurableTarget,
-    Hook,
-    HooksSeen,
-    HooksSent,
-    PresenceUpdate,
-    QueueHooks,
-    SettingsChange,
-    WebClientLeft,
-    WebClientOpen,
-    WebClientsAt,
-    WebClientsLost,
     split_name,
 )
 from riverbus.core.access.replicated import AclState
-from riverbus.core.model.levels import ALL_OR_NOTHING, AT_HOME, DISTINCT_SOCKETS, STAMPS, USER_VERSIONS
+from riverbus.core.model.levels import ALL_OR_NOTHING, STAMPS
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import Event
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
-from riverbus.core.state.cursors import Cursors, offset_now
-from riverbus.core.state.hook_queue import HookQueue, count_of, member_hooks
+from riverbus.core.state.cursors import Cursors
+from riverbus.core.state.hook_queue import HookQueue
 from riverbus.core.state.idempotency.producers import Producers
 from riverbus.core.state.idempotency.publish_keys import PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
@@ -61,7 +43,7 @@ from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
 from riverbus.core.state.presence import PresenceState
 from riverbus.core.state.web_offsets import WebOffsets
 from riverbus.limits import DATABASES
-from riverbus.messages import OK, MessageId, Reply
+from riverbus.messages import MessageId
 
 EXPIRE_STEPS = 256  # keys freed at the end of one entry
 FLUSH_STEPS = 4096  # flushed keys that one entry takes; it always takes whole partitions
@@ -459,79 +441,6 @@ class Keyspace:
     def _charge_other(self, memory: int) -> None:
         self._other_bytes += memory
         self.store.charge(memory)
-
-    def change_users(self, command: AclSetUser | AclDelUser) -> Reply:
-        reply = self.users.apply(command, self.index, self.level >= USER_VERSIONS)
-        self.recount()
-        return reply
-
-    def change_settings(self, command: SettingsChange) -> Reply:
-        self.settings = {**self.settings, **dict(command.settings)}
-        self.wants_events = True  # for the rest of this entry: they may have been turned on
-        return OK
-
-    def open_cursors(self, command: DurableOpen) -> Reply:
-        reply = self.cursors.open(command, self.time_ms, self._offset_now)
-        self.recount()
-        return reply
-
-    def save_cursors(self, command: DurableSave) -> Reply:
-        reply = self.cursors.save(command, self.time_ms, self.level >= AT_HOME)
-        self.recount()
-        return reply
-
-    def update_presence(self, command: PresenceUpdate) -> Reply:
-        changes = self.presence.change(command, self.store.epoch)
-        self.hooks.add(hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member))
-        self.recount()
-        return changes
-
-    def queue_hooks(self, command: QueueHooks) -> Reply:
-        self.hooks.add(command.hooks)
-        self.recount()
-        return len(self.hooks.waiting)
-
-    def see_hooks(self, command: HooksSeen) -> Reply:
-        queued = self.hooks.add_seen(command)
-        self.recount()
-        return queued
-
-    def count_subscribers(self, command: CountSubscribers) -> Reply:
-        new = self.presence.recount(command)
-        self.hooks.add(Hook("subscription_count", channel, count_of(count)) for channel, count in new)
-        self.recount()
-        return len(new)
-
-    def hooks_sent(self, command: HooksSent) -> Reply:
-        there = self.hooks.remove(command.numbers)
-        self.recount()
-        return there
-
-    def dismiss(self, command: Dismiss) -> Reply:
-        """Changes nothing, as connections are not replicated. Each node that applies this checks its own clients."""
-        return 1
-
-    def open_web_client(self, command: WebClientOpen) -> Reply:
-        offset = self.web_clients.open(command, self.time_ms, self.level >= DISTINCT_SOCKETS)
-        self.recount()
-        return offset
-
-    def change_web_offsets(self, command: WebClientLeft | WebClientsLost) -> Reply:
-        web_clients, time_ms = self.web_clients, self.time_ms
-        changed = (
-            web_clients.leave(command, time_ms)
-            if isinstance(command, WebClientLeft)
-            else web_clients.lose(command, time_ms)
-        )
-        self.recount()
-        return changed
-
-    def advance_web_offsets(self, command: WebClientsAt) -> Reply:
-        return self.web_clients.advance(command)
-
-    def _offset_now(self, target: DurableTarget) -> DurableOffset:
-        last_id = max(self.store.last_id(target.name, self.time_ms), self.store.restore_gaps.last)
-        return offset_now(target.space, last_id, self.time_ms)
 
     def remember_publish(self, digest: bytes, id_: MessageId) -> None:
         store, before = self.store, self.publish_keys.memory
