@@ -16,7 +16,7 @@ from typing import Any
 
 from xxhash import xxh3_128_digest
 
-from riverbus._native import Cut, Job, Volume, apply_batch
+from riverbus._native import Job, Volume, apply_batch
 from riverbus.commands import OTHERS, Transaction, plain_name
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.model.membership import Membership
@@ -25,10 +25,8 @@ from riverbus.core.ports.history import ReadResult
 from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.state.admission import execute_whole
 from riverbus.core.state.channels import history
-from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import View
-from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.entries import Entry, decode_entry
@@ -38,12 +36,12 @@ from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
-from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.apart import is_of_xadd
 from riverbus.core.state.streams.append import open_channel
 from riverbus.messages import Message, MessageId, Reply
 
+_RELEASED_PER_STEP = 2000  # channels and keys, which take about a millisecond
 _pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
 
 
@@ -63,11 +61,15 @@ class StateMachine:
     """`rules` hold until an entry replaces them. The log begins after `applied_index`."""
 
     def __init__(self, rules: Rules, applied_index: int = 0, volume: Volume | None = None) -> None:
-        self._store = Store(rules, volume)
-        self.keyspace = Keyspace(self._store)
+        self._take_state(Keyspace(Store(rules, volume)), applied_index, 0, bytes(16))
+
+    def _take_state(self, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes) -> None:
+        self.keyspace = keyspace
+        self._store = store = keyspace.store
+        self.catalog, self.ranking, self.cut = store.catalog, store.ranking, store.cut
         self.applied_index = applied_index
-        self.time_ms = 0
-        self.running_hash = bytes(16)
+        self.time_ms = time_ms
+        self.running_hash = running_hash
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
@@ -139,11 +141,6 @@ class StateMachine:
         due_ms, key_ms = self._store.next_due_ms(self.time_ms), self.keyspace.next_expiry_ms
         return due_ms if key_ms is None else key_ms if due_ms is None else min(due_ms, key_ms)
 
-    @property
-    def next_key_expiry_ms(self) -> int | None:
-        """Like `next_expiry_ms`, but only for keys."""
-        return self.keyspace.next_expiry_ms
-
     # --- keys ---------------------------------------------------------------------------------------------------------
 
     def query(self, command: AnyCommand, now_ms: int) -> Reply:
@@ -197,7 +194,7 @@ class StateMachine:
 
     @property
     def membership(self) -> Membership | None:
-        """The roster, which only shard 0 has. None while the founders are the members."""
+        """Only shard 0 has it. None while the founders are the members."""
         return self.keyspace.membership
 
     @property
@@ -223,7 +220,7 @@ class StateMachine:
 
     @property
     def has_memory_rules(self) -> bool:
-        """Is there a rule of durability memory? Then the nodes tell each other what they have in memory."""
+        """Is there a rule of durability memory? Then the nodes report to each other what they have in memory."""
         return self._store.has_memory_rules
 
     def rule_of(self, channel: bytes) -> ChannelRule:
@@ -279,18 +276,6 @@ class StateMachine:
     def explicit_bytes(self) -> int:
         """The part of `memory_bytes` that belongs to keys and streams, which are never dropped."""
         return self._store.explicit_bytes
-
-    @property
-    def catalog(self) -> Catalog:
-        return self._store.catalog
-
-    @property
-    def ranking(self) -> Ranking:
-        return self._store.ranking
-
-    @property
-    def cut(self) -> Cut:
-        return self._store.cut
 
     # --- history ------------------------------------------------------------------------------------------------------
 
@@ -391,10 +376,7 @@ class StateMachine:
     def restored(cls, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes) -> StateMachine:
         """The state that `Restore` has read."""
         machine = cls.__new__(cls)
-        machine._store, machine.keyspace = keyspace.store, keyspace
-        machine.applied_index = applied_index
-        machine.time_ms = time_ms
-        machine.running_hash = running_hash
+        machine._take_state(keyspace, applied_index, time_ms, running_hash)
         keyspace.time_ms, keyspace.index = time_ms, applied_index
         return machine
 
@@ -405,7 +387,7 @@ class StateMachine:
 
     @property
     def restore_gap_count(self) -> int:
-        return len(self._store.restore_gaps.places)
+        return len(self._store.restore_gaps.gaps)
 
     def skip(self, ms: int) -> None:
         """Entries are missing here, and the next one is of a later time than `ms`. Only for a salvage."""
@@ -426,3 +408,40 @@ class StateMachine:
     def invariants(self) -> None:
         self._store.invariants(self.keyspace.memory)
         self.keyspace.invariants()
+
+
+def release_some(keyspace: Keyspace) -> bool:
+    """Frees a bounded part of a state that was replaced. False once nothing is left.
+
+    To free it all at once would stop the event loop. It can't be left to the collector either: channels and their
+    windows refer to each other, and nothing collects old cycles (runtime/collector.py).
+    """
+    store = keyspace.store
+    for window in (*store.windows, *store.retired):
+        window.heap = []
+    if store.aborted:
+        if store.aborted[-1].discard_some():
+            store.aborted.pop()
+        return True
+    freed = 0
+    while store.resident and freed < _RELEASED_PER_STEP:
+        freed += len(store.resident.pop())
+    if store.resident:
+        return True
+    while keyspace.flushed and freed < _RELEASED_PER_STEP:
+        freed += 1 + len(keyspace.flushed.pop())
+    if len(keyspace.garbage) > _RELEASED_PER_STEP:
+        del keyspace.garbage[-_RELEASED_PER_STEP:]
+        return True
+    partitions, keys = store.partitions, keyspace.partitions
+    if freed + len(partitions) + store.channels + keyspace.count <= _RELEASED_PER_STEP:
+        partitions.clear()  # a small state goes at once, without the loop below
+        keys.clear()
+        store.ranking.heaps.clear()
+    while partitions and freed < _RELEASED_PER_STEP:
+        freed += 1 + len(partitions.pop()) + len(keys.pop())
+        del store.ranking.heaps[len(partitions) :]
+    if not partitions:  # these two refer back to the state, and would keep its trees on the disk
+        vars(store.catalog).clear()
+        vars(keyspace.disk_keys).clear()
+    return bool(partitions)

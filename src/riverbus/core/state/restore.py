@@ -19,10 +19,9 @@ from riverbus.core.state.channels.restore_gaps import RestoreGap, RestoreGaps
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.machine import StateMachine, release_some
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, ArchiveRestore
 from riverbus.core.state.snapshot.records import RECORDS, KeyspaceRestore
-from riverbus.core.state.snapshot.release import release_some
 from riverbus.core.state.snapshot.writer import (
     CHANNEL,
     END,
@@ -154,10 +153,8 @@ class Restore:
             self._store.memory_max = self._store.share
         elif kind == RECORD_RESTORE_GAPS:
             (since,) = RESTORE_GAPS.unpack_from(record, RECORD.size)
-            places = [
-                RestoreGap(*fields) for fields in RESTORE_GAP.iter_unpack(record[RECORD.size + RESTORE_GAPS.size :])
-            ]
-            self._store.restore_gaps = RestoreGaps(places, None if since < 0 else since)
+            gaps = map(RestoreGap._make, RESTORE_GAP.iter_unpack(record[RECORD.size + RESTORE_GAPS.size :]))
+            self._store.restore_gaps = RestoreGaps(list(gaps), None if since < 0 else since)
         elif kind == RECORD_TOMBSTONES:
             self._take_tombstones(record)
         elif kind in RECORDS and self._has_keys:

@@ -17,8 +17,11 @@ from heapq import heappush
 from typing import Any, Protocol
 from zlib import crc32
 
+import msgspec
+
 from riverbus._native import CHUNK_COST, Archive, ChannelStore, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, Sweep, split_name
+from riverbus.commands.bounds import Count
 from riverbus.core.model.glob_index import GlobIndex
 from riverbus.core.model.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.model.long_names import weight_of
@@ -26,16 +29,14 @@ from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED, Rules
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
-from riverbus.core.state.channels.database_flush import DatabaseFlush
-from riverbus.core.state.channels.past_cuts import PastCut, PastCuts
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.restore_gaps import RestoreGaps
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
-from riverbus.core.state.channels.windows import Window
+from riverbus.core.state.channels.windows import PastCut, PastCuts, Window
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
-SWEEP_STEPS = 256  # channels that one entry looks at
+SWEEP_STEPS = 256  # channels that one entry examines
 EVICT_STEPS = 512  # chunks that one entry drops for lack of memory, besides those that make up for what it added
 SHARE_STEPS = 4096  # in place of EVICT_STEPS when an entry takes memory from the shard: frees tens of MB in some ms
 RANKED_FROM = 0.75  # the ranking is built while the memory fills up from this part of its limit
@@ -56,6 +57,23 @@ class Snapshot(Protocol):
 
     def discard_some(self) -> bool:
         """Frees a bounded part of a snapshot that was given up. True once nothing is left."""
+
+
+class DatabaseFlush(msgspec.Struct, array_like=True, gc=False):
+    """What a shard remembers of a FLUSHDB until all its keys are freed (keys/flushing.py).
+
+    The database's keys whose version is at most `index` are deleted, unless they are `spared`.
+    """
+
+    index: Count  # of the entry
+    keys: Count  # deleted, and still stored
+    expiring: Count  # the part of `keys` that has a time of expiry
+    cursor: Count = 0  # the partitions below it have none of them
+    spared: dict[bytes, None] = msgspec.field(default_factory=dict)  # the names that the same entry made afterwards
+
+    @property
+    def is_only_on_disk(self) -> bool:
+        return self.cursor >= PARTITIONS
 
 
 class Store(ChannelStore):
@@ -236,11 +254,11 @@ class Store(ChannelStore):
         if on_disk:
             self.catalog.add(channel)
         else:
-            self._place(channel)
+            self._insert(channel)
             self.enqueue(channel, window)
         return channel
 
-    def _place(self, channel: Channel) -> None:
+    def _insert(self, channel: Channel) -> None:
         name = channel.name
         self.partitions[crc32(name) % PARTITIONS][name] = channel
         self.memory_bytes += CHANNEL_COST + len(name)
@@ -264,7 +282,7 @@ class Store(ChannelStore):
         """Makes a memory channel of an empty disk channel that is no stream. It is in no heap yet."""
         self.catalog.remove(channel)
         channel.rule = self.window_for(channel.name)
-        self._place(channel)
+        self._insert(channel)
 
     def open(self, name: bytes, time_ms: int) -> Channel:
         """The channel of a name that is no stream, ready to be changed, and under the present rules."""
@@ -392,7 +410,7 @@ class Store(ChannelStore):
         self.enqueue(channel, window)
 
     def requeue(self, channel: Channel) -> None:
-        """Call it if a channel's oldest chunk may end earlier than its place in the heap says."""
+        """Call it if a channel's oldest chunk may end earlier than its key in the heap says."""
         window = channel.home
         if window is None or channel.key() >= channel.queued:
             return
@@ -505,7 +523,7 @@ class Store(ChannelStore):
     def invariants(self, keyspace_memory: int) -> None:
         channels = list(self)
         for channel in channels:
-            check_invariants(channel, bool(self.restore_gaps.places) or self.restore_gaps.due_since is not None)
+            check_invariants(channel, bool(self.restore_gaps.gaps) or self.restore_gaps.due_since is not None)
         self.catalog.invariants([channel for channel in channels if channel.is_on_disk])
         homes = {id(channel): channel.home for channel in channels}
         windows = (*self.retired, *self.windows)

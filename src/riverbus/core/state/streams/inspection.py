@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import attrgetter
 
-from riverbus._native import node_entries
+from riverbus._native import Pending, PendingEntry, node_entries
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
 from riverbus.commands.fields import field_count
 from riverbus.core.loop.steps import Steps, costing, slices, whole
@@ -23,9 +23,8 @@ from riverbus.core.state.channels import history
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.keys.estimate import WORK, Estimate
-from riverbus.core.state.keys.key import UNKNOWN, Group, StreamKey
+from riverbus.core.state.keys.key import BLOCK_ENTRIES, NOBODY, UNKNOWN, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.pending import BLOCK_ENTRIES, NOBODY, Pending, PendingEntry
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
 from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX
@@ -71,11 +70,6 @@ def _log(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | No
     return channel
 
 
-def _key_of(channel: Channel) -> StreamKey | None:
-    """The channel's key, or None if the channel is not a stream."""
-    return channel.stream if isinstance(channel.stream, StreamKey) else None
-
-
 def _cut_ms(space: Keyspace, channel: Channel) -> int:
     return space.store.cut_ms(channel, space.time_ms)
 
@@ -102,7 +96,7 @@ def _messages(
         if end in (ID_MIN, ID_MAX):
             return
         if is_reverse:
-            last = MessageId(end.ms, end.seq - 1) if end.seq else MessageId(end.ms - 1, ID_MAX.seq)
+            last = end.previous()
         else:
             first = end.next()
 
@@ -267,7 +261,7 @@ def xinfo_groups(space: Keyspace, command: XInfoGroups, now_ms: int) -> Reply:
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
-    key = _key_of(channel)
+    key = channel.stream
     if key is None:
         return []
     rows = [
@@ -282,7 +276,7 @@ def xinfo_consumers(space: Keyspace, command: XInfoConsumers, now_ms: int) -> Re
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
-    key = _key_of(channel)
+    key = channel.stream
     group = key.groups.get(command.group) if key is not None else None
     if group is None:
         return replies.no_group_in_key(command.key, command.group)
@@ -311,7 +305,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
-    reply, key, view = _stream_head(space, channel), _key_of(channel), View(channel, _cut_ms(space, channel))
+    reply, key, view = _stream_head(space, channel), channel.stream, View(channel, _cut_ms(space, channel))
     if not command.full:
         reply[b"groups"] = len(key.groups) if key is not None else 0
         return _stream_plain(reply, [view.range(ID_MIN, ID_MAX, 1, is_reverse) for is_reverse in (False, True)])
@@ -321,7 +315,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
 
 
 def _stream_head(space: Keyspace, channel: Channel) -> Map:
-    key = _key_of(channel)
+    key = channel.stream
     first = next(_messages(channel, _cut_ms(space, channel), ID_MIN, ID_MAX, 1, False), None)
     length = history.visible_length(channel, _cut_ms(space, channel))
     # Nodes of the release before have to find the same in a transaction: its replies are in the running hash.
