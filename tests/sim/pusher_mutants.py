@@ -69,7 +69,7 @@ def told_as_posted_too_soon() -> Iterator[None]:
     def hasty(hooks: Hooks, shard: int, number: int, hook: Hook) -> None:
         take(hooks, shard, number, hook)
         hooks._sent.setdefault(shard, []).append(number)
-        hooks._tell()
+        hooks._flush_sent()
 
     with patch.object(Hooks, "_take", hasty):
         yield

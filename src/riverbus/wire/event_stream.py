@@ -28,9 +28,9 @@ class EventStreamEncoder:
 
     # --- to one listener ----------------------------------------------------------------------------------------------
 
-    def tell(self, told: Notice) -> bytes:
-        """It knows no events of the protocol: it gets the id where its subscription begins, or a sign of life."""
-        return _COMMENT if told.id is None else b"id: %b\n\n" % told.id.to_bytes()
+    def notice(self, notice: Notice) -> bytes:
+        """A stream has no protocol events. It gets the id where its subscription begins, or else a comment."""
+        return _COMMENT if notice.id is None else b"id: %b\n\n" % notice.id.to_bytes()
 
     def keepalive(self) -> bytes:
         return _COMMENT
@@ -39,7 +39,7 @@ class EventStreamEncoder:
         return _comment(failure.message)
 
     def encode(self, reply: Reply) -> bytes:
-        """The last words to a listener that the node gives up."""
+        """The error for a listener that the node disconnects."""
         assert isinstance(reply, ErrorReply)
         return _comment(reply.text)
 

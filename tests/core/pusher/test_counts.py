@@ -108,7 +108,7 @@ def test_channels_that_a_stranger_joins_and_leaves_do_not_pile_up(make_node, mon
     page.join("chat", "ann")
     for at in range(100):
         stranger.session.handle([Join(f"news-{at}"), Quit(f"news-{at}")])
-    assert len(pusher.counts._told) <= 8
+    assert len(pusher.counts._sent) <= 8
     node.advance(1.0)
     node.settle()
     assert counts(page) == [1]

@@ -12,7 +12,7 @@ class Worker:
         self.tally.is_shared = True
 
     def report(self) -> None:
-        self.pool.tell(self.account, self.tally.news.take())
+        self.pool.share(self.account, self.tally.news.take())
 
     def learn(self, now: float = 10.0) -> Tally:
         self.tally.learn(self.account.news.take(), now)

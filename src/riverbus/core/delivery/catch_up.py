@@ -1,10 +1,10 @@
 """A slow subscriber holds no copies: for each channel in which it lags, it holds the id after which it reads on.
 
-A session lags while its socket is full, and until all its cursors have caught up. Its `CatchUp` then stands in for its
-inbox, so that fan-out's loop needs no test: what is appended here is a hit, settled after the loop by `on_hit`:
-- the channel has a cursor: nothing to do, the message will be read from the window;
-- the socket is full: a cursor is made, just before the message;
-- neither: delivered, as to any other subscriber.
+A session lags while its socket is full, and until all its cursors have caught up. Its `CatchUp` then replaces its
+inbox, so that the fan-out loop needs no test. Messages that arrive meanwhile (*hits*) go to `on_hit` after that loop:
+- if the channel has a cursor, nothing is done: the message will be read from the history;
+- if the socket is full, a cursor is made just before the message;
+- otherwise the message is delivered, as to any other subscriber.
 
 `serve` runs at the end of a turn, when all that is applied was fanned out: so a cursor that reaches the window's end is
 exactly where live delivery goes on. Order and completeness hold for each channel, not between channels.
@@ -109,7 +109,7 @@ class CatchUp:
 
     def restart(self, key: Key, after: MessageId) -> None:
         """Like `fall_behind`, but replaces a cursor that exists (a second BUS.SUBSCRIBE to the channel)."""
-        assert key[2] is None, "a pattern has no place to start from"
+        assert key[2] is None, "a pattern has no offset to start from"
         self._sleeping.pop(key, None)
         self._cursors[key] = after
 
@@ -121,8 +121,7 @@ class CatchUp:
                 gone = [key for key in cursors if key[0] == space and key[2] in names]
                 self._pattern_cursors -= sum(weight_of(key[1]) for key in gone)
             else:
-                # Look up by name: a session may have as many cursors as subscriptions, and end or begin them one by
-                # one.
+                # Look up by name: a session may have as many cursors as subscriptions, and end them one by one.
                 gone = [(space, name, None) for name in names if (space, name, None) in cursors]
             given_up = {key: cursors.pop(key) for key in gone}
             if cursors is self._cursors:
@@ -140,7 +139,7 @@ class CatchUp:
         self._pattern_cursors = 0
 
     def pause(self) -> None:
-        """The socket is full. A page that was fetched may be out of date by the time it has room."""
+        """The socket is full. Drops the round under way, whose messages may be stale by the time there is room."""
         self._task = None
 
     def serve(self) -> bool:
@@ -219,7 +218,7 @@ class CatchUp:
         return self._cursors.get(key)
 
     def _note_gap(self, channel: bytes, after: MessageId) -> None:
-        """Tells an operator how long the history should be. A read from the very beginning does not count."""
+        """Records for the operator how long the history should be. A read from the very beginning does not count."""
         session = self._session
         if after.ms:
             backend = session.backend
@@ -235,7 +234,7 @@ class CatchUp:
         self._write_gap(("pattern", pattern, pattern), after, until)
 
     def _on_served(self, key: Key, after: MessageId, result: ReadResult) -> None:
-        """Everything up to `result.cursor` was written, or told as a gap."""
+        """Everything up to `result.cursor` was written, or reported as a gap."""
 
     def invariants(self) -> None:
         assert not self._cursors.keys() & self._sleeping.keys()

@@ -105,7 +105,7 @@ class Fanout:
         self.remote = RemoteCounts()
         self.tap: Tap | None = None
         self._fed = 0  # subscriptions at gateways
-        self.changed: dict[tuple[str, bytes], None] | None = None  # counts to tell other nodes; None if none watches
+        self.changed: dict[tuple[str, bytes], None] | None = None  # counts to send to other nodes; None if none watches
         self.has_receivers = False  # at any node
         self.receivers = lru_cache(RECEIVERS_CACHE_CHANNELS_MAX)(self._count_receivers)  # a hit runs no Python
         self._channels: Table = {}
@@ -118,7 +118,7 @@ class Fanout:
         self._globs = PatternTable[Subscribers]()  # the index of `_patterns`
         self._matched = 0  # how many patterns runs have matched since `take_pattern_work`
         self.runs: list[Joined] = []  # held back for `spill`
-        # The first channel and id handed out since the registry last looked.
+        # The first channel and id handed out since the registry last measured the delay of delivery.
         self.first_out: tuple[bytes, MessageId] | None = None
         self.hits: list[tuple[CatchUp, bytes]] = []  # deliveries to sessions that lag; see core/delivery/catch_up.py
 

@@ -1,6 +1,6 @@
 """Holds a session's output in order: replies in the order of their commands, and deliveries in between.
 
-A reply that waits for something has a place in line (`PendingReply`); what is known behind it waits in that line too.
+A reply that is not known yet has a slot in line (`PendingReply`), and known replies behind it wait in that line too.
 A message is delivered into `stream`: the outbox itself, or, while some reply is known and not yet written because
 an earlier one is missing, right behind the last such reply. So a publisher that also subscribes sees its own message
 after its reply, and a confirmed subscription's messages after the confirmation.
@@ -45,7 +45,7 @@ class Owner(Protocol):
 
 
 class PendingReply(msgspec.Struct, eq=False):
-    """A place in line. `parts` are the bytes written when its turn comes: the reply, then deliveries behind it.
+    """A reply slot. `parts` are the bytes written when its turn comes: the reply, then deliveries behind it.
 
     A struct, as a node makes one for each publish: in a sixth of the time of a class with __init__.
     """
@@ -77,7 +77,7 @@ class PendingReply(msgspec.Struct, eq=False):
 
 
 def error_reply(error: BusError) -> ErrorReply:
-    """The one place where the bus' errors become replies."""
+    """Turns an error of the bus into a reply. No other function does."""
     return ErrorReply(str(error).replace("\r", " ").replace("\n", " "))
 
 
@@ -148,7 +148,7 @@ class Outbox:
         self.unsent_bytes += len(data)
 
     def reserve(self, pending: PendingReply) -> None:
-        """Gives `pending` the next place in line."""
+        """Gives `pending` the next slot in line."""
         self._ordinal += 1
         pending.ordinal = self._ordinal
         self.waiting.append(pending)
@@ -162,7 +162,7 @@ class Outbox:
             self._turn_stream(pending.parts)
 
     def fill(self, pending: PendingReply, data: bytes) -> None:
-        """The reply of a place in line is known: write it, and all behind it that waited only for this."""
+        """Fills a slot with its reply. Writes that, and all behind it that waited only for this."""
         waiting = self.waiting
         pending.is_filled = True
         if waiting[0] is not pending:

@@ -142,7 +142,7 @@ class Subscriber:
         self._party: Party | None = None
         self.outbox = Outbox(self, encoder)
 
-    # --- the front's side ---------------------------------------------------------------------------------------------
+    # --- called by the socket's owner ---------------------------------------------------------------------------------
 
     @property
     def is_dirty(self) -> bool:
@@ -288,7 +288,7 @@ class Subscriber:
             self.output.abort()
 
     def refuse(self, reason: str, last_words: ErrorReply) -> None:
-        """Give the client up, and tell it why if it still reads."""
+        """Disconnects the client, and sends it the reason if it still reads."""
         if self.is_blocked:
             self.disconnect(reason)
             return
@@ -320,7 +320,7 @@ class Subscriber:
             self.registry.dirty.append(self)
 
     def want_resume(self) -> None:
-        """Has `resume` called by the run queue."""
+        """Asks the run queue to call `resume`."""
         self.is_resumable = True
         if not self._has_task and not self.is_closed:
             self._has_task = True

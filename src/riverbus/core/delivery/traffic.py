@@ -1,6 +1,6 @@
 """Finds the channels that have most of the messages that this node applies or relays, for `riverbus top`.
 
-A run of messages costs one look into a table of bounded size, however many messages it has. When the table is full, the
+A run of messages costs one lookup in a table of bounded size, however many messages it has. When the table is full, the
 lighter half of its channels makes room. So a channel with a noticeable part of the traffic is always in it.
 """
 

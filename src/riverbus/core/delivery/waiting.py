@@ -70,7 +70,7 @@ class BlockedReads:
     def __init__(self, queue: RunQueue) -> None:
         self._queue = queue
         self.waiting: dict[bytes, dict[BlockedRead, None]] = {}
-        # The keys that have a task, with their new messages. None: no change since the task last looked.
+        # The keys that have a task, with their new messages. None: no change since the task last ran.
         self.woken: dict[bytes, int | None] = {}
         self.count = 0  # the number of blocked clients
         self.tracked = 0  # the number of cached keys

@@ -235,7 +235,7 @@ class Feed:
             case EndProxy():
                 self.proxies.end(record)
             case Monitored(line):
-                registry.monitors.tell(Status(" ".join(line.splitlines())))
+                registry.monitors.broadcast(Status(" ".join(line.splitlines())))
             case Denied(reason, context, what, user, client_line):
                 now, wall_ms = self._backend.time(), self._backend.wall_ms()
                 registry.users.log.add(reason, context, what, text_of(user), text_of(client_line), now, wall_ms)

@@ -88,7 +88,7 @@ class _RemoteMonitors(Monitors):
     def remove(self, session: Subscriber) -> None:
         """No session is one."""
 
-    def tell(self, line: Status) -> None:
+    def broadcast(self, line: Status) -> None:
         self._home.send(Monitored(line.text))
 
 

@@ -1,1 +1,1 @@
-"""Pages that speak the Pusher protocol: what they may subscribe to, and what they are told."""
+"""Serves web clients by the Pusher protocol: subscriptions, presence, client events and webhooks."""

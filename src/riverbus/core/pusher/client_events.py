@@ -1,6 +1,6 @@
-"""Events that a page sends to the others in a channel, without a backend. No history has them.
+"""Client events: a web client sends them to the others in a channel, without a backend. They are in no history.
 
-If a webhook wants to know of them, the others get them once the log has the hook (sightings.py).
+If a webhook wants them, they are delivered only after their hook is in the log (sightings.py).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said:
         _refuse(session, said, reason)
         return
     channel = session.app.prefix + said.channel.encode()
-    member = session.member_of.get(channel)  # the page's user, if this is a presence channel
+    member = session.member_of.get(channel)  # the client's user, if this is a presence channel
     user_id: int | str | None = member.decode() if member else None
     if member and session.backend.view.level >= AT_HOME:  # nodes of the release before read only text
         user_id = presence.signed_id(channel, member)
@@ -44,19 +44,19 @@ def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said:
         submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
         return
     text = bytes(said.data).decode(errors="replace")
-    data = msgspec.Raw(text.encode()) if text.startswith('"') else text  # a webhook gets text, as pages do
+    data = msgspec.Raw(text.encode()) if text.startswith('"') else text  # a webhook gets text, as clients do
     about: dict[str, object] = {"event": said.event, "data": data, "socket_id": session.socket_id}
     if member:
         about["user_id"] = member.decode()
 
-    def tell(is_known: bool) -> None:
+    def on_logged(is_known: bool) -> None:
         if is_known:
             submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
         else:
             done(NotAccepted("the log did not take its hook"))
             _refuse(session, said, f"the log did not take {said.event} in time: nobody has it")
 
-    if not sightings.add(Hook("client_event", channel, msgspec.json.encode(about)), tell):
+    if not sightings.add(Hook("client_event", channel, msgspec.json.encode(about)), on_logged):
         session.counters.drop(CLIENT_EVENTS_FAST, session.label)
         _refuse(session, said, "clients of this node send more client events than webhooks can take")
 

@@ -1,9 +1,9 @@
-"""Tells pages, and webhooks, how many subscribers a channel has on all nodes together, where its app wants it.
+"""Sends a channel's cluster-wide subscriber count to web clients and webhooks, if its app asks for that.
 
-Once a second the other nodes are asked for their numbers. So a channel whose subscribers come and go costs no more than
-one that is quiet. Large channels are told less often.
+The other nodes are polled once a second, so a channel whose subscribers come and go costs no more than a quiet one. The
+counts of large channels are sent less often.
 
-Each node tells its own pages. The log has what webhooks were told, and the leader of a shard writes what is new.
+Each node notifies its own clients. The log holds the last count for webhooks, and a shard's leader writes changes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from riverbus.messages.pusher import App
 
 COUNT = "pusher_internal:subscription_count"
-_LARGE, _LARGE_S = 100, 5.0  # above so many subscribers, a count is told at most once in so many seconds
+_LARGE, _LARGE_S = 100, 5.0  # above so many subscribers, a count is sent at most once in so many seconds
 _POLL_S = 1.0
 
 
@@ -36,24 +36,24 @@ class SubscriberCounts:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._backend = registry.backend
-        self._told = OrderedDict[bytes, tuple[int, float]]()  # by channel: the last count, and when it was told
-        self._written: dict[bytes, float] = {}  # by large channel: when the log was last told
-        self._has_hooks = self._is_looking = False
+        self._sent = OrderedDict[bytes, tuple[int, float]]()  # by channel: the last count, and when it was sent
+        self._written: dict[bytes, float] = {}  # by large channel: when its count was last written to the log
+        self._has_hooks = self._is_polling = False
         self._next = 0  # an index into the channels that a leader counts: they take turns if they are too many
 
     def configure(self, apps: Sequence[App]) -> None:
         self._has_hooks = any(hooks_wanted(app) & COUNTS for app in apps)
-        if self._has_hooks and not self._is_looking:
-            self._look_for_hooks()
+        if self._has_hooks and not self._is_polling:
+            self._poll_for_hooks()
 
     def on_subscribed(self, session: WebSession, channel: bytes) -> None:
         if session.app.has_counts:
-            self._told[channel] = 0, self._told.get(channel, (0, 0.0))[1]  # a new page has not heard the old count
-            if len(self._told) > limits.COUNTED_CHANNELS_MAX:  # pages may leave channels faster than `poll` finds out
-                for oldest in list(islice(self._told, 2)):
-                    told = self._told.pop(oldest)
+            self._sent[channel] = 0, self._sent.get(channel, (0, 0.0))[1]  # a new client has not seen the count
+            if len(self._sent) > limits.COUNTED_CHANNELS_MAX:  # clients may leave channels faster than `poll` finds out
+                for oldest in list(islice(self._sent, 2)):
+                    sent = self._sent.pop(oldest)
                     if self._registry.fanout.subscriber_count(oldest, shard=False):
-                        self._told[oldest] = told
+                        self._sent[oldest] = sent
 
     def _ask(self, channels: Sequence[bytes], done: Callable[[dict[bytes, int]], None]) -> None:
         """Finds out how many subscribers these channels have."""
@@ -65,13 +65,13 @@ class SubscriberCounts:
 
         self._registry.ask_cluster(cluster_query.encode(cluster_query.Numsub(list(channels), shard=False)), add_up)
 
-    # --- pages --------------------------------------------------------------------------------------------------------
+    # --- clients ------------------------------------------------------------------------------------------------------
 
     def poll(self) -> None:
         """Call it once a second."""
-        channels = list(islice(self._told, limits.COUNTED_CHANNELS_MAX))
+        channels = list(islice(self._sent, limits.COUNTED_CHANNELS_MAX))
         for channel in channels:  # if there are more, they have their turn
-            self._told[channel] = self._told.pop(channel)
+            self._sent[channel] = self._sent.pop(channel)
         if channels:
             self._ask(channels, self._on_counts)
 
@@ -79,14 +79,14 @@ class SubscriberCounts:
         now = self._backend.time()
         for channel, count in counts.items():
             if not self._registry.fanout.subscriber_count(channel, shard=False):
-                self._told.pop(channel, None)
+                self._sent.pop(channel, None)
                 continue
-            last, told_at = self._told.get(channel, (0, 0.0))
-            if count != last and (count <= _LARGE or now - told_at >= _LARGE_S):
-                self._told[channel] = count, now
-                self._tell(channel, count)
+            last, sent_at = self._sent.get(channel, (0, 0.0))
+            if count != last and (count <= _LARGE or now - sent_at >= _LARGE_S):
+                self._sent[channel] = count, now
+                self._send(channel, count)
 
-    def _tell(self, channel: bytes, count: int) -> None:
+    def _send(self, channel: bytes, count: int) -> None:
         self._registry.fanout.spill()
         frames: dict[str, bytes] = {}
         for (space, _, _), outboxes in self._registry.fanout.receiving([channel]):
@@ -96,17 +96,17 @@ class SubscriberCounts:
                     continue
                 if (frame := frames.get(session.encoder.key)) is None:
                     name = channel[len(session.app.prefix) :].decode()
-                    frame = session.encoder.tell(Notice(COUNT, {"subscription_count": count}, name))
+                    frame = session.encoder.notice(Notice(COUNT, {"subscription_count": count}, name))
                     frames[session.encoder.key] = frame
                 session.send(frame)
 
     # --- webhooks -----------------------------------------------------------------------------------------------------
 
-    def _look_for_hooks(self) -> None:
-        self._is_looking = self._has_hooks
-        if not self._is_looking:
+    def _poll_for_hooks(self) -> None:
+        self._is_polling = self._has_hooks
+        if not self._is_polling:
             return
-        self._backend.schedule(self._backend.time() + _POLL_S, self._look_for_hooks)
+        self._backend.schedule(self._backend.time() + _POLL_S, self._poll_for_hooks)
         led = filter(self._backend.leads, self._backend.view.shards)
         ours = [self._backend.query(shard, LoggedCounts()) for shard in led]
         most, total = limits.COUNTED_CHANNELS_MAX, sum(map(len, ours))
@@ -117,7 +117,7 @@ class SubscriberCounts:
             self._ask(channels, self._write)
 
     def _write(self, counts: dict[bytes, int]) -> None:
-        """Writes the counts that are new to the log. A write that fails is made again at the next look."""
+        """Writes the counts that differ from the log's. The next poll repeats a write that fails."""
         now = self._backend.time()
         self._written = {channel: at for channel, at in self._written.items() if now - at < _LARGE_S}
         new: defaultdict[int, list[tuple[bytes, int]]] = defaultdict(list)

@@ -1,15 +1,15 @@
-"""Posts hooks to the apps' webhooks, on the node that leads their shard (core/state/hook_queue.py has what waits).
+"""Posts hooks to the apps' webhooks, on the node that leads their shard (core/state/hook_queue.py has the queue).
 
-A webhook gets the hooks of one channel one after the other, and those of several channels at the same time. One that is
-refused is tried again for as long as the app wants, and holds up only its own channel. Then the log is told what need
-not be posted any more. A new leader begins with what the log still has, so some hooks come twice, with one number.
+A webhook gets the hooks of one channel in order, and those of different channels concurrently. A refused hook is
+retried for as long as the app wants, and delays only its own channel. Finished hooks are then removed from the log. A
+new leader starts with what the log still has, so some hooks arrive twice, with the same number.
 
-A request has one hook, or up to `batch` of those that are ready. A hook that was refused comes alone the next time. So
-a hook that its webhook always refuses blocks no others.
+A request carries one hook, or up to `batch` of those that are ready. A refused hook is retried alone, so a hook that is
+always refused blocks no others.
 
-A webhook may hang for some channels and serve all others. Once a channel's request has hung, its next ones wait for one
-of a few places of their own, and take none from the others. A webhook that refuses at once could be asked too often: so
-each such refusal takes a place away, down to the last one, and the next hook that is taken brings all back.
+A webhook may hang for some channels and serve the rest. Channels whose last request hung share a small pool of request
+slots, and use none of the others'. A webhook that refuses at once could be flooded with retries. So each such refusal
+removes one slot, down to the last one, and the next accepted hook restores them all.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ if TYPE_CHECKING:
     from riverbus.messages.pusher import App, Webhook
 
 _POLL_S = 1.0
-_NO_LIFE = -1  # the `life` of a hook that its webhook need not get any more
+_NO_EPOCH = -1  # the `epoch` of a hook whose webhook was removed
 _SENT_S = 0.25  # the time between two entries that say which hooks have arrived
 
 
-def place_of(url: str) -> str:
+def redacted_url(url: str) -> str:
     """A webhook's URL as a log may show it: without a password and parameters, which may be secret."""
     scheme, _, rest = url.partition("?")[0].partition("://")
     host, slash, path = rest.partition("/")
@@ -55,7 +55,7 @@ class _Job(msgspec.Struct, eq=False):
     channel: bytes
     shard: int
     number: int
-    life: int  # the life of this node as the shard's leader
+    epoch: int  # counts how often this node has lost the shard's leadership; a job of an older epoch is void
     event: bytes
     began_at: float
     tries: int = 0
@@ -64,8 +64,8 @@ class _Job(msgspec.Struct, eq=False):
 class _Queue:
     """Channels whose next hooks can be posted, and how many requests for such channels there are now."""
 
-    def __init__(self, places: int) -> None:
-        self.places = places
+    def __init__(self, slots: int) -> None:
+        self.slots = slots
         self.channels: deque[bytes] = deque()
         self.active = 0
 
@@ -73,7 +73,7 @@ class _Queue:
 class _Receiver:
     """A webhook, and what waits for it by channel.
 
-    A channel has a line while it has hooks. It is in a queue unless its first hooks are being posted, or wait to be.
+    A channel has a line while it has hooks. It is in a queue unless its first hooks are in flight or await a retry.
     """
 
     def __init__(self, app: App, webhook: Webhook) -> None:
@@ -81,7 +81,7 @@ class _Receiver:
         self.webhook = webhook
         self.lines: dict[bytes, deque[_Job]] = {}
         self.ready = _Queue(limits.HOOKS_AT_ONCE)
-        self.hung = _Queue(limits.HOOKS_HUNG_AT_ONCE)  # channels whose last request it refused late, or never answered
+        self.hung = _Queue(limits.HOOKS_HUNG_AT_ONCE)  # channels whose last request was refused late, or never answered
         self.refusals = 0  # the refusals in a row, without the requests that hung
 
     def is_for(self, hook: Hook) -> bool:
@@ -96,15 +96,15 @@ class Hooks:
         self._backend = registry.backend
         self._counters = registry.counters
         self._receivers: list[_Receiver] = []
-        self._seen: dict[int, int] = {}  # by shard that this node leads: the last number that was looked at
-        self._lives: dict[int, int] = {}
+        self._seen: dict[int, int] = {}  # by shard that this node leads: the number of the last hook read
+        self._epochs: dict[int, int] = {}
         self._open: dict[tuple[int, int], int] = {}  # by shard and number: how many webhooks still want it
-        self._sent: dict[int, list[int]] = {}  # by shard: the hooks that the log has to be told are done
+        self._sent: dict[int, list[int]] = {}  # by shard: finished hooks that the log still has
         self._dropped: dict[int, int] = {}  # by shard: how many hooks its log had no room for, as last counted
-        self._is_looking = self._is_telling = False
+        self._is_polling = self._is_flush_due = False
 
     def configure(self, apps: Sequence[App]) -> None:
-        """Webhooks that stay as they are go on with what they have. New ones get what the others have not settled."""
+        """Unchanged webhooks keep their queues. New ones get the hooks that the others have not finished."""
         known = {(each.app.prefix, each.webhook): each for each in self._receivers}
         self._receivers, new = [], []
         for app, webhook in [(each, webhook) for each in apps for webhook in each.webhooks]:
@@ -118,13 +118,13 @@ class Hooks:
                 self._forget(shard)
         elif new or known:
             self._hand_over(list(known.values()), new)
-        if self._receivers and not self._is_looking:
-            self._look_again()
+        if self._receivers and not self._is_polling:
+            self._poll_again()
 
     def _hand_over(self, gone: Sequence[_Receiver], new: Sequence[_Receiver]) -> None:
         for job in [job for receiver in gone for line in receiver.lines.values() for job in line if self._is_ours(job)]:
             self._open[job.shard, job.number] -= 1
-            job.life = _NO_LIFE
+            job.epoch = _NO_EPOCH
         for shard, seen in self._seen.items():
             for number, hook in self._backend.query(shard, QueuedHooks(0))[0]:
                 if number <= seen and (shard, number) in self._open:
@@ -132,14 +132,14 @@ class Hooks:
 
     # --- what is to be posted -----------------------------------------------------------------------------------------
 
-    def _look_again(self) -> None:
-        self._is_looking = bool(self._receivers)
-        if self._is_looking:
+    def _poll_again(self) -> None:
+        self._is_polling = bool(self._receivers)
+        if self._is_polling:
             self.poll()
-            self._backend.schedule(self._backend.time() + _POLL_S, self._look_again)
+            self._backend.schedule(self._backend.time() + _POLL_S, self._poll_again)
 
     def poll(self) -> None:
-        """The log may have new hooks, and the shards other leaders."""
+        """Picks up new hooks from the log, and follows changes of leadership."""
         if not self._receivers or self.poster is None:
             return
         for shard in self._backend.view.shards:
@@ -158,14 +158,14 @@ class Hooks:
     def _forget(self, shard: int) -> None:
         """Forgets a shard, because another node posts its hooks."""
         if self._seen.pop(shard, None) is not None:
-            self._lives[shard] = self._lives.get(shard, 0) + 1
+            self._epochs[shard] = self._epochs.get(shard, 0) + 1
             self._sent.pop(shard, None)
             self._dropped.pop(shard, None)
             for key in [key for key in self._open if key[0] == shard]:
                 del self._open[key]
 
     def _is_ours(self, job: _Job) -> bool:
-        return job.life == self._lives.get(job.shard, 0)
+        return job.epoch == self._epochs.get(job.shard, 0)
 
     def _take(self, shard: int, number: int, hook: Hook, some: Sequence[_Receiver] | None = None) -> None:
         """Queues a hook for all webhooks that want it, or only for those in `some`."""
@@ -175,7 +175,7 @@ class Hooks:
             name = hook.channel[len(receiver.app.prefix) :].decode(errors="replace")
             event = b'{"name":%b,"channel":%b' % (msgspec.json.encode(hook.name), msgspec.json.encode(name))
             event += b"," * (len(hook.more) > 2) + hook.more[1:]
-            job = _Job(hook.channel, shard, number, self._lives.get(shard, 0), event, self._backend.time())
+            job = _Job(hook.channel, shard, number, self._epochs.get(shard, 0), event, self._backend.time())
             line = receiver.lines.setdefault(hook.channel, deque())
             if not line:
                 receiver.ready.channels.append(hook.channel)
@@ -187,7 +187,7 @@ class Hooks:
 
     def _pump(self, receiver: _Receiver) -> None:
         for queue in (receiver.ready, receiver.hung):
-            while queue.channels and queue.active < max(queue.places - receiver.refusals, 1):
+            while queue.channels and queue.active < max(queue.slots - receiver.refusals, 1):
                 if jobs := self._gather(receiver, queue):
                     queue.active += 1
                     self._post(receiver, queue, jobs)
@@ -254,7 +254,7 @@ class Hooks:
             if self._is_ours(job):
                 self._settle(job.shard, job.number)
                 if not is_taken:
-                    self._counters.drop(HOOK_REFUSED, place_of(receiver.webhook.url))
+                    self._counters.drop(HOOK_REFUSED, redacted_url(receiver.webhook.url))
         for channel in dict.fromkeys([job.channel for job in jobs]):
             if not receiver.lines[channel]:
                 del receiver.lines[channel]
@@ -277,26 +277,26 @@ class Hooks:
             self._open[shard, number] = left
             return
         self._sent.setdefault(shard, []).append(number)
-        self._tell_later()
+        self._flush_later()
 
-    def _tell_later(self) -> None:
-        if not self._is_telling:
-            self._is_telling = True
-            self._backend.schedule(self._backend.time() + _SENT_S, self._tell)
+    def _flush_later(self) -> None:
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._backend.schedule(self._backend.time() + _SENT_S, self._flush_sent)
 
-    def _tell(self) -> None:
-        self._is_telling = False
+    def _flush_sent(self) -> None:
+        self._is_flush_due = False
         for shard, numbers in self._sent.items():
             some, self._sent[shard] = (
                 tuple(numbers[: limits.PRESENCE_UPDATE_MAX]),
                 numbers[limits.PRESENCE_UPDATE_MAX :],
             )
             if some:
-                write(self._backend, shard, HooksSent(some), partial(self._on_told, shard, some))
+                write(self._backend, shard, HooksSent(some), partial(self._on_flushed, shard, some))
         if any(self._sent.values()):
-            self._tell_later()
+            self._flush_later()
 
-    def _on_told(self, shard: int, numbers: Sequence[int], error: BusError | None) -> None:
+    def _on_flushed(self, shard: int, numbers: Sequence[int], error: BusError | None) -> None:
         if error is not None and shard in self._seen:
             self._sent.setdefault(shard, []).extend(numbers)
-            self._tell_later()
+            self._flush_later()

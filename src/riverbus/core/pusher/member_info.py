@@ -1,4 +1,4 @@
-"""The data of a member that an app's backend signs, as the log has it and as pages get it.
+"""A presence member's signed data, in the forms that the log stores and that web clients get.
 
 It stays JSON all the way: `{"user_id":ID,"user_info":ANYTHING}`.
 """
@@ -59,7 +59,7 @@ def parts_of(info: bytes) -> tuple[msgspec.Raw, msgspec.Raw]:
 
 @lru_cache(16_384)
 def _listed(member: bytes, info: bytes) -> tuple[bytes, bytes]:
-    """The id, and the id with what is said of the member, as JSON. A channel's list is made again for each change."""
+    """The id, and the `id:info` pair, as JSON. Cached, because each change rebuilds a channel's whole list."""
     user_id, user_info = parts_of(info)
     return bytes(user_id), b"%b:%b" % (msgspec.json.encode(member.decode()), bytes(user_info))
 
@@ -69,7 +69,7 @@ def id_of(info: bytes) -> int | str:
 
 
 def list_of(members: Mapping[bytes, Present]) -> msgspec.Raw:
-    """The list of members that a page gets when it subscribes."""
+    """The list of members that a client gets when it subscribes."""
     parts = [_listed(member, present.info) for member, present in members.items()]
     ids, infos = b",".join([user_id for user_id, _ in parts]), b",".join([info for _, info in parts])
     return msgspec.Raw(b'{"presence":{"ids":[%b],"hash":{%b},"count":%d}}' % (ids, infos, len(parts)))

@@ -1,15 +1,15 @@
-"""Members of presence channels: which users have a page subscribed, on any node.
+"""Presence: which users are subscribed to a presence channel, on any node.
 
-The log has it (core/state/presence.py). This part keeps the log in line with this node's pages: it compares the two
-wherever they may differ, and writes all differences of a turn and a shard in one operation. So a lost write, or a
-leader that took this node for dead, is mended by the next comparison.
+The log holds the members (core/state/presence.py). This module reconciles the log with this node's web clients. It
+compares the two wherever they may differ, and writes a turn's differences as one operation per shard. So the next
+comparison repairs a lost write, or the removals of a leader that took this node for dead.
 
-A page is subscribed once the log has its member. It gets the list of that moment, and later changes in the log's order,
-which messages share. A member whose last page is gone stays for the app's grace, so that nobody notices a reload.
+A client is subscribed once its member is in the log. It gets the member list of that moment, and then changes and
+messages in log order. A member outlasts its last connection by the app's grace period, so that nobody notices a reload.
 
-Pages of one user may have different infos. The others see the info of the user's first page. A user who comes back
-within the grace with another info leaves and comes in one operation, so that all see it. That does not happen if
-another node has a page of the user.
+The clients of one user may have different infos. Others see the info of the first one. If a user returns within the
+grace period with another info, one operation removes and adds the member, so that everybody sees the new info. That
+does not happen while the user also has a client at another node.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def members_of(backend: Backend, channel: bytes) -> list[str]:
 
 
 class _Wait(NamedTuple):
-    """A page's request, since when it waits to be subscribed, and what was signed for it."""
+    """A subscription that waits for the log: the request, when it came, and the signed info."""
 
     wanted: Join
     since: float
@@ -61,7 +61,7 @@ class _Wait(NamedTuple):
 class _Local:
     """A member that this node has, or had until `until`. `web_clients` have the infos that were signed for them.
 
-    `info` is that of the first page, and stays until all are gone and another one comes.
+    `info` is that of the first client. It changes only when all clients have left and another one comes.
     """
 
     __slots__ = ("hooks", "info", "until", "web_clients")
@@ -75,24 +75,24 @@ class _Local:
 
 class Presence:
     def __init__(self, registry: Registry, origin: int) -> None:
-        """`origin` names this life of the node in the log."""
+        """`origin` is this process's boot id, which names it in the log."""
         self._registry = registry
         self._backend = registry.backend
         self._origin = origin
         self._local: dict[Pair, _Local] = {}
-        self._audience: dict[bytes, dict[WebSession, bytes]] = {}  # by channel: subscribed pages, and their members
-        self._lists: dict[bytes, subscribing.Answer] = {}  # by channel: the answer for a page that subscribes now
+        self._audience: dict[bytes, dict[WebSession, bytes]] = {}  # by channel: subscribed clients, and their members
+        self._lists: dict[bytes, subscribing.Answer] = {}  # by channel: the answer for a client that subscribes now
         self._unsure: defaultdict[int, dict[Pair, None]] = defaultdict(dict)  # by shard: to be compared with the log
-        self._writing: set[int] = set()  # shards that an operation is on its way to
-        self._unknown: set[int] = set()  # shards where an earlier operation may still come into force
+        self._writing: set[int] = set()  # shards with a write in flight
+        self._unknown: set[int] = set()  # shards where a write of unknown outcome may still be applied
         self._is_turn_asked = False
 
-    # --- pages come and go --------------------------------------------------------------------------------------------
+    # --- clients come and go ------------------------------------------------------------------------------------------
 
     def join(self, session: WebSession, wanted: Join, channel: bytes) -> None:
-        """The page may subscribe. It is told so once the log has its member."""
+        """Joins an authorized client to the channel. It is answered once its member is in the log."""
         if session in self._audience.get(channel, ()):
-            self._tell_list(session, channel)
+            self._send_list(session, channel)
             return
         if channel in session.member_of:
             return  # it waits already
@@ -120,9 +120,9 @@ class Presence:
         web_client: _Wait | bytes = b"",
         hooks: int = 0,
     ) -> None:
-        """Keeps the member in the channel for this page.
+        """Keeps the member in the channel for this client.
 
-        A page that waits is subscribed once the log has the member.
+        A client that waits is subscribed once the log has the member.
         """
         local = self._local.setdefault((channel, member), _Local(hooks))
         local.hooks |= hooks
@@ -130,25 +130,25 @@ class Presence:
             local.info = web_client.info if isinstance(web_client, _Wait) else web_client
         local.web_clients[session] = web_client
         session.member_of[channel] = member
-        self._look_at((channel, member))
+        self._recheck((channel, member))
 
     def occupy(self, session: WebSession, channel: bytes) -> None:
-        """The page has subscribed to a channel without members. Its app may want to know which ones are occupied."""
+        """The client has subscribed to a channel without members. Its app may want to know which ones are occupied."""
         can_count = self._backend.view.levels[self._backend.shard_of(channel)] >= AT_HOME
         if hooks := hooks_wanted(session.app) & (OCCUPANCY | COUNTS if can_count else OCCUPANCY):
             self.hold(session, channel, b"", hooks=hooks)
 
     def web_clients_of(self, pair: Pair) -> list[WebSession]:
-        """The pages of this member on this node."""
+        """The clients of this member on this node."""
         local = self._local.get(pair)
         return [] if local is None else list(local.web_clients)
 
     def signed_id(self, channel: bytes, member: bytes) -> int | str:
-        """The id of a member of one of this node's pages, as the app's backend has signed it."""
+        """The id of a member of one of this node's clients, as the app's backend has signed it."""
         return id_of(self._local[channel, member].info)
 
     def quit(self, session: WebSession, channel: bytes, grace_s: float = 0.0) -> None:
-        """The page has left the channel, or with `grace_s` its connection is gone: then it may come back."""
+        """Removes the client from the channel. `grace_s` is for a lost connection, whose client may return."""
         member = session.member_of.pop(channel, None)
         if member is None:
             return
@@ -161,22 +161,22 @@ class Presence:
         del local.web_clients[session]
         local.until = max(local.until, self._backend.time() + grace_s)
         if not local.web_clients:
-            self._backend.schedule(local.until, partial(self._look_at, (channel, member)))
+            self._backend.schedule(local.until, partial(self._recheck, (channel, member)))
 
     def on_end(self, session: WebSession) -> None:
         for channel in list(session.member_of):
             self.quit(session, channel, session.app.grace_s)
 
     def on_writable(self, session: WebSession) -> None:
-        """The page's socket was full, and it has missed changes. It gets the present lists, as after a reconnect."""
+        """Sends the current lists to a client that missed changes while its socket was full, as after a reconnect."""
         missed, session.missed_members = session.missed_members, {}
         for channel in missed:
             if session in self._audience.get(channel, ()):
-                self._tell_list(session, channel)
+                self._send_list(session, channel)
 
-    # --- the log is kept in line --------------------------------------------------------------------------------------
+    # --- reconciling the log ------------------------------------------------------------------------------------------
 
-    def _look_at(self, pair: Pair) -> None:
+    def _recheck(self, pair: Pair) -> None:
         self._unsure[self._backend.shard_of(pair[0])][pair] = None
         self._ask_for_turn()
 
@@ -199,14 +199,14 @@ class Presence:
         self._is_turn_asked = False
 
     def _compare(self, shard: int) -> None:
-        """Subscribe the pages whose members the log has, and write what it lacks."""
-        if shard in self._unknown:  # this write follows the unknown one: then the outcome of that is known
+        """Subscribes the clients whose members are in the log, and writes the differences."""
+        if shard in self._unknown:  # an empty write is ordered behind the unknown one, and so settles its outcome
             self._write(shard, PresenceUpdate(self._origin))
             return
         now = self._backend.time()
         come: list[PresenceMember] = []
         gone: list[Pair] = []
-        size = told = 0
+        size = notified = 0
         pairs = self._unsure[shard]
         for pair in list(islice(pairs, limits.PRESENCE_UPDATE_MAX)):
             local = self._local.get(pair)
@@ -228,8 +228,8 @@ class Presence:
                 size += len(local.info)
             if is_old or not is_here:
                 gone.append(pair)
-            told += notified_count(members, pair[1], self._origin) * (1 + is_old)
-            if size > limits.ENTRY_BYTES_TARGET or told > limits.PRESENCE_NOTIFIED_MAX:
+            notified += notified_count(members, pair[1], self._origin) * (1 + is_old)
+            if size > limits.ENTRY_BYTES_TARGET or notified > limits.PRESENCE_NOTIFIED_MAX:
                 break
             if len(come) + len(gone) >= limits.PRESENCE_UPDATE_MAX:
                 break
@@ -243,7 +243,7 @@ class Presence:
         return present is not None and self._origin in present.origins
 
     def _is_old(self, present: Present, local: _Local) -> bool:
-        """Does the log have the user's info from before the user left, while only this node has pages of the user?"""
+        """Does the log have the user's info from before the user left, while only this node has clients of the user?"""
         return present.origins == (self._origin,) and bool(local.web_clients) and present.info != local.info
 
     def _write(self, shard: int, command: PresenceUpdate) -> None:
@@ -270,14 +270,17 @@ class Presence:
             self._on_turn()
 
     def _give_up(self, shard: int, since: float) -> None:
-        """pusher-js repeats no subscription that was refused, but comes back when its connection is closed."""
+        """Disconnects clients that waited too long: pusher-js reconnects, but never retries a refused subscription."""
         locals_ = [local for pair in self._unsure[shard] if (local := self._local.get(pair)) is not None]
         for session, wait in [web_client for local in locals_ for web_client in local.web_clients.items()]:
             if isinstance(wait, _Wait) and wait.since < since:
-                session.fail(Failure(4100, "the log can't be told of this member now"))
+                session.fail(Failure(4100, "this member can't be written to the log now"))
 
     def _on_full(self, shard: int) -> None:
-        """The shard is full and left some members out. Pages that wait are refused; no other member is tried again."""
+        """The shard is full and left some members out.
+
+        Clients that wait are refused; no other member is tried again.
+        """
         pairs = self._unsure[shard]
         for pair in [pair for pair in pairs if pair in self._local]:
             if self._is_held(self._members(pair[0]).get(pair[1])):
@@ -289,10 +292,10 @@ class Presence:
             if self._local[pair].web_clients:
                 del pairs[pair]
 
-    # --- pages are told -----------------------------------------------------------------------------------------------
+    # --- notifying clients --------------------------------------------------------------------------------------------
 
     def _subscribe(self, pair: Pair, local: _Local) -> int:
-        """Returns how many pages have waited for it."""
+        """Returns how many clients have waited for it."""
         channel, member = pair
         members = self._members(channel)
         subscribed = 0
@@ -319,7 +322,7 @@ class Presence:
         subscribing.refuse(session, wanted.channel, "this channel has as many members as it may", 413)
 
     def _list_for(self, session: WebSession, channel: bytes) -> subscribing.Answer:
-        """The list for one page, with the info that was signed for it.
+        """The list for one client, with the info that was signed for it.
 
         Others may see an older info of the same user.
         """
@@ -330,43 +333,43 @@ class Presence:
         return self._list(channel)
 
     def _list(self, channel: bytes) -> subscribing.Answer:
-        """The list of a channel. It is made once for all pages that get it before the next change."""
+        """The list of a channel. It is made once for all clients that get it before the next change."""
         if (known := self._lists.get(channel)) is None:
             members = self._members(channel)
             known = self._lists[channel] = subscribing.Answer(list_of(members))
         return known
 
-    def _tell_list(self, session: WebSession, channel: bytes) -> None:
+    def _send_list(self, session: WebSession, channel: bytes) -> None:
         if session.is_blocked:
             session.missed_members[channel] = None
             return
 
-        def tell(last_id: MessageId) -> None:
+        def send(last_id: MessageId) -> None:
             self._registry.fanout.spill()
             if session in self._audience.get(channel, ()):
                 self._list_for(session, channel).give(session, channel[len(session.app.prefix) :].decode(), last_id)
 
         self._registry.reads.call(
-            partial(self._backend.history.last_id, channel), tell, session.on_unreadable, is_patient=True
+            partial(self._backend.history.last_id, channel), send, session.on_unreadable, is_patient=True
         )
 
     def on_presence_update(self, command: PresenceUpdate, changes: Sequence[MemberChange]) -> None:
-        """Some node's pages have come or gone, as the log says now."""
-        # Perhaps a leader took this node for dead, or pages have moved on since; or another node has no page of a user
-        # any more, and what was signed for that one is old.
+        """Follows an applied update of presence, from any node."""
+        # Compare again if the log may now disagree with this node: a leader took this node for dead, its clients have
+        # changed since the write, or a user's last client at another node has left and the logged info is stale.
         came = [each[:2] for each in command.come] if command.origin == self._origin else []
         for pair in [pair for pair in command.gone if pair in self._local] + [p for p in came if p not in self._local]:
-            self._look_at(pair)
+            self._recheck(pair)
         for channel, some in groupby(changes, lambda change: change.channel):
             self._lists.pop(channel, None)
             if (web_clients := self._audience.get(channel)) is not None:
-                self._tell_changes(channel, web_clients, list(some))
+                self._send_changes(channel, web_clients, list(some))
 
-    def _tell_changes(self, channel: bytes, web_clients: dict[WebSession, bytes], changes: list[MemberChange]) -> None:
-        """Tells pages about changes. No page is told about its own member."""
+    def _send_changes(self, channel: bytes, web_clients: dict[WebSession, bytes], changes: list[MemberChange]) -> None:
+        """Sends the changes to subscribed clients. No client gets those of its own member."""
         self._registry.fanout.spill()
         concerned = {change.member for change in changes}
-        joined: dict[str, bytes] = {}  # by the encoder's key: one append for each page
+        joined: dict[str, bytes] = {}  # by the encoder's key: one append for each client
         for session, member in web_clients.items():
             if session.is_blocked:
                 session.missed_members[channel] = None
@@ -380,15 +383,15 @@ class Presence:
             session.send(joined[key])
 
     def on_state_replaced(self, shard: int) -> None:
-        """A snapshot took the place of the shard's state: nobody was told what it has changed."""
+        """A snapshot has replaced the shard's state, and its changes are unknown: sends every list again."""
         self._lists.clear()
         for pair in self._local:
             if self._backend.shard_of(pair[0]) == shard:
-                self._look_at(pair)
+                self._recheck(pair)
         for channel, web_clients in self._audience.items():
             if self._backend.shard_of(channel) == shard:
                 for session in web_clients:
-                    self._tell_list(session, channel)
+                    self._send_list(session, channel)
 
 
 def _frames(session: WebSession, channel: bytes, changes: Sequence[MemberChange]) -> bytes:
@@ -396,5 +399,5 @@ def _frames(session: WebSession, channel: bytes, changes: Sequence[MemberChange]
     frames = []
     for change in changes:
         data = msgspec.Raw(change.info) if change.has_come else {"user_id": parts_of(change.info)[0]}
-        frames.append(session.encoder.tell(Notice(ADDED if change.has_come else REMOVED, data, name)))
+        frames.append(session.encoder.notice(Notice(ADDED if change.has_come else REMOVED, data, name)))
     return b"".join(frames)

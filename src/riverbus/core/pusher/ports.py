@@ -1,7 +1,4 @@
-"""The edge's ports beside core/ports/interfaces.py, such as an encoder that also writes what only one page is told.
-
-This file also says what a session needs from the edge that it belongs to.
-"""
+"""The interfaces of the Pusher service: its encoder, its poster of webhooks, and what a session needs from it."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ Handlers: TypeAlias = Mapping[type[Said], Callable[["WebSession", Any], None]]
 class WebEncoder(ReplyEncoder, Protocol):
     """wire/pusher/encoder.py has the one for WebSocket."""
 
-    def tell(self, told: Notice) -> bytes: ...
+    def notice(self, notice: Notice) -> bytes: ...
 
     def keepalive(self) -> bytes:
         """The transport's own keepalive: a WebSocket ping frame, or a comment in an event stream."""

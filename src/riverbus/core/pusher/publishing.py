@@ -34,7 +34,7 @@ from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, Ap
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
 
-Told: TypeAlias = Callable[[list[MessageId] | BusError], None]  # an id for each channel; 0-0 where nothing is kept
+OnPublished: TypeAlias = Callable[[list[MessageId] | BusError], None]  # an id per channel; 0-0 if it keeps nothing
 
 
 class BadRequest(Exception):
@@ -46,7 +46,7 @@ class BadRequest(Exception):
 
 
 class NewEvent(msgspec.Struct):
-    """An event that a backend asks to publish. `socket_id` is the page that must not get it.
+    """An event that a backend asks to publish. `socket_id` is the client that must not get it.
 
     Libraries send null or an empty string for an optional field that is not set.
     """
@@ -87,19 +87,19 @@ def _shown(name: str) -> str:
     return repr(name[: limits.WEB_CHANNEL_LENGTH_MAX])
 
 
-def publish(registry: Delivery, app: App, events: Sequence[NewEvent], told: Told) -> None:
+def publish(registry: Delivery, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
     """Raises BadRequest before anything is published."""
     messages = []
     for event in events:
         payload, key = event.payload(app.data_max), (event.idempotency_key or "").encode()
         for name in event.targets():
             messages.append(_admit(registry.backend, app.prefix + name.encode(), payload, key, name))
-    _submit(registry, messages, told)
+    _submit(registry, messages, on_published)
 
 
-def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, told: Told) -> None:
+def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, on_published: OnPublished) -> None:
     """A message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
-    _submit(registry, [_admit(registry.backend, channel, payload, key, channel.decode(errors="replace"))], told)
+    _submit(registry, [_admit(registry.backend, channel, payload, key, channel.decode(errors="replace"))], on_published)
 
 
 def _admit(backend: Backend, channel: bytes, payload: bytes, key: bytes, name: str) -> tuple[Command, str]:
@@ -115,10 +115,10 @@ def _admit(backend: Backend, channel: bytes, payload: bytes, key: bytes, name: s
     return command, ack
 
 
-def _submit(registry: Delivery, messages: Sequence[tuple[Command, str]], told: Told) -> None:
+def _submit(registry: Delivery, messages: Sequence[tuple[Command, str]], on_published: OnPublished) -> None:
     commands, acks = zip(*messages, strict=True)
     done = partial(_on_written, registry, registry.backend.time())
-    whole = Write(commands, done, None, told, QUORUM, len(commands), sum(map(size_of, commands)))
+    whole = Write(commands, done, None, on_published, QUORUM, len(commands), sum(map(size_of, commands)))
     for ack, part in split(whole, acks).items():
         part.ack = ack
         registry.backend.submit(part)

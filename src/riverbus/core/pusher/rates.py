@@ -1,4 +1,4 @@
-"""Limits of how often something may happen in a second. What is refused does not count."""
+"""Rate limits by one-second windows. What is refused does not count."""
 
 from __future__ import annotations
 

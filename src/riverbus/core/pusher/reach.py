@@ -1,6 +1,6 @@
-"""Notices that this node reaches no majority of its cluster any more. Then its pages are better off at another node.
+"""Detects that this node cannot reach a majority of its cluster, so that its web clients can move to another node.
 
-It asks shard 0 for a read barrier once a second: that takes the answers of a majority, and no entry in the log.
+It asks shard 0 for a read index once a second. That needs the answers of a majority, but no entry in the log.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class Reach:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._failures = 0  # failures in a row. They are counted, not timed: a stopped process has asked nobody.
+        self._failures = 0  # consecutive. Counted and not timed, because a paused process has asked nobody.
 
     @property
     def is_alone(self) -> bool:

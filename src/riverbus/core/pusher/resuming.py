@@ -1,11 +1,12 @@
 """WebSocket clients that resume by name. pusher-js sends its `wsPath: "/page/NAME"` with each reconnect.
 
-Such a client can't say which event it had last. So it gets a `pusher:ping` now and then, which pusher-js answers by
-itself: then all that was sent before has arrived. The pong confirms a *mark* (core/state/web_offsets.py), which is
-saved as a checkpoint when the connection ends. When the client is back, at any node, its channels resume after the
-mark: nothing is missing, and some events come again. Until all of its channels are back, the mark stays where it is.
+Such a client cannot name the last event that it got. So it is sent a `pusher:ping` now and then, which pusher-js
+answers by itself. The pong proves that all earlier output has arrived, and so confirms a *mark*: a time in each shard's
+log (core/state/web_offsets.py). The mark is saved as a checkpoint when the connection ends. When the client returns, at
+any node, its channels resume after the mark: nothing is missing, and some events come twice. The mark does not advance
+until the client has subscribed to all of its channels again.
 
-If a node dies, its clients resume from where the slowest of them was. A *lagging* client is saved as if it had left, so
+If a node dies, its clients resume from the mark of the slowest one. A *lagging* client is saved as if it had left, so
 that it holds back no others.
 """
 
@@ -60,24 +61,24 @@ class NamedSession(WebSession):
         self.web_client = web_client
         self.shard = self.backend.shard_of(web_client)
         self.began_at = self.heard_at
-        self.number = 0  # the number of its place in the log; 0: it has none yet
-        self.mark: Mark = ()  # what the page has confirmed
+        self.number = 0  # the number of its offset in the log; 0: it has none yet
+        self.mark: Mark = ()  # what the client has confirmed
         self.marked_at = self.began_at  # when everything up to `mark` had been sent
-        self.digests: set[int] | None = set()  # the digests of the channels that it had before. None: nobody knows
+        self.digests: set[int] | None = set()  # the digests of the channels that it had before. None: unknown
         self.resumed: set[int] = set()  # the digests of those channels that it has again
         # For each open ping: the mark that it confirms, and its time.
         self.asked: deque[tuple[Mark, float] | None] = deque()
         self.asked_at = 0.0
-        self.quiet_bytes = -1  # if no more were sent, the page has everything
+        self.quiet_bytes = -1  # while its output is no longer than this, the client has everything
 
     def greet(self, more: Mapping[str, object]) -> None:
-        """Greets the page once its place is known, because it subscribes as soon as it is greeted."""
+        """Greets the client only once its offset is known, because it subscribes as soon as it is greeted."""
         self.returns.open(self, partial(WebSession.greet, self, more))
 
-    def take_place(self, place: WebOffset) -> None:
-        self.number, self.mark = place.number, place.mark
-        self.digests = None if place.digests is None else set(place.digests)
-        self.sockets.update([socket.decode() for socket in place.sockets])
+    def take_offset(self, offset: WebOffset) -> None:
+        self.number, self.mark = offset.number, offset.mark
+        self.digests = None if offset.digests is None else set(offset.digests)
+        self.sockets.update([socket.decode() for socket in offset.sockets])
 
     @property
     def is_returning(self) -> bool:
@@ -86,7 +87,7 @@ class NamedSession(WebSession):
         return bool(self.mark) and not is_whole and self.backend.time() < self.began_at + _AWAY_S
 
     def digests_now(self) -> tuple[int, ...] | None:
-        """The digests of the page's channels, and of those that it may still come back to."""
+        """The digests of the client's channels, and of those that it may still come back to."""
         digests = {crc32(channel) for channel in self.subscribed["bus"]}
         if self.is_returning:
             if self.digests is None or len(self.digests) > limits.WEB_CHANNELS_MAX:  # or each return would add some
@@ -122,7 +123,7 @@ class NamedSession(WebSession):
         self.returns.take_back(self)
 
     def confirm(self) -> bool:
-        """Find out how far the page has come. False: it is still on its way, so it is too early."""
+        """Advances the mark, or pings the client in order to. False: the client is still catching up."""
         self.asked_at = self.backend.time()
         if self.asked:
             return True
@@ -140,44 +141,42 @@ class NamedSession(WebSession):
 
 
 class Returns(Checkpoints[NamedSession]):
-    """The pages of a node that have names."""
+    """This node's web clients that resume by name."""
 
     def __init__(self, registry: Registry, origin: int) -> None:
-        """`origin` names this life of the node in the log."""
+        """`origin` is this process's boot id, which names it in the log."""
         super().__init__(registry, _RETRY_MS)
-        self.mark: Mark = ()  # the mark of all that was sent by now to pages that keep up
+        self.mark: Mark = ()  # the mark of all that was sent by now to clients that keep up
         self._origin = origin
         self._web_clients: dict[bytes, NamedSession] = {}
-        self._early: list[NamedSession] = []  # looked at every second, until they are asked for the first time
-        self._line: deque[NamedSession] = deque()  # the pages in the order in which they are asked
-        self._leaving: dict[
-            NamedSession, WebClientLeft
-        ] = {}  # the last checkpoints of ended sessions, until they are saved
+        self._early: list[NamedSession] = []  # polled every second, until their first confirmation
+        self._line: deque[NamedSession] = deque()  # the clients in the order in which they are asked
+        self._ended: dict[NamedSession, WebClientLeft] = {}  # their last checkpoints, until these are saved
         self._lagging: dict[NamedSession, bool] = {}  # False: its checkpoint may not be saved yet
-        self._unsure: dict[NamedSession, int] = {}  # each with a shard whose log may have places unknown here
-        self._numbers: dict[int, int] = {}  # by shard: the newest place
-        self._told: dict[int, WebClientsAt] = {}  # by shard
-        self._tell_at = 0.0
+        self._unsure: dict[NamedSession, int] = {}  # each with a shard whose log may have offsets unknown here
+        self._numbers: dict[int, int] = {}  # by shard: the newest offset
+        self._logged: dict[int, WebClientsAt] = {}  # by shard
+        self._log_at = 0.0
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._early or self._line or self._leaving)
+        return bool(self._early or self._line or self._ended)
 
-    def _look_at_logs(self) -> None:
+    def _advance_mark(self) -> None:
         self._registry.fanout.spill()
         self.mark = tuple([self._backend.query(shard, AppliedTime()) for shard in self._backend.view.shards])
 
-    # --- pages come and go --------------------------------------------------------------------------------------------
+    # --- clients come and go ------------------------------------------------------------------------------------------
 
     def open(self, session: NamedSession, greet: Callable[[], None]) -> None:
         if (former := self._web_clients.get(session.web_client)) is not None:  # its end was not noticed yet
             self.on_end(former)
         self._web_clients[session.web_client] = session
-        self._look_at_logs()
+        self._advance_mark()
         self._open(session, greet)
 
     def _open(self, session: NamedSession, greet: Callable[[], None]) -> None:
-        if not session.web_client:  # another connection has taken the name: this page is like any other
+        if not session.web_client:  # another connection has taken the name: this client is like any other
             greet()
             return
         if not self._is_at_level(session.web_client):  # or this node has just started, and does not know yet
@@ -196,7 +195,7 @@ class Returns(Checkpoints[NamedSession]):
             self._try_again(session, greet)
         elif self._is_at_level(session.web_client):
             self._open(session, greet)
-        else:  # an upgrade is under way: this page is like any other
+        else:  # an upgrade is under way: this client is like any other
             self.on_end(session)
             greet()
 
@@ -213,21 +212,21 @@ class Returns(Checkpoints[NamedSession]):
             self._try_again(session, greet)
             return
         self._unsure.pop(session, None)
-        if (place := self._place_of(session)) is not None:
-            session.take_place(place)
+        if (offset := self._offset_of(session)) is not None:
+            session.take_offset(offset)
             self._early.append(session)
         elif self._backend.query(session.shard, ResumePosition(session.web_client)) is not None:
-            self._try_again(session, greet)  # an earlier connection of the page came to the log later than this one
+            self._try_again(session, greet)  # an earlier connection of the client came to the log later than this one
             return
         greet()
 
-    def _place_of(self, session: NamedSession) -> WebOffset | None:
-        """The page's place as the log has it now. None if the log had no room, or the page is somewhere else by now."""
-        place = self._backend.query(session.shard, ResumePosition(session.web_client))
-        if place is None or place.sockets[-1] != session.socket_id.encode():
+    def _offset_of(self, session: NamedSession) -> WebOffset | None:
+        """The client's offset in the log. None if the log had no room, or the client has connected elsewhere since."""
+        offset = self._backend.query(session.shard, ResumePosition(session.web_client))
+        if offset is None or offset.sockets[-1] != session.socket_id.encode():
             return None
-        self._numbers[session.shard] = max(place.number, self._numbers.get(session.shard, 0))
-        return place
+        self._numbers[session.shard] = max(offset.number, self._numbers.get(session.shard, 0))
+        return offset
 
     def on_end(self, session: NamedSession) -> None:
         web_client, session.web_client = session.web_client, b""
@@ -242,7 +241,7 @@ class Returns(Checkpoints[NamedSession]):
             command = command._replace(mark=session.mark, digests=session.digests_now())
         else:
             self._unsure[session] = session.shard
-        self._leaving[session] = command
+        self._ended[session] = command
         self.save_now(session)  # ahead of the WebClientOpen of the client's next connection
 
     def on_lost(self, command: WebClientsLost) -> None:
@@ -261,36 +260,35 @@ class Returns(Checkpoints[NamedSession]):
 
     def _checkpoint_of(self, session: NamedSession) -> Command:
         if not session.web_client:
-            return self._leaving[session]
+            return self._ended[session]
         if session in self._lagging:
             return WebClientLeft(session.web_client, session.socket_id.encode(), session.mark, session.digests_now())
         return WebClientOpen(session.web_client, session.socket_id.encode(), self._origin, session.mark)
 
     def _on_saved(self, session: NamedSession, command: Command) -> None:
         if not session.web_client:
-            if command is self._leaving.get(session):
-                del self._leaving[session]
+            if command is self._ended.get(session):
+                del self._ended[session]
                 self._unsure.pop(session, None)
         elif isinstance(command, WebClientOpen):
-            self._place_of(session)
+            self._offset_of(session)
         elif session in self._lagging:
             self._lagging[session] = True
         else:  # it has caught up meanwhile
             self.want_saved(session)
 
     def _on_unsaved(self, session: NamedSession, command: Command) -> None:
-        if session.web_client or command is self._leaving.get(
-            session
-        ):  # else its last checkpoint has replaced this one
+        # Otherwise the session has ended, and its last checkpoint has replaced this one.
+        if session.web_client or command is self._ended.get(session):
             self.want_saved(session)
 
-    # --- how far they have come ---------------------------------------------------------------------------------------
+    # --- confirming marks ---------------------------------------------------------------------------------------------
 
     def poll(self, now: float) -> None:
         """Call it once a second, while there is something to do."""
         if not self.is_busy:
             return
-        self._look_at_logs()
+        self._advance_mark()
         self._flush()
         early, self._early = self._early, []
         for session in early:
@@ -303,31 +301,31 @@ class Returns(Checkpoints[NamedSession]):
             if session.web_client:
                 session.confirm()
                 self._line.append(session)
-        if now >= self._tell_at:
-            self._tell_at = now + limits.WEB_MARK_S
+        if now >= self._log_at:
+            self._log_at = now + limits.WEB_MARK_S
             behind = [session for session in (*self._early, *self._line) if self._is_behind(session, now)]
             for session in sorted(behind, key=lambda session: session.marked_at)[: limits.PRESENCE_UPDATE_MAX]:
                 self._lagging.setdefault(session, False)
                 self.save_now(session)  # also if it was lagging before, or its checkpoint would expire
-            self._tell()
+            self._log_slowest()
 
     def _is_behind(self, session: NamedSession, now: float) -> bool:
         return session.number > 0 and session.web_client != b"" and session.marked_at + limits.WEB_BEHIND_S < now
 
     def take_back(self, session: NamedSession) -> None:
-        """The page keeps up again. If the log believes that it is away, the next look says that it is here."""
+        """The client keeps up again. If it was saved as absent, the next flush records that it is here."""
         if self._lagging.pop(session, None) is not None:
             self.want_saved(session)
 
-    def _tell(self) -> None:
-        """Tells the log how far the slowest page has come. If this node dies, its pages go on from there."""
-        here = (*self._early, *self._line, *self._leaving)
+    def _log_slowest(self) -> None:
+        """Logs the mark of the slowest client. If this node dies, its clients resume from there."""
+        here = (*self._early, *self._line, *self._ended)
         marks = {session.mark for session in here if session.number and not self._lagging.get(session)}
         if not marks:
             return
         oldest = tuple(map(min, zip(*marks, strict=True)))
         for shard, number in self._numbers.items():
             command = WebClientsAt(self._origin, number, oldest)
-            if shard not in self._unsure.values() and command != self._told.get(shard):
-                self._told[shard] = command
+            if shard not in self._unsure.values() and command != self._logged.get(shard):
+                self._logged[shard] = command
                 write(self._backend, shard, command, level=AT_HOME)

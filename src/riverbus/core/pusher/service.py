@@ -1,4 +1,4 @@
-"""The edge of a node: its apps, and all sessions of their pages.
+"""The Pusher service of a node or gateway: its apps, and the sessions of their web clients.
 
 The world that runs the node calls `open` for a connection, and then the session's methods. The sessions share the
 fan-out, the turns and the memory budget of the node's Redis clients (core/sessions/registry.py).
@@ -26,7 +26,7 @@ from riverbus.core.pusher.reach import Reach
 from riverbus.core.pusher.resuming import NamedSession, Returns
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.sightings import Sightings
-from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, PAGES, Tally
+from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, WEB_CLIENTS, Tally
 from riverbus.core.pusher.traffic import AppTraffic
 from riverbus.core.pusher.users import SignedIn
 from riverbus.core.pusher.wanted import hooks_wanted
@@ -39,12 +39,12 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
 
 _POLL_S = 1.0
-_MALFORMED = 4302  # the page may go on
+_MALFORMED = 4302  # the client may go on
 
 
 class PusherService:
     def __init__(self, registry: Registry, origin: int) -> None:
-        """`origin` is a random number of 64 bits: no two starts of nodes have the same."""
+        """`origin` is this process's boot id, a random number of 64 bits."""
         self.registry = registry
         self.hooks = Hooks(registry)
         self.sightings = Sightings(registry.backend, origin)
@@ -63,7 +63,7 @@ class PusherService:
             Quit: partial(subscribing.quit_, self.presence),
             SignIn: self.users.sign_in,
             ClientEvent: partial(client_events.pass_on, self.sightings, self.presence),
-            Ping: lambda session, _: session.tell("pusher:pong", {}),
+            Ping: lambda session, _: session.notify("pusher:pong", {}),
             Pong: lambda session, _: session.on_pong(),
             Malformed: lambda session, said: session.fail(Failure(_MALFORMED, said.reason)),
         }
@@ -71,11 +71,11 @@ class PusherService:
         self._opened = 0
         self.tally = Tally()
         self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
-        self._line: deque[WebSession] = deque()  # the pages in the order in which they are looked at
-        self._is_looking = False
+        self._line: deque[WebSession] = deque()  # the clients, in the order in which they are polled
+        self._is_polling = False
 
     def configure(self, apps: Sequence[App]) -> None:
-        """Pages whose app is gone, disabled, or has other channels now, are sent away."""
+        """Disconnects the clients of apps that are removed, disabled, or have another prefix now."""
         self.apps = {app.key: app for app in apps}
         self.hooks.configure(apps)
         self.counts.configure(apps)
@@ -91,7 +91,7 @@ class PusherService:
                 self._catch_up(session, before)
 
     def _catch_up(self, session: WebSession, before: App) -> None:
-        """The app may want to know now what it did not when the page subscribed."""
+        """Starts the counts and hooks that the app has turned on since the client subscribed."""
         has_counts = session.app.has_counts and not before.has_counts
         has_hooks = bool(hooks_wanted(session.app) & ~hooks_wanted(before)) and not session.is_mute
         if not has_counts and not has_hooks:
@@ -118,21 +118,21 @@ class PusherService:
         return Failure(4100, "this node reaches no majority of its cluster") if self.reach.is_alone else None
 
     def crowd(self, app: App, address: str, web_clients_max: int) -> Failure | None:
-        """Why there is no place for one more page now, or None. pusher-js comes back, perhaps to another node."""
+        """Why a limit refuses one more client now, or None. pusher-js then reconnects, perhaps to another node."""
         others = self.tally.of_others
-        if len(self.sessions) + others(PAGES) >= web_clients_max:
-            return self._no_place(WEB_FULL, address, "this node is at its connection limit")
+        if len(self.sessions) + others(WEB_CLIENTS) >= web_clients_max:
+            return self._over_limit(WEB_FULL, address, "this node is at its connection limit")
         if (
             app.web_clients_max
             and self.traffic[app.id].connected + others(APP_WEB_CLIENTS, app.id) >= app.web_clients_max
         ):
-            return self._no_place(WEB_FULL, address, "this app is at its connection limit on this node")
+            return self._over_limit(WEB_FULL, address, "this app is at its connection limit on this node")
         who = f"{app.key} {host_of(address)}"
         if self._arrivals.is_over(who, app.web_clients_per_second, self.registry.backend.time()):
-            return self._no_place(WEB_TOO_FAST, address, "too many new connections from this address")
+            return self._over_limit(WEB_TOO_FAST, address, "too many new connections from this address")
         return None
 
-    def _no_place(self, reason: str, address: str, text: str) -> Failure:
+    def _over_limit(self, reason: str, address: str, text: str) -> Failure:
         self.registry.counters.drop(reason, address)
         return Failure(4100, text)
 
@@ -146,7 +146,7 @@ class PusherService:
         web_client: str = "",
         is_mute: bool = False,
     ) -> WebSession:
-        """A page has connected. See `WebSession` for the arguments. One that has a name resumes by it."""
+        """A client has connected. See `WebSession` for the arguments. One that has a name resumes by it."""
         self._opened += 1
         socket_id = f"{self._origin}.{self._opened}"
         known = self, self._opened, output, encoders, app, socket_id, address, is_mute
@@ -157,7 +157,7 @@ class PusherService:
         self._count(session, 1)
         session.traffic.opened += 1
         self._line.append(session)
-        if not self._is_looking:
+        if not self._is_polling:
             self._poll()
         return session
 
@@ -170,7 +170,7 @@ class PusherService:
 
     def _count(self, session: WebSession, more: int) -> None:
         session.traffic.connected += more
-        self.tally.note(PAGES, "", more)
+        self.tally.note(WEB_CLIENTS, "", more)
         self.tally.note(APP_WEB_CLIENTS, session.app.id, more)
 
     def on_writable(self, session: WebSession) -> None:
@@ -180,15 +180,15 @@ class PusherService:
             self.presence.on_writable(session)
 
     def on_subscribed(self, session: WebSession, channel: bytes) -> None:
-        """A page has subscribed to a channel without members."""
+        """A client has subscribed to a channel without members."""
         self.presence.occupy(session, channel)
         self.counts.on_subscribed(session, channel)
 
     def on_cache_miss(self, session: WebSession, channel: bytes) -> None:
-        """A page has subscribed to a cache channel that has no event. Its app may want to send one."""
+        """A client has subscribed to a cache channel that has no event. Its app may want to send one."""
         self.sightings.on_cache_miss(session, channel)
 
-    # --- the log has something for pages (WebClients) ----------------------------------------------------------------
+    # --- applied writes (`WebClients`) --------------------------------------------------------------------------------
 
     def on_write(self, command: Command, outcome: object) -> None:
         if isinstance(command, PresenceUpdate):
@@ -205,14 +205,14 @@ class PusherService:
         self.presence.on_state_replaced(shard)
         self.users.on_state_replaced(shard)
 
-    # --- silent pages -------------------------------------------------------------------------------------------------
+    # --- silent clients -----------------------------------------------------------------------------------------------
 
     def _poll(self) -> None:
-        """Once a second, look at some of the pages, so that each has its turn every WEB_POLL_S."""
+        """Once a second, polls some of the clients, so that each has its turn every WEB_POLL_S."""
         backend, line = self.registry.backend, self._line
         now = backend.time()
-        self._is_looking = bool(self.sessions) or self.reach.is_alone or self.returns.is_busy
-        if self._is_looking:
+        self._is_polling = bool(self.sessions) or self.reach.is_alone or self.returns.is_busy
+        if self._is_polling:
             backend.schedule(now + _POLL_S, self._poll)
             self.reach.poll()
             self.counts.poll()

@@ -26,7 +26,7 @@ _POSTPONED_MAX = 4  # further client events don't wait for a subscription
 
 
 class WebSession(Subscriber):
-    """Made by `PusherService.open`. The front calls `handle`, and the methods that it calls of any subscriber."""
+    """Made by `PusherService.open`. The socket's owner calls `handle`, and the methods of any subscriber."""
 
     __slots__ = (
         "app",
@@ -61,7 +61,7 @@ class WebSession(Subscriber):
         address: str,
         is_mute: bool = False,
     ) -> None:
-        """`encoders`: without events' ids, and with them for a page that resumes. `is_mute`: it only listens."""
+        """`encoders`: without events' ids, and with them for a client that resumes. `is_mute`: it only listens."""
         super().__init__(pusher.registry, id_, output, encoders[0], address)
         self.pusher = pusher
         self.encoders = encoders
@@ -69,20 +69,19 @@ class WebSession(Subscriber):
         self.app = app
         self.traffic = pusher.traffic[app.id]
         self.socket_id = socket_id
-        self.sockets = {socket_id}  # also the page's earlier sockets: an event may be for all but one socket
+        self.sockets = {socket_id}  # also the client's earlier sockets: an event may be for all but one socket
         self.heard_at = self.backend.time()
         self.is_let_in = False  # it was let into a channel for which its app's backend has signed
-        self.joining: dict[
-            bytes, tuple[Join, Callable[[list[Message]], None]]
-        ] = {}  # these wait for the disk, in order
+        # Subscriptions that wait for the disk, in order.
+        self.joining: dict[bytes, tuple[Join, Callable[[list[Message]], None]]] = {}
         self.is_joining = False  # a task works on them
         self.postponed: tuple[ClientEvent, ...] = ()  # these wait for that task
         self.is_mute = is_mute
         self.is_pinged = False  # it was pinged, and has not answered yet
         self.signed_in: tuple[bytes, bytes] | None = None  # the id and info of its user, as a member has them
-        self.watched: tuple[str, ...] = ()  # the page is told when these users come and go
+        self.watched: tuple[str, ...] = ()  # the client is notified when these users come and go
         self.member_of: dict[bytes, bytes] = {}  # its user in each presence channel, also in one that it waits for
-        # Channels in which the page missed a change of members, as its socket was full. An empty name stands for the
+        # Channels in which the client missed a change of members, as its socket was full. An empty name stands for the
         # watchlist.
         self.missed_members: dict[bytes, None] = {}
         self.second = NOTHING  # counts its client events
@@ -99,13 +98,13 @@ class WebSession(Subscriber):
 
     @property
     def message_bytes_max(self) -> int:
-        """The largest message that the page may send. Only a page that a backend has signed for may send events."""
+        """The largest message that the client may send. Only a client that a backend has signed for may send events."""
         return limits.WEB_MESSAGE_BYTES_MAX + (self.app.data_max if self.is_let_in else 0)
 
     def greet(self, more: Mapping[str, object]) -> None:
-        """`more` is for pages that know what it means."""
+        """`more` is for clients that know what it means."""
         about = {"socket_id": self.socket_id, "activity_timeout": limits.WEB_ACTIVITY_S}
-        self.tell("pusher:connection_established", {**about, **more})
+        self.notify("pusher:connection_established", {**about, **more})
 
     def handle(self, messages: Sequence[Said]) -> None:
         """Handles the client's messages in order. A control frame has none, but shows that the client is alive."""
@@ -136,7 +135,7 @@ class WebSession(Subscriber):
             self.write_with(self.encoder)
 
     def poll(self, now: float) -> None:
-        """Called every WEB_POLL_S. Ask a silent page whether it still lives; without an answer, let it go."""
+        """Called every WEB_POLL_S. Pings a silent client, and disconnects it if it does not answer."""
         silent_s = now - self.heard_at
         if self.is_mute:
             if silent_s >= limits.WEB_POLL_S:
@@ -149,29 +148,28 @@ class WebSession(Subscriber):
             self.count_drop(WEB_SILENT)
             self.fail(Failure(4201, "there was no answer to a ping"))
 
-    # --- for pages that resume by a name (resuming.py)
-    # -----------------------------------------------------------------
+    # --- for clients that resume by name (resuming.py) ----------------------------------------------------------------
 
     def on_pong(self) -> None:
-        """The page has answered a ping."""
+        """The client has answered a ping."""
 
     def missed_since(self, channel: bytes) -> MessageId | None:
-        """Where a page that subscribes goes on, if it had the channel before."""
+        """The id after which a returning client resumes, if it had the channel before."""
         return None
 
-    # --- what the page gets -------------------------------------------------------------------------------------------
+    # --- what the client gets -----------------------------------------------------------------------------------------
 
-    def tell(self, event: str, data: object, channel: str | None = None, id_: MessageId | None = None) -> None:
-        self.send(self.encoder.tell(Notice(event, data, channel, id_)))
+    def notify(self, event: str, data: object, channel: str | None = None, id_: MessageId | None = None) -> None:
+        self.send(self.encoder.notice(Notice(event, data, channel, id_)))
 
     def ping(self) -> None:
         """A silent client also gets a ping frame: some libraries, such as Pusher's for iOS, answer nothing else."""
         if self.is_pinged:
             self.send(self.encoder.keepalive())
-        self.tell("pusher:ping", {})
+        self.notify("pusher:ping", {})
 
     def fail(self, failure: Failure) -> None:
-        """Tells the page about a failure. Some codes end the connection."""
+        """Sends an error to the client. Some codes end the connection."""
         self.send(self.encoder.fail(failure))
         self.is_closing = self.is_closing or failure.is_final
 

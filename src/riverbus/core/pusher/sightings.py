@@ -1,9 +1,9 @@
-"""Writes hooks for what this node's pages do: they send events to each other, or find a cache channel empty.
+"""Logs the hooks that this node's web clients cause: client events and cache misses.
 
-The log has it first, then pages are told. So the app's webhook hears of every event that a page got, even if a node
-dies. A shard gets one operation at a time, with all that has gathered meanwhile. If nobody knows how it ended, it is
-written again with the same number, which the log takes once. What the log does not take in time is given up, and so is
-what is more than webhooks could take: then no page hears of it either.
+A hook is logged before any client sees its event. So the webhook gets every event that a client got, even if a node
+dies. Each shard has one write in flight, with all hooks that gathered meanwhile. A write of unknown outcome is repeated
+with the same sequence number, by which the log ignores duplicates. A hook is dropped if the log does not take it in
+time, or if it exceeds the rate that webhooks could take. Then no client sees its event either.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ _RETRY_S = 0.2
 
 class _Sighting(NamedTuple):
     hook: Hook
-    told: Callable[[bool], None]
+    on_logged: Callable[[bool], None]
     at: float
 
 
 class Sightings:
     def __init__(self, backend: Backend, origin: int) -> None:
-        """`origin` names this life of the node in the log."""
+        """`origin` is this process's boot id, which names it in the log."""
         self._backend = backend
         self._origin = origin
         self._gathered: defaultdict[int, deque[_Sighting]] = defaultdict(deque)  # by shard
@@ -49,10 +49,10 @@ class Sightings:
         # By channel: the calls to make once the log has the hook.
         self._missing: dict[bytes, list[Callable[[], None]]] = {}
 
-    def add(self, hook: Hook, told: Callable[[bool], None]) -> bool:
-        """Adds a hook. `told` is called once, in a later turn, with whether the log has it.
+    def add(self, hook: Hook, on_logged: Callable[[bool], None]) -> bool:
+        """Adds a hook. `on_logged` is called once, in a later turn, with whether the log has it.
 
-        Returns False if there are too many hooks. Then `told` is not called.
+        Returns False if there are too many hooks. Then `on_logged` is not called.
         """
         now = self._backend.time()
         second = spend(self._second, limits.HOOKS_SEEN_PER_SECOND, now, 1 + len(hook.more) // limits.KIB)
@@ -60,36 +60,36 @@ class Sightings:
             return False
         self._second = second
         shard = self._backend.shard_of(hook.channel)
-        self._gathered[shard].append(_Sighting(hook, told, now))
+        self._gathered[shard].append(_Sighting(hook, on_logged, now))
         if shard not in self._writing:
             self._begin(shard)
         return True
 
     def on_cache_miss(self, session: WebSession, channel: bytes) -> None:
-        """The page has subscribed to a cache channel that has no event. Many may do so at once: one hook tells it."""
+        """The client has subscribed to an empty cache channel. If many do so at once, they share one hook."""
         now, name = self._backend.time(), channel[len(session.app.prefix) :].decode()
         if now < self._missed.get(channel, 0.0) or not wants(session.app, "cache_miss", channel):
-            session.tell(CACHE_MISS, {}, name)
+            session.notify(CACHE_MISS, {}, name)
             return
         read = partial(self._backend.history.last_id, channel)
         last = read()  # the subscription has just made the channel resident
 
-        def tell(latest: MessageId) -> None:
+        def notify(latest: MessageId) -> None:
             if channel in session.subscribed["bus"] and latest == last:
-                session.tell(CACHE_MISS, {}, name)
+                session.notify(CACHE_MISS, {}, name)
 
         waiting = self._missing.setdefault(channel, [])
-        waiting.append(partial(session.registry.reads.call, read, tell, session.on_unreadable, is_patient=True))
-        if len(waiting) == 1 and not self.add(Hook("cache_miss", channel), partial(self._on_miss_told, channel)):
-            self._on_miss_told(channel, is_known=False)
+        waiting.append(partial(session.registry.reads.call, read, notify, session.on_unreadable, is_patient=True))
+        if len(waiting) == 1 and not self.add(Hook("cache_miss", channel), partial(self._on_miss_logged, channel)):
+            self._on_miss_logged(channel, is_known=False)
 
-    def _on_miss_told(self, channel: bytes, is_known: bool) -> None:
+    def _on_miss_logged(self, channel: bytes, is_known: bool) -> None:
         now = self._backend.time()
         if is_known:
             self._missed = {name: until for name, until in self._missed.items() if until > now}
             self._missed[channel] = now + limits.CACHE_MISS_S
-        for tell in self._missing.pop(channel):
-            tell()
+        for notify in self._missing.pop(channel):
+            notify()
 
     # --- to the log ---------------------------------------------------------------------------------------------------
 
@@ -124,6 +124,6 @@ class Sightings:
     def _settle(self, shard: int, is_known: bool) -> None:
         _, some = self._writing.pop(shard)
         for each in some:
-            each.told(is_known)
+            each.on_logged(is_known)
         if shard not in self._writing:
             self._begin(shard)

@@ -36,15 +36,15 @@ def is_signed(app: App, signature: str, text: str) -> bool:
 
 
 def is_authorized(app: App, auth: str, text: str) -> bool:
-    """`auth` is `KEY:signature`, as an app's backend gives it to a page."""
+    """`auth` is `KEY:signature`, as an app's backend gives it to a client."""
     key, _, signature = auth.partition(":")
     return key == app.key and is_signed(app, signature, text)
 
 
 def request_refusal(app: App, method: str, paths: Sequence[str], query: Mapping[str, str], now_s: float) -> str | None:
-    """Why a request of a backend is not believed, or None. `query` has names in lower case, and unescaped values.
+    """Why a backend's request is not authentic, or None. `query` has names in lower case, and unescaped values.
 
-    The body's digest is one of the signed values. So a stranger is refused before his body is read.
+    The body's digest is one of the signed values. So a forged request is refused before its body is read.
 
     `paths` are the spellings of the request's path that a library may have signed, the usual one first.
     """

@@ -1,4 +1,4 @@
-"""Which channels a page may subscribe to, and how a subscription begins.
+"""Which channels a client may subscribe to, and how a subscription begins.
 
 The first frames come in this order: `subscription_succeeded`; in a cache channel its newest event, or `cache_miss`;
 a gap if the client asks for more history than it may get; what it has missed; then live events.
@@ -48,7 +48,7 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
         enter = partial(presence.join, session, wanted, channel)
         enter() if channel in session.member_of else with_history(session, wanted, channel, lambda _: enter())
     elif channel in session.subscribed["bus"]:
-        session.tell(SUCCEEDED, {}, name)
+        session.notify(SUCCEEDED, {}, name)
     elif name.startswith(USER_CHANNEL):
         begin(session, wanted, channel)
     else:
@@ -59,24 +59,24 @@ def refuse(session: WebSession, name: str, error: str, status: int) -> None:
     kind = "AuthError" if status == 401 else "LimitReached"
     if status != 400:
         session.counters.drop(WEB_UNSIGNED if status == 401 else MEMBERS_FULL, session.label)
-    session.tell(FAILED, {"type": kind, "error": error, "status": status}, name)
+    session.notify(FAILED, {"type": kind, "error": error, "status": status}, name)
 
 
 class Answer:
-    """The answer to a subscription. It is encoded once for all pages that get the same answer."""
+    """The answer to a subscription. It is encoded once for all clients that get the same answer."""
 
     __slots__ = ("_frames", "_said")
 
     def __init__(self, said: object) -> None:
         self._said = said
-        self._frames: dict[str, tuple[MessageId, bytes]] = {}  # by encoder: the last place, and the frame with it
+        self._frames: dict[str, tuple[MessageId, bytes]] = {}  # by encoder: the last offset, and the frame with it
 
-    def give(self, session: WebSession, name: str, place: MessageId) -> None:
-        """Sends the answer. `place` is for pages that resume."""
+    def give(self, session: WebSession, name: str, offset: MessageId) -> None:
+        """Sends the answer. `offset` is for clients that resume."""
         known, frame = self._frames.get(session.encoder.key, (None, b""))
-        if known != place:
-            frame = session.encoder.tell(Notice(SUCCEEDED, self._said, name, place))
-            self._frames[session.encoder.key] = place, frame
+        if known != offset:
+            frame = session.encoder.notice(Notice(SUCCEEDED, self._said, name, offset))
+            self._frames[session.encoder.key] = offset, frame
         session.send(frame)
 
 
@@ -91,7 +91,7 @@ def begin(session: WebSession, wanted: Join, channel: bytes, then: Callable[[], 
 
 
 def with_history(session: WebSession, wanted: Join, channel: bytes, start: Callable[[list[Message]], None]) -> None:
-    """Calls `start` with the recent events, once `confirm` needs no disk. A page has one read under way at most."""
+    """Calls `start` with the recent events, once `confirm` needs no disk. A client has one read under way at most."""
     session.joining[channel] = wanted, start
     if not session.is_joining:
         session.is_joining = True
@@ -133,7 +133,7 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
     session.registry.fanout.spill()
     if since is not None:
         session.give_ids()
-    if len(session.sockets) <= 2 * limits.WEB_SOCKETS_MAX:  # an honest page names the same ones each time
+    if len(session.sockets) <= 2 * limits.WEB_SOCKETS_MAX:  # an honest client names the same ones each time
         was = wanted.was[-limits.WEB_SOCKETS_MAX :]
         session.sockets.update([socket for socket in was if len(socket) <= limits.WEB_SOCKET_LENGTH_MAX])
     last = start = session.backend.history.last_id(channel)
@@ -146,14 +146,14 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
             start = cached.id.previous()
         if since is None and (missed := session.missed_since(channel)) is not None:
             start = min(start, missed)
-    # If the connection ends before what was missed has arrived, the page comes back with this id.
+    # If the connection ends before what was missed has arrived, the client comes back with this id.
     answer.give(session, name, start)
     if len(recent) > HISTORY_EVENTS_MAX:
         session.send(session.encoder.gap("bus", channel, None, ID_MIN, start))
     session.subscribe("bus", channel)
     session.is_let_in = session.is_let_in or name.startswith(_PRIVATE)
     if cached is not None and start == cached.id.previous() and _may_spare(session, cached):
-        # The page spared itself an event that it knew. It has left the channel since, and may not know it any more.
+        # The client was excluded from this event as its sender. It has left the channel since, and may have lost it.
         session.send(bytes(session.encoder.deliver("bus", channel, None, cached.id, [cached.body])))
     elif start != last:
         session.need_catch_up().restart(("bus", channel, None), start)
@@ -163,7 +163,7 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
 
 
 def _may_spare(session: WebSession, message: Message) -> bool:
-    """False: the page gets it also by reading the history."""
+    """Might the event exclude this client? If not, the client gets it by reading the history."""
     is_event = message.kind in (Kind.PUBLISH, Kind.SPUBLISH)
     return is_event and any(socket.encode() in message.body for socket in session.sockets)
 
@@ -208,9 +208,9 @@ def stream_refusal(app: App, name: str, query: Mapping[str, str], now_s: float) 
 
 
 def _start(recent: list[Message], last: MessageId, since: MessageId | int) -> MessageId:
-    """The id behind which the subscription begins.
+    """The id after which the subscription begins.
 
-    One that this node doesn't know yet stays as it is: the page had it from a node that is ahead.
+    An id that this node does not know yet is kept: the client got it from a node that is ahead.
     """
     if isinstance(since, MessageId):
         return since
@@ -222,7 +222,7 @@ def quit_(presence: Presence, session: WebSession, wanted: Quit) -> None:
     session.registry.fanout.spill()
     session.joining.pop(channel, None)
     session.unsubscribe("bus", channel)
-    if not wanted.channel.startswith(USER_CHANNEL):  # a page that leaves its user's channel is still online
+    if not wanted.channel.startswith(USER_CHANNEL):  # a client that leaves its user's channel is still online
         presence.quit(session, channel)
     if session.catch_up is not None:
         session.catch_up.forget("bus", {channel})

@@ -1,11 +1,11 @@
 """Makes a limit hold for all workers of a node together.
 
-Each worker notes in its `Tally` what its clients take and give back, and tells the node before it answers them. The
-node's `Pool` passes that on to the other workers, at the latest ahead of their next connection. So a limit is exact
-for clients that come one after the other, and those that come at the same moment may pass it.
+Each worker notes in its `Tally` what its clients use and release, and reports that to the node before it answers them.
+The node's `Pool` forwards it to the other workers, at the latest before their next connection. So a limit is exact for
+clients that come one after the other, and clients that come at the same moment may exceed it.
 
-What is held, such as a connection, counts until it is given back or its worker ends. What is spent goes into the other
-workers' rates, as if their own clients had spent it. In a process that serves alone, a tally notes nothing.
+What is *held*, such as a connection, counts until it is released or its worker ends. What is *spent* counts in the
+other workers' rates, as if their own clients had spent it. In a process without workers, a tally notes nothing.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from typing import TypeAlias
 # What is counted, and by whom. These are held:
 CLIENTS = 0  # Redis connections
 HOST_CLIENTS = 1  # by host
-PAGES = 2
+WEB_CLIENTS = 2
 APP_WEB_CLIENTS = 3  # by the app's id
 MEMORY = 4  # bytes (core/sessions/client_memory.py)
 # These are spent:
-ARRIVALS = 5  # pages, by the app's key and the host
+ARRIVALS = 5  # clients, by the app's key and the host
 EVENTS = 6  # by the app's id
 USER_COMMANDS = 7  # by user
 USER_BYTES = 8
@@ -29,7 +29,7 @@ Row: TypeAlias = tuple[int, str, int]  # what, by whom, and how much more
 
 
 class Amounts(dict[tuple[int, str], int]):
-    """It has no zeros."""
+    """Counts by what and by whom. An entry that reaches 0 is removed."""
 
     def add(self, what: int, who: str, more: int) -> None:
         if count := self.pop((what, who), 0) + more:
@@ -95,11 +95,11 @@ class Pool:
         return account
 
     def leave(self, account: Account) -> None:
-        self.tell(account, [(what, who, -count) for (what, who), count in account.held.items()])
+        self.share(account, [(what, who, -count) for (what, who), count in account.held.items()])
         self._accounts.remove(account)
 
-    def tell(self, account: Account, rows: Iterable[Row]) -> None:
-        """The news of this account's tally."""
+    def share(self, account: Account, rows: Iterable[Row]) -> None:
+        """Passes the news of this account's tally on to all other accounts."""
         for what, who, more in rows:
             if what <= MEMORY:
                 account.held.add(what, who, more)

@@ -1,8 +1,8 @@
-"""Users who sign in: their backend reaches them on whatever page they are, and they see which others are online.
+"""Signed-in users: their backend can reach all of their clients, and they see which other users are online.
 
-A user is online while the log has one of the user's pages in the user's own channel, `#server-to-user-ID`. members.py
-does that work: so the user stays for the app's grace, and a dead node's users go as its members do. Only the user's own
-pages may subscribe to it.
+A user is online while the user's own channel, `#server-to-user-ID`, has a member in the log. members.py keeps that
+member, so the app's grace period applies, and a dead node's users are removed like its other members. Only the user's
+own clients may subscribe to that channel.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class SignedIn:
         self._watchers: defaultdict[bytes, dict[WebSession, str]] = defaultdict(dict)  # by the watched user's channel
 
     def sign_in(self, session: WebSession, said: SignIn) -> None:
-        """A refused page goes on without a user."""
+        """A refused client goes on without a user."""
         if not is_authorized(session.app, said.auth, f"{session.socket_id}::user::{said.user_data}"):
             session.counters.drop(WEB_UNSIGNED, session.label)
             session.fail(Failure(_REFUSED, "auth is not the signature of user_data by this app's secret", stays=True))
@@ -74,7 +74,7 @@ class SignedIn:
         if session.signed_in is not None and session.signed_in[0] != member[0]:
             session.fail(Failure(_REFUSED, "this client is signed in as another user", stays=True))
             return
-        session.tell("pusher:signin_success", {"user_data": said.user_data})
+        session.notify("pusher:signin_success", {"user_data": said.user_data})
         if session.signed_in is None:
             session.signed_in = member
             self._presence.hold(session, channel_of(session.app, user), _USER)
@@ -97,22 +97,24 @@ class SignedIn:
             self.notify_all(session)
 
     def notify_all(self, session: WebSession) -> None:
-        """Tells a page which users of its watchlist are online now, and which are not."""
+        """Sends a client which users of its watchlist are online now, and which are not."""
         reads = session.registry.reads
-        looks = [partial(self._is_online, session.app, user) for user in session.watched]
+        checks = [partial(self._is_online, session.app, user) for user in session.watched]
 
-        def tell() -> Task[None]:
+        def notify() -> Task[None]:
             try:
-                found = yield from fetching(reads.volume, lambda: [poll() for poll in looks], looks, is_patient=True)
+                found = yield from fetching(
+                    reads.volume, lambda: [check() for check in checks], checks, is_patient=True
+                )
             except OSError as error:
                 session.on_unreadable(reads.report(error))
                 return
             by_event: dict[str, list[str]] = {"online": [], "offline": []}
             for user, is_online in zip(session.watched, found, strict=True):
                 by_event["online" if is_online else "offline"].append(user)
-            _tell(session, by_event)
+            _send_events(session, by_event)
 
-        reads.drive(tell())
+        reads.drive(notify())
 
     def _is_online(self, app: App, user: str) -> bool:
         channel = channel_of(app, user)
@@ -122,19 +124,19 @@ class SignedIn:
         return channel in self._watchers
 
     def on_changes(self, changes: Iterable[MemberChange]) -> None:
-        told: dict[WebSession, dict[str, list[str]]] = {}
+        changed: dict[WebSession, dict[str, list[str]]] = {}
         for change in changes:
             for session, user in self._watchers.get(change.channel, {}).items():
-                by_event = told.setdefault(session, {})
+                by_event = changed.setdefault(session, {})
                 by_event.setdefault("online" if change.has_come else "offline", []).append(user)
-        for session, by_event in told.items():
+        for session, by_event in changed.items():
             if session.is_blocked:
                 session.missed_members[_USER] = None
             else:
-                _tell(session, by_event)
+                _send_events(session, by_event)
 
     def on_state_replaced(self, shard: int) -> None:
-        """Nobody was told what a snapshot has changed."""
+        """A snapshot's changes are unknown, so all watchers of the shard's users get their whole watchlist again."""
         concerned = [
             web_clients for channel, web_clients in self._watchers.items() if self._backend.shard_of(channel) == shard
         ]
@@ -148,7 +150,7 @@ class SignedIn:
             if not self._watchers[channel]:
                 del self._watchers[channel]
 
-    # --- all pages of a user are to go --------------------------------------------------------------------------------
+    # --- disconnecting all clients of a user --------------------------------------------------------------------------
 
     def on_dismiss(self, command: Dismiss) -> None:
         """pusher-js does not come back by itself."""
@@ -156,12 +158,12 @@ class SignedIn:
             session.fail(Failure(_REFUSED, "the app has ended all connections of this user"))
 
 
-def _tell(session: WebSession, by_event: dict[str, list[str]]) -> None:
+def _send_events(session: WebSession, by_event: dict[str, list[str]]) -> None:
     if events := [{"name": name, "user_ids": users} for name, users in by_event.items() if users]:
-        session.tell(WATCHLIST, {"events": events})
+        session.notify(WATCHLIST, {"events": events})
 
 
 def terminate(backend: Backend, app: App, user: str, done: Done = lambda error: None) -> None:
-    """End all connections of a user, on every node. `done` is told once the log has it."""
+    """Ends all connections of a user, on every node. `done` is called once that is in the log."""
     channel = channel_of(app, user)
     write(backend, backend.shard_of(channel), Dismiss(channel), done)

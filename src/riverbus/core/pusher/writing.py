@@ -1,4 +1,4 @@
-"""How the edge writes to the log: only once every node of the cluster can read it (core/model/levels.py)."""
+"""Writes a command of the Pusher service to the log, if every node can read it (core/model/levels.py)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells this node what an applied entry did: it delivers messages and keyspace events, and wakes blocked readers.
+"""Passes on what an applied entry did: delivers its messages and keyspace events, and wakes blocked readers.
 
 Events (notify-keyspace-events) are messages to local subscribers of `__keyspace@<database>__:<key>` and
 `__keyevent@<database>__:<event>`. They are in no log, as in Redis: a client that does not listen, or whose socket is
@@ -44,7 +44,7 @@ class WriteTap(Protocol):
 
 
 class WebClients(Protocol):
-    """The node's pages, which the commands of `commands/pusher.py` concern (core/pusher/service.py)."""
+    """Follows the commands of `commands/pusher.py` for this node's web clients (core/pusher/service.py)."""
 
     apps: dict[str, App]  # by key
 

@@ -39,7 +39,7 @@ class ClientMemory:
         self._sizes: dict[Subscriber, int] = {}  # the sessions that hold much; those weighed longest ago are first
         self._waiting: dict[Subscriber, None] = {}  # held back, the longest first
         self._finishing: dict[Subscriber, float] = {}  # these are read until that time, although memory is short
-        self._look_at = 0.0
+        self._check_at = 0.0
         self._given_up_at = float("-inf")
 
     @property
@@ -78,9 +78,9 @@ class ClientMemory:
 
     def settle(self, now: float) -> list[Subscriber]:
         """Weighs again the sessions that held much. Returns those that the caller has to disconnect."""
-        if not self._sizes or (now < self._look_at and not self.is_short and not self._waiting):
+        if not self._sizes or (now < self._check_at and not self.is_short and not self._waiting):
             return []
-        self._look_at = now + CLIENT_MEMORY_CHECK_S
+        self._check_at = now + CLIENT_MEMORY_CHECK_S
         for session in list(islice(self._sizes, CLIENT_MEMORY_WEIGHED_MAX)):
             self.weigh(session)
         given_up = self._let_finish(now)

@@ -3,8 +3,8 @@
 Nothing is counted for this but sums that each connection has. Rates are measured from one question to the next, over a
 second or more. So you have to ask twice to get rates: in the first answer they are 0.
 
-A node's answers include the clients of its gateways, which it asks by the topics that end in `here`. A pinned client is
-reported by its proxy. Only the node has the history, so it works out how late a subscriber is.
+A node's answers include the clients of its gateways, which it asks for the reports whose names end in `here`. A pinned
+client is reported by its proxy. Only the node has the history, so it works out how late a subscriber is.
 """
 
 from __future__ import annotations
@@ -58,10 +58,10 @@ class Lateness(msgspec.Struct, frozen=True):
 class ClientReport(msgspec.Struct, frozen=True):
     """Rates are amounts a second. What a client gets includes replies."""
 
-    id: str  # the id for CLIENT KILL ID; for a page, its socket id
-    kind: str  # redis or page
+    id: str  # the id for CLIENT KILL ID; for a web client, its socket id
+    kind: str  # "redis", or "page" for a web client
     name: str
-    user: str  # for a page, its app
+    user: str  # for a web client, its app
     address: str
     library: str
     idle_s: int
@@ -92,7 +92,7 @@ class Busiest(msgspec.Struct, frozen=True):
 
 
 class GapReport(msgspec.Struct, frozen=True):
-    """A subscriber was told of a gap: messages were gone before it had got them."""
+    """A subscriber was sent a gap: messages had left the history before it got them."""
 
     ago_s: float
     channel: str
@@ -120,9 +120,9 @@ class Listeners(msgspec.Struct):
     some: list[Listener] = []
 
 
-class _Row(msgspec.Struct):
+class _Row(msgspec.Struct, rename={"lag": "place"}):
     client: ClientReport  # without `late`
-    place: tuple[bytes, MessageId, int] | None  # the channel where it is furthest behind, its cursor, and how many
+    lag: tuple[bytes, MessageId, int] | None  # the channel where it is furthest behind, its cursor, and in how many
 
 
 class _Wanted(msgspec.Struct):
@@ -132,9 +132,8 @@ class _Wanted(msgspec.Struct):
     limit: int
     match: str = ""
     spared: set[int] = set()  # Redis clients that the node reports
-    forwarded: dict[
-        int, tuple[float, float]
-    ] = {}  # by client: the messages and bytes a second that its proxy publishes
+    # By client: the messages and bytes a second that its proxy publishes.
+    forwarded: dict[int, tuple[float, float]] = {}
 
 
 class _Found(msgspec.Struct):
@@ -192,22 +191,22 @@ class Clients:
         self._is_forgetting = False
 
     def add_reports(self) -> None:
-        tells: dict[str, MakeReport] = {
-            "clients": self.tell,
+        makers: dict[str, MakeReport] = {
+            "clients": self.report_clients,
             "busiest": self.report_busiest,
             "gaps": self.report_gaps,
             "disconnect": self.disconnect,
-            "clients here": self._tell_here,
+            "clients here": self._clients_here,
             "disconnect here": self._disconnect_here,
             "listeners here": lambda given: _listeners_here(self._node, name_of_text(given.get("channel", ""))),
         }
-        for report_name, tell in tells.items():
-            self._node.reports.add(report_name, tell)
+        for report_name, make in makers.items():
+            self._node.reports.add(report_name, make)
 
-    # --- the topics ---------------------------------------------------------------------------------------------------
+    # --- the reports --------------------------------------------------------------------------------------------------
 
-    def tell(self, given: Given) -> Task[dict[str, object]]:
-        """The topic `clients`: `count`, and `clients`, a list of `ClientReport`.
+    def report_clients(self, given: Given) -> Task[dict[str, object]]:
+        """The report `clients`: `count`, and `clients`, a list of `ClientReport`.
 
         `sort`: by which rate, the highest first. `late`: only those that are behind, first the one that has least time
         left. `match`: a part of the name, user or address, or a channel. `limit`: at most so many.
@@ -224,7 +223,7 @@ class Clients:
         return {"count": found.count, "clients": (yield from self._shown(found.rows[:limit]))}
 
     def report_busiest(self, given: Given) -> Task[Busiest]:
-        """The topic `busiest`. All nodes see the traffic of all channels, but each only its own clients."""
+        """The report `busiest`. All nodes see the traffic of all channels, but each only its own clients."""
         limit = limit_of(given)
         whole, channels = self._node.fanout.traffic.busiest(self._backend.time(), limit)
         publishers, subscribers = yield from self._find(_Wanted(["publishers", "subscribers"], limit))
@@ -237,7 +236,7 @@ class Clients:
         )
 
     def disconnect(self, given: Given) -> Task[bool]:
-        """The topic `disconnect`: `node`, `id`. True: it was connected to this node, and is not any more."""
+        """The report `disconnect`: `node`, `id`. True: it was connected to this node, and is not any more."""
         if given.get("node") != name_of(self._backend.topology().node):
             return False
         if self._disconnect_here(given):
@@ -253,7 +252,7 @@ class Clients:
         return True
 
     def report_gaps(self, given: Given) -> list[GapReport]:
-        """The topic `gaps`: the last subscribers that came too late for the history, the newest first."""
+        """The report `gaps`: the last subscribers that came too late for the history, the newest first."""
         now, view, found = self._backend.time(), self._backend.view, []
         for gap in reversed(self._node.counters.gaps):
             rule = view.rules[self._backend.shard_of(gap.channel)].stated(view.rule_of(gap.channel))
@@ -312,13 +311,13 @@ class Clients:
         for _, gateway, theirs in (yield from ask_gateways("clients here", asked, list[_Found])):
             for found, more in zip(lists, theirs, strict=True):
                 found.count += more.count
-                found.rows += [_Row(replace(row.client, gateway=gateway), row.place) for row in more.rows]
+                found.rows += [_Row(replace(row.client, gateway=gateway), row.lag) for row in more.rows]
                 yield len(more.rows)
         for name, found in zip(wanted.lists, lists, strict=True):
             found.rows.sort(key=attrgetter(f"client.{_LISTS[name][0]}"), reverse=True)
         return lists
 
-    def _tell_here(self, given: Given) -> Task[list[_Found]]:
+    def _clients_here(self, given: Given) -> Task[list[_Found]]:
         wanted, rated = from_given(given, _Wanted), []
         for each in (yield from self._rated()):
             is_redis = self._connected.by_id.get(each.client.id) is each.client
@@ -345,7 +344,7 @@ class Clients:
     def _shown(self, rows: list[_Row]) -> Task[list[ClientReport]]:
         found = []
         for row in rows:
-            late = row.place and (yield from fetching(self._node.reads.volume, partial(self._lateness, *row.place)))
+            late = row.lag and (yield from fetching(self._node.reads.volume, partial(self._lateness, *row.lag)))
             found.append(replace(row.client, late=late) if late else row.client)
             yield 20
         return found
@@ -354,7 +353,7 @@ class Clients:
         client, party = rated.client, rated.client.party
         library, idle_s = client.manner
         names = [name for held in client.subscribed.values() for name in islice(held, _CHANNELS_SHOWN)]
-        told = ClientReport(
+        report = ClientReport(
             id=party.shown_id,
             kind="page" if party.is_web_client else "redis",
             name=text_of(client.name),
@@ -371,9 +370,9 @@ class Clients:
             late=None,
         )
         if (catch_up := client.catch_up) is None or (oldest := catch_up.oldest()) is None:
-            return _Row(told, None)
+            return _Row(report, None)
         (_, channel, _), after = oldest
-        return _Row(told, (channel, after, catch_up.channel_count))
+        return _Row(report, (channel, after, catch_up.channel_count))
 
     def _lateness(self, channel: bytes, after: MessageId, channels: int) -> Lateness | None:
         """None for one that is not behind."""

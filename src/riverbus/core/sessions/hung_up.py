@@ -1,9 +1,9 @@
 """Clients that have hung up: what they have sent is still carried out.
 
-Programs publish, and end without a look at the reply. Some of their commands may wait then, such as a write behind a
-read, or the later shards of a transaction. Redis has done all that before it sees that the connection has ended.
+Programs often publish and exit without reading the reply. Some of their commands may still wait then, such as a write
+behind a read, or the later shards of a transaction. Redis has done all that before it sees that the connection ended.
 
-But while a shard has no leader, what waits is given up with its client, which may try again at another node by now.
+But while a shard has no leader, the waiting commands are dropped: their client may be retrying at another node by now.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from riverbus.limits import SESSION_READS_PENDING_MAX
 if TYPE_CHECKING:
     from riverbus.core.delivery.outbox import PendingReply
 
-# To look a member of an enum up takes as long as a call.
+# An enum lookup takes as long as a call.
 _FREE, _WRITE, _AFTER_WRITES, _READ = Order.FREE, Order.WRITE, Order.AFTER_WRITES, Order.READ
 
 

@@ -45,7 +45,7 @@ class BoundedEncoder(Protocol):
 
 
 def lookups(backend: Backend, command: Command | None) -> Iterator[Callable[[], object]]:
-    """The parts of a read (loop/cold_reads.py): each looks one of its keys up."""
+    """The parts of a read (loop/cold_reads.py): each looks up one of its keys."""
     keys = () if command is None else touched_by(command)
     for key in keys if len(keys) > 1 else ():
         yield partial(backend.query, backend.shard_of(key), LookUp(key))

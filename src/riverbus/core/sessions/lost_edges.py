@@ -1,6 +1,6 @@
-"""The edges whose link to this node has ended, though they had not said that they stop.
+"""Remembers the edges whose link to this node ended without a goodbye.
 
-Most of them have only gone to another home. That one soon says so (core/feeds/liveness.py), and they are forgotten.
+Most have only moved to another home. That node soon reports them (core/feeds/liveness.py), and they are forgotten.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import msgspec
 from riverbus.core.model.status import LostEdge
 from riverbus.limits import GATEWAYS_MAX
 
-MOVE_S = 3.0  # for an edge to find another home, and for that one to tell this node
+MOVE_S = 3.0  # for an edge to find another home, and for that one to report it
 KEPT_S = 3600.0
 
 

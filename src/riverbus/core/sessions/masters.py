@@ -1,7 +1,7 @@
-"""Tells clients of Redis Sentinel which node they all use, under any name, and when it changes.
+"""Gives clients of Redis Sentinel one master, under any name, and announces when it changes.
 
 `names` are those of CONFIG SET sentinel-masters, and those that clients have asked for at this node. When the master
-stops or dies, subscribers of `+switch-master` are told, for each name, as by a Sentinel.
+stops or dies, `+switch-master` is published for each name, as a Sentinel does.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ class Masters:
         self._asked[name] = None
 
     def poll(self, master: NodeAddress) -> None:
-        """Call it at each tick. It tells subscribers if the master has changed."""
+        """Call it at each tick. It notifies subscribers if the master has changed."""
         before, self._master = self._master, master
         if before is None or before == self._master:
             return
         old, new = (b"%b %d" % (each.host.encode(), each.port) for each in (before, self._master))
         for name in self.names:
-            self._tell(b"+sdown", b"master %b %b" % (name, old))
-            self._tell(b"+switch-master", b"%b %b %b" % (name, old, new))
+            self._announce(b"+sdown", b"master %b %b" % (name, old))
+            self._announce(b"+switch-master", b"%b %b %b" % (name, old, new))
 
-    def _tell(self, event: bytes, text: bytes) -> None:
+    def _announce(self, event: bytes, text: bytes) -> None:
         self._fanout.deliver_now(event, PUBLISH, [text])

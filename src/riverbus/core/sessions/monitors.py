@@ -53,10 +53,10 @@ class Monitors:
             bare.append(command.command)
             seconds, ms = divmod(client.backend.wall_ms(), 1000)
             words = " ".join(map(quoted, command.arguments))
-            self.tell(Status(f"{seconds}.{ms:03d}000 [{database} {client.address}] {words}"))
+            self.broadcast(Status(f"{seconds}.{ms:03d}000 [{database} {client.address}] {words}"))
         return bare
 
-    def tell(self, line: Status) -> None:
+    def broadcast(self, line: Status) -> None:
         for session in list(self._registry):
             _deliver(session, line)
 

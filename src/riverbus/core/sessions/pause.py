@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Pause:
-    """`is_on` is looked at before each command that is not a plain publish."""
+    """`is_on` is checked before each command that is not a plain publish."""
 
     def __init__(self, backend: Backend, on_change: Callable[[], None]) -> None:
         self._backend = backend

@@ -1,13 +1,12 @@
-"""The order in which a connection's commands are carried out.
+"""Decides when each command of a connection is carried out.
 
-A command starts at once if what it has to wait for (`Order`) is done; else it and all behind it go to the backlog,
-which is resumed at the end of a turn, never in the middle of applying an entry. Writes don't wait for each other:
-any number are in flight, and their replies keep their order by their places in the outbox. What may be asked in which
-state (not authenticated, a RESP2 subscriber, in MULTI, CLIENT REPLY OFF) is looked at only while `_is_plain` is false,
-so that most commands cost little.
+A command starts at once if the commands that it must follow (`Order`) are done. Otherwise it and all behind it go to
+the backlog, which resumes at the end of a turn, never while an entry is being applied. Writes don't wait for each
+other: many are in flight, and their slots in the outbox keep the replies in order. The connection's state (not logged
+in, a RESP2 subscriber, in MULTI, CLIENT REPLY OFF) is checked only while `_is_plain` is false, so most commands cost
+little. `has_room` says when to stop reading the socket.
 
-Leaves to others: what each command does (core/handlers/), and the line of replies
-(core/delivery/outbox.py). Bounds: `has_room` says when to stop reading the socket.
+core/handlers/ carries the commands out, and core/delivery/outbox.py holds their replies.
 """
 
 from __future__ import annotations
@@ -53,14 +52,14 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 
-Handler: TypeAlias = Callable[["Session", Any], Reply]  # NOTHING: it has put itself in line, or answers nothing
+Handler: TypeAlias = Callable[["Session", Any], Reply]  # NOTHING: it has reserved a reply slot, or has no reply
 
-_WRITE, _READ = Order.WRITE, Order.READ  # to look a member of an enum up takes as long as a call
+_WRITE, _READ = Order.WRITE, Order.READ  # an enum lookup takes as long as a call
 _UNBOUNDED = frozenset((bytes, list, dict, Pairs, GeneratorType))  # replies of these types may be long
 
 
 class Pipeline:
-    """Of one session; owner (`Owner`) of all its commands' places but those inside EXEC."""
+    """A session's commands. It is the `Owner` of their reply slots, except for those inside EXEC."""
 
     __slots__ = (
         "_admission",
@@ -105,7 +104,7 @@ class Pipeline:
         self._commands = session.counters.commands
         self._claims = session.registry.blocked.claims.newest
         self._deferred: DeferredRead | None = None
-        self._warming: Task[None] | None = None  # of the next command
+        self._warming: Task[None] | None = None  # fetches from the disk what the next command needs
         self._backlog: deque[Command] = deque()
         self._backlog_bytes = 0
         self._queue = session.registry.queue
@@ -122,11 +121,11 @@ class Pipeline:
         self._asked: Command | None = None  # the present command
         self._name = ""  # ... and its name
         self._is_muted = False  # the present command is not answered
-        self.owner: Owner = self  # who puts the present command in line
+        self.owner: Owner = self  # gets the reply of the present command: this pipeline, or an EXEC
         self.execution: Execution | None = None
         self.inflight = InFlight(session.outbox.waiting)
         self.is_awaited = False  # the session has commands of its own that wait for its replies
-        self.is_closed = False  # nobody is owed anything: the session's
+        self.is_closed = False  # a copy of the session's flag
         self.reply_mode = "on"  # on | off | skip (the next reply)
 
     def has_room(self) -> bool:
@@ -154,7 +153,7 @@ class Pipeline:
         return self.inflight.bytes + self._backlog_bytes + executed + self._long_bytes
 
     def update_plain(self) -> None:
-        """After any change of what decides whether a command may be carried out, queued or answered."""
+        """Call it after any change that decides whether a command is carried out, queued or answered."""
         session = self._session
         self._rights = session.rights
         self._is_plain = (
@@ -169,7 +168,7 @@ class Pipeline:
     # --- commands in ------------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> bool:
-        """False if their replies wait for the cluster: there is nothing to write, or to look at, now."""
+        """Returns False if all replies wait for the cluster, so that there is nothing to write or check now."""
         is_more, at, end = False, 0, len(commands)
         while at < end and not self._backlog and (count := self._start(commands[at], commands, at + 1)):
             is_more = is_more or FACTS[type(commands[at])].order not in (_WRITE, _READ)
@@ -244,11 +243,11 @@ class Pipeline:
         return self._deferred.must_wait()
 
     def is_held_back(self, inflight: InFlight, names: tuple[bytes, ...]) -> bool:
-        """A write that its shard has no room for yet."""
+        """Must a write wait because its shard has no room for it?"""
         return bool(self._backend.view.full_shards) and self._admission.holds_back(self._session, inflight, names)
 
     def _run(self, facts: Facts, command: Command) -> None:
-        """For the present owner."""
+        """Calls the command's handler, on behalf of the present owner."""
         self._queue.left -= facts.cost_us
         self._asked = command
         name = self._name = facts.name if type(facts.name) is str else name_of(command)
@@ -257,7 +256,7 @@ class Pipeline:
             self._session.last_command = name
         try:
             reply = self._handlers[type(command)](self._session, command)
-        except OSError as error:  # a write looks at the state before it takes a place in line
+        except OSError as error:  # a write reads the state before it reserves a reply slot
             if facts.order is not _WRITE and type(command) is not Exec:
                 raise
             reply = self._session.registry.reads.report(error)
@@ -272,7 +271,7 @@ class Pipeline:
         self._asked = None  # it may be large
 
     def _answer_by_mode(self, reply: Reply) -> None:
-        """To what is refused, or queued by MULTI."""
+        """Answers a command that is refused or queued by MULTI, as far as CLIENT REPLY allows."""
         if self.reply_mode == "on":
             self.answer(reply)
         elif self.reply_mode == "skip":
@@ -284,7 +283,7 @@ class Pipeline:
     def _run_muted(self, facts: Facts, command: Command) -> None:
         """CLIENT REPLY OFF, or SKIP for the one reply that follows."""
         if isinstance(command, ClientReply | Reset):
-            self._run(facts, command)  # RESET is of a connection whose replies are on again
+            self._run(facts, command)  # both turn replies on again before they answer
             return
         is_skip = self.reply_mode == "skip"
         rest: Publish | None = None
@@ -301,7 +300,7 @@ class Pipeline:
             self._run(facts, rest)
 
     def _reply_by_state(self, command: Command, facts: Facts) -> Reply | None:
-        """What the session's state makes of a command: refused, or queued by MULTI; None if it is to be carried out."""
+        """The reply if the command is refused, or queued by MULTI. None if it is to be carried out."""
         transaction = self._session.transaction
         self._session.last_command = name_of(command)
         if (refusal := self._refusal(command, facts)) is not None:
@@ -315,7 +314,7 @@ class Pipeline:
         """In the order of Redis' checks."""
         session = self._session
         if type(command) is Answered and not command.command:
-            return None  # no command at all: the protocol's own words come before any state
+            return None  # not a valid command: the parser's error comes before any check of state
         if not session.is_authenticated and not (facts.needs_no_auth or _is_bad_log_in(command)):
             return NO_AUTH
         if session.rights is not None and (denial := session.rights.denial(command)) is not None:
@@ -338,7 +337,7 @@ class Pipeline:
         self._session.want_turn()
 
     def resume(self) -> None:
-        """A quantum of the connection's task: whatever can go on now, goes on."""
+        """Runs a quantum of the connection's task: continues long replies, then EXEC, then the backlog."""
         replies, backlog = self._long_replies, self._backlog
         while replies and self._queue.left > 0 and self._may_make_reply():
             if self._queue.advance(replies[0]):
@@ -482,7 +481,7 @@ class Pipeline:
     # --- replies ----------------------------------------------------------------------------------------------------
 
     def expect(self, pending: PendingReply) -> None:
-        """Give a reply that is not known yet its place in line."""
+        """Reserves a slot for a reply that is not known yet."""
         pending.name, pending.asked, pending.began = self._name, self._asked, self._session.active_at
         if self.execution is not None and pending.owner is self.execution:
             self.execution.reserve(pending)
@@ -551,7 +550,7 @@ class Pipeline:
     def unanswered(self) -> list[tuple[PendingReply, Command, bool]]:
         """The commands under way that are not refused. The flag says that all behind the command wait for it."""
         found = []
-        for each in (*self._outbox.waiting, *(() if self.execution is None else self.execution.places)):
+        for each in (*self._outbox.waiting, *(() if self.execution is None else self.execution.slots)):
             command = self._waiting if each is self._exclusive else each.asked
             if command is not None and each.owner is not None and each.refusal is None:
                 found.append((each, command, each is self._exclusive))
@@ -560,7 +559,7 @@ class Pipeline:
     # --- EXEC -------------------------------------------------------------------------------------------------------
 
     def begin_execution(self, execution: Execution, whole: PendingReply) -> None:
-        """`whole` is the place of EXEC's reply. Nothing else is carried out, or delivered, before it."""
+        """`whole` is the slot of EXEC's reply. Nothing else is carried out, or delivered, before it."""
         self.execution = None  # a line of scripts begins again with each
         self.expect_alone(whole)
         self.execution = execution

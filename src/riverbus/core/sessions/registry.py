@@ -243,7 +243,7 @@ class Registry(Delivery):
         self.ask_for_turn()
 
     def ask_all(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
-        """Like `ask_cluster`, about a topic (topics.py)."""
+        """Like `ask_cluster`, for a named report (core/delivery/reports.py)."""
         question = cluster_query.encode(cluster_query.About(report_name, dict(given)))
         self.ask_cluster(question, lambda answers: done(cluster_query.decode_answers(answers, NodeReport)))
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 
 class Session(Subscriber):
-    """Made by `Registry.open`. The front calls the methods down to `on_closed`; the rest is for the core."""
+    """Made by `Registry.open`. The socket's owner calls the methods down to `on_end`; the rest is for the core."""
 
     __slots__ = (
         "_encoders",
@@ -117,7 +117,7 @@ class Session(Subscriber):
             self.tracking.clear()
         self.tracking = None if mode is None else Tracking(self, self.registry.blocked, mode)
 
-    # --- the front's side -------------------------------------------------------------------------------------------
+    # --- called by the socket's owner ---------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
         """Carry out commands in order. Replies, now or later, come by `take_output`."""
@@ -336,7 +336,7 @@ class Session(Subscriber):
         """HELLO"""
         if version != self.protocol:
             if self.tracking is not None:
-                self.tracking.clear()  # RESP2 has no way to tell
+                self.tracking.clear()  # RESP2 has no pushes for invalidations
             self.write_with(self._encoders[version - 2])
             self.protocol = version
             self.pipeline.update_plain()
@@ -360,7 +360,7 @@ class Session(Subscriber):
             self.counters.failed[pending.name] += 1
 
     def move(self, seconds: int, endpoint: str | None) -> None:
-        """Tell a client that wants to know it: this node stops, and for some seconds the other address is better.
+        """Sends MOVING to a client that asked for it: this node stops, and for some seconds `endpoint` is better.
 
         None stands for the client's own address, where it finds another node if that is a load balancer's.
         """

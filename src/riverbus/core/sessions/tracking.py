@@ -1,8 +1,8 @@
-"""CLIENT TRACKING: a client may cache what it reads, until it is told that it has changed.
+"""CLIENT TRACKING: a client may cache what it reads, until it gets an invalidation.
 
-Each key that it may have cached waits for its change beside the reads that wait for a message. The client is told once,
-behind the replies that it is owed: one of them may have the old value. A node that may not hear of changes tells its
-clients to forget everything.
+Each key that it may have cached waits for a change in the same queues as blocked reads. The invalidation is sent once,
+behind all pending replies, because one of them may have the old value. A node that may be missing changes invalidates
+everything.
 
 Source: https://redis.io/docs/latest/develop/reference/client-side-caching/
 """
@@ -63,7 +63,7 @@ class Tracking:
         return list(_names(queued if isinstance(command, Exec) else [command], database))
 
     def cache(self, names: Sequence[bytes]) -> None:
-        """The client has these keys, or will: the command that reads them has its place in line."""
+        """The client has these keys, or will: the command that reads them has its reply slot."""
         for name in names:
             if name not in self._keys:
                 key = self._keys[name] = _CachedKey(self, name)
@@ -75,13 +75,13 @@ class Tracking:
     def on_change(self, key: _CachedKey) -> None:
         (name,) = key.channels
         self._forget(name)
-        self._tell([plain_name(name)])
+        self._invalidate([plain_name(name)])
 
     def forget_all(self) -> None:
-        """Tells the client that any of its keys may have changed."""
+        """Invalidates all keys that the client may have cached."""
         if self._keys:
             self.clear()
-            self._tell(None)
+            self._invalidate(None)
 
     def clear(self) -> None:
         for name in list(self._keys):
@@ -91,7 +91,7 @@ class Tracking:
         self._names_bytes -= len(name)
         self._blocked.remove(self._keys.pop(name))
 
-    def _tell(self, names: list[bytes] | None) -> None:
+    def _invalidate(self, names: list[bytes] | None) -> None:
         outbox = self._client.outbox
         outbox.add(outbox.encoder.encode(Push((b"invalidate", names))))
         self._client.mark_dirty()

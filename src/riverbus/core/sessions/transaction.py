@@ -3,7 +3,7 @@
 With a command that changes keys, or with WATCH, EXEC is one operation of one shard's log (`atomic_plan`): all of it or
 nothing, with no other client's command in between, and WATCH by the keys' versions. It needs keys of one shard, and is
 refused before anything is done otherwise. A command that is not an operation of the log (PING, SUBSCRIBE, DBSIZE, ...)
-is carried out behind it, in its place in the array.
+is carried out after it, and its reply keeps its position in the array.
 
 A transaction of publishes, subscriptions and reads alone goes over any shards: in EXEC the same orders hold as on a
 connection (`Order`): consecutive publishes are in flight together and keep their order; a read waits for the publishes
@@ -114,7 +114,7 @@ def _is_too_large(command_count: int, size: int) -> bool:
 
 
 class Execution:
-    """One EXEC under way: owner of its commands' places (`Owner`), which it makes into one array.
+    """One EXEC under way. It is the `Owner` of its commands' reply slots, and joins their replies into one array.
 
     A command that was carried out already, in an operation of the log, stands in its queue as a nameless `Answered`.
     """
@@ -128,7 +128,7 @@ class Execution:
         "_whole",
         "inflight",
         "is_ready",
-        "places",
+        "slots",
     )
 
     def __init__(self, session: Session, commands: list[Command], command_bytes: int, whole: PendingReply) -> None:
@@ -137,8 +137,8 @@ class Execution:
         self._queue = deque(commands)
         self._whole = whole
         self._items: list[Reply] = []  # None stands in for a reply that is not known yet
-        self.places: dict[PendingReply, int] = {}  # the place of each missing reply in `_items`
-        self.inflight = InFlight(self.places)
+        self.slots: dict[PendingReply, int] = {}  # the index in `_items` of each missing reply
+        self.inflight = InFlight(self.slots)
         self._reply_bytes = 0
         self.is_ready = True
 
@@ -193,7 +193,7 @@ class Execution:
 
     def reserve(self, pending: PendingReply) -> None:
         self.inflight.add(pending)
-        self.places[pending] = len(self._items)
+        self.slots[pending] = len(self._items)
         self._items.append(None)
 
     def answer(self, reply: Reply) -> None:
@@ -205,7 +205,7 @@ class Execution:
             return
         self.inflight.remove(pending)
         session.count_reply(pending, reply)
-        self._items[self.places.pop(pending)] = self._bounded(reply)
+        self._items[self.slots.pop(pending)] = self._bounded(reply)
         if self._queue:
             session.want_resume()
         else:
@@ -218,7 +218,7 @@ class Execution:
         return Several((REPLY_TOO_LARGE,) * len(_flattened([reply])))
 
     def _maybe_finish(self) -> None:
-        if self._queue or not self.is_ready or self.places or self.is_closed:
+        if self._queue or not self.is_ready or self.slots or self.is_closed:
             return
         self.is_ready = False  # finished: nothing more to advance
         self.end(_flattened(self._items))
@@ -234,7 +234,7 @@ class Execution:
 
     def on_closed(self) -> None:
         """The connection is gone. Its unanswered commands would be reference cycles."""
-        self.places.clear()
+        self.slots.clear()
 
     def end(self, reply: Reply) -> None:
         self._session.pipeline.execution = None

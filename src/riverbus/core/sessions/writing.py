@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 Plan: TypeAlias = Generator[dict[int, Command], Sequence[Result], Result]
 
 _TRIM_NODES = 100  # the default LIMIT of `~`, in nodes of the configured size
-_WRITE = Order.WRITE  # to look a member of an enum up takes as long as a call
+_WRITE = Order.WRITE  # an enum lookup takes as long as a call
 
 
 class ReplyLine(Owner, Protocol):
@@ -56,7 +56,7 @@ class ReplyLine(Owner, Protocol):
 
 
 class Warming(Protocol):
-    """Fetches from the disk what a write looks at before it is proposed (core/local/warming.py)."""
+    """Fetches from the disk what a write reads before it is proposed (core/local/warming.py)."""
 
     def lacks_for_rights(self, session: Session, command: Command) -> bool: ...
 
@@ -259,7 +259,7 @@ def follow(
         step = next(plan) if results is None else plan.send(results)
     except StopIteration as end:
         done(error_reply(end.value) if isinstance(end.value, BusError) else end.value)
-    except OSError as error:  # a step has looked at history that can't be read
+    except OSError as error:  # a step needed history that can't be read
         done(session.registry.reads.report(error))
     else:
         session.backend.submit(

@@ -1,1 +1,1 @@
-"""The port for pages and their backends: WebSocket, and the HTTP API."""
+"""The Pusher port, for web clients and their backends: WebSocket, event streams and the HTTP API."""

@@ -1,7 +1,7 @@
 """The answers of the HTTP API about an app's channels and connections. They are counted on all nodes.
 
-Redis clients that are subscribed to a channel of the app count as well as pages. Long answers are made in parts, so
-that they hold up nobody.
+Redis clients that subscribe to a channel of the app count like web clients. Long answers are made in parts, so that
+they hold up nobody.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ class ChannelInfo:
     async def connections(self, app: App) -> Attributes:
         """The app's connections in the cluster. `uncounted_nodes` names nodes and gateways that gave no count."""
         core = self._core
-        told: list[NodeReport] = await self._turn.told(core.registry.ask_all, _REPORT, {})
+        reports: list[NodeReport] = await self._turn.told(core.registry.ask_all, _REPORT, {})
         counts = {}
-        for each in told:
+        for each in reports:
             with suppress(msgspec.DecodeError):  # a refusal has no JSON
                 counts[each.node] = _traffic.decode(each.json).get(app.id, AppTraffic()).connected
         found: Attributes = {"connections": sum(counts.values())}
         uncounted = [name_of(peer) for peer in core.peer_nodes() if peer not in counts]
-        uncounted += [f"{name_of(each.node)}/{gateway}" for each in told for gateway in each.unheard]
+        uncounted += [f"{name_of(each.node)}/{gateway}" for each in reports for gateway in each.unheard]
         if uncounted:
             found["uncounted_nodes"] = uncounted
         return found
@@ -90,9 +90,9 @@ class ChannelInfo:
                 found[name]["cache"] = await self._turn.told(self._read, partial(self._newest, channel))
         return found
 
-    def _read(self, read: Callable[[], object], tell: Callable[[object], None]) -> None:
+    def _read(self, read: Callable[[], object], done: Callable[[object], None]) -> None:
         """It may have to wait for the disk, or for a gateway's home."""
-        self._core.registry.reads.call(read, tell, lambda error: tell(Unavailable(error.text.removeprefix("ERR "))))
+        self._core.registry.reads.call(read, done, lambda error: done(Unavailable(error.text.removeprefix("ERR "))))
 
     async def users(self, app: App, name: str) -> list[str]:
         channel = app.prefix + name.encode()

@@ -1,4 +1,4 @@
-"""One page's connection: a WebSocket, or an event stream, on which it only listens.
+"""One web client's connection: a WebSocket, or an event stream, on which it only listens.
 
 What arrives becomes messages for its session, whose output is written to the socket.
 """
@@ -39,10 +39,10 @@ class WebConnection(ClientSocket):
         self.session: WebSession | None = None
         transport.set_protocol(self)
         self.take_socket(transport)
-        # A page that reads slowly holds ids, and few bytes: there may be many of them.
+        # A client that reads slowly holds ids, and few bytes: there may be many of them.
         transport.set_write_buffer_limits(limits.WEB_HIGH_BYTES, limits.WEB_LOW_BYTES)
-        if (page_socket := transport.get_extra_info("socket")) is not None:
-            page_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.WEB_HIGH_BYTES)
+        if (client_socket := transport.get_extra_info("socket")) is not None:
+            client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.WEB_HIGH_BYTES)
 
     def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, web_client: str) -> None:
         """`web_client` is the name by which the client wants to resume, or empty."""
@@ -60,7 +60,7 @@ class WebConnection(ClientSocket):
         subscribing.begin(self.session, wanted, app.prefix + wanted.channel.encode())
 
     def refuse(self, failure: Failure) -> None:
-        """The code tells the page whether to come back. It could not read an HTTP error."""
+        """Refuses with a code that says whether to reconnect. A browser could not read an HTTP error."""
         self.write(PusherEncoder("", b"").fail(failure))
         self.close()
 
@@ -115,7 +115,7 @@ class WebConnection(ClientSocket):
             self._server.pusher.registry.client_memory.weigh(self.session)
 
     def close(self) -> None:
-        if self.transport.get_write_buffer_size():  # the page may never read this
+        if self.transport.get_write_buffer_size():  # the client may never read this
             self._server.loop.call_later(limits.CLOSE_LINGER_S, self.transport.abort)
         self.transport.close()
 

@@ -1,6 +1,6 @@
-"""The built-in app's page, a chat; the backend that it needs; and static/resume.js, which all apps' pages may take.
+"""The built-in app's demo chat and its backend. Also serves static/resume.js, which the clients of any app may load.
 
-Only pages on this machine may use the built-in app, because everybody knows its secret. /pusher/auth and the similar
+Only clients on this machine may use the built-in app, because everybody knows its secret. /pusher/auth and the similar
 endpoints sign whatever they are asked, so that somebody who tries pusher-js or Laravel Echo needs no backend of their
 own.
 """
@@ -30,10 +30,10 @@ CHANNEL = "presence-chat"
 _STATIC = Path(__file__).with_name("static")
 
 
-class _Line(msgspec.Struct):
-    """A line of the chat. `page` and `number` tell a repeated request from a new one."""
+class _Line(msgspec.Struct, rename={"sender": "page"}):
+    """A line of the chat. `sender` and `number` identify it, so that a repeated request has no second effect."""
 
-    page: Annotated[str, msgspec.Meta(max_length=64)]
+    sender: Annotated[str, msgspec.Meta(max_length=64)]
     number: int
     name: str
     text: str
@@ -77,7 +77,7 @@ def _file(name: str, media_type: str, _: Exchange) -> Response:
 def _say(core: Core, turn: Turn, exchange: Exchange) -> None:
     """Answered when a majority of the nodes has it on disk. The chat repeats it until then, with the same number."""
     line = decode(exchange, msgspec.json.Decoder(_Line))
-    channel, key = exchange.app.prefix + CHANNEL.encode(), f"{line.page}-{line.number}"
+    channel, key = exchange.app.prefix + CHANNEL.encode(), f"{line.sender}-{line.number}"
     payload = msgspec.json.encode(Event("say", msgspec.Raw(msgspec.json.encode(line))))
     turn.enter()
     publish_one(core.registry, channel, payload, key.encode(), partial(acknowledge, exchange))

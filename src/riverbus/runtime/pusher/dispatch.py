@@ -1,4 +1,4 @@
-"""Takes each request of the edge port through the same steps: route, authorize, read the body, handle, respond.
+"""Takes each request of the Pusher port through the same steps: route, authorize, read the body, handle, respond.
 
 The steps are callbacks. Only a handler that is a coroutine gets a task.
 """
@@ -35,7 +35,7 @@ log = structlog.get_logger()
 
 
 class Port(Protocol):
-    """What the connections of the edge port share (server.py)."""
+    """What the connections of the Pusher port share (server.py)."""
 
     pusher: PusherService
     pace: Pace
@@ -88,7 +88,7 @@ class Exchange:
 
 
 class PusherConnection(HttpConnection):
-    """A connection to the edge port, until it becomes a WebSocket or an event stream."""
+    """A connection to the Pusher port, until it becomes a WebSocket or an event stream."""
 
     def __init__(self, port: Port, server: HttpServer) -> None:
         super().__init__(server)

@@ -45,7 +45,7 @@ def _authority(url: bytes) -> bytes:
 
 
 def is_foreign(app: App, headers: Mapping[bytes, bytes]) -> bool:
-    """Everybody knows the built-in app's secret, so any page of the web could use it from this machine's browser."""
+    """Everybody knows the built-in app's secret, so any web site could use it from a browser on this machine."""
     if not app.is_local:
         return False
     origin = headers.get(b"origin")

@@ -1,8 +1,8 @@
-"""Hears pages at a pace that leaves the event loop free for Redis clients and other nodes.
+"""Paces the input of web clients, so that the event loop stays free for Redis clients and other nodes.
 
-When a node dies, its thousands of pages come to the others at once. Each turn has WEB_TURN_S for what pages say, in
-the order in which it arrived. What comes later waits, and nothing more is read from its connection meanwhile. A page
-that says much at once takes turns with the others, piece by piece.
+When a node dies, thousands of its clients reconnect to the others at once. Each turn spends WEB_TURN_S on their input,
+in order of arrival. The rest waits, and its connections are not read meanwhile. A client that sends much at once takes
+turns with the others, piece by piece.
 """
 
 from __future__ import annotations

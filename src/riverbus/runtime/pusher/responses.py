@@ -1,4 +1,4 @@
-"""HTTP responses of the edge port, with their CORS headers.
+"""HTTP responses of the Pusher port, with their CORS headers.
 
 Any origin may send requests. Cookies grant nothing here: each route checks a signature or the app's origins, or is
 public.

@@ -1,4 +1,4 @@
-"""The routes of the edge port. A proxy may leave its prefix on a path: `/ws/apps/1/events` is `/apps/1/events`."""
+"""The routes of the Pusher port. A proxy may leave its prefix on a path: `/ws/apps/1/events` is `/apps/1/events`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The edge port (`http.listen`), for WebSocket clients, event streams and their backends.
+"""The Pusher port (`http.listen`), for WebSocket clients, event streams and their backends.
 
 A connection that asks for a WebSocket or an event stream changes its protocol (connection.py), so that an event is
 written to thousands of clients without a task or a copy for each. All other requests are for the HTTP API (api.py),
@@ -39,7 +39,7 @@ from riverbus.runtime.turning import Core
 from riverbus.wire import event_stream
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.pusher.encoder import PusherEncoder
-from riverbus.wire.pusher.reading import place
+from riverbus.wire.pusher.reading import read_since
 from riverbus.wire.redis.parsing import CommandError
 
 if TYPE_CHECKING:
@@ -53,15 +53,15 @@ _KEEP_ALIVE_S = 75.0  # most proxies give up an idle connection after 60 s
 _NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others"
 _STOPS = Failure(4200, "this node stops")
 _ABOUT_S = 1.0
-_SLICE_S = 0.1  # pages leave a node that stops in slices
-_IDLE_S = 1.0  # then a kept connection ends; before that, behind an answer, when no request is on its way
+_SLICE_S = 0.1  # a draining node disconnects its clients in slices, so far apart
+_IDLE_S = 1.0  # a draining node then closes idle HTTP connections; until then, it closes each after a response
 
 
 class PusherServer:
     def __init__(
         self, core: Core, turn: Turn, web_clients_max: int, proxies: Sequence[Network] = (), *, posts_hooks: bool = True
     ) -> None:
-        """`proxies` say from where their clients come, and are believed. Only nodes post webhooks."""
+        """The X-Forwarded-For headers of `proxies` are trusted. Only nodes post webhooks."""
         self._core = core
         self._posts_hooks = posts_hooks
         self.turn = turn
@@ -83,7 +83,7 @@ class PusherServer:
 
     @property
     def about(self) -> dict[str, object]:
-        """For the built-in app's page: the node, which at a gateway is its present home."""
+        """For the demo chat: the node, which at a gateway is its present home."""
         if (now := self.loop.time()) >= self._about_until:
             shown, node = self._core.access().config(), name_of(self._core.topology().node)
             self._about = {"node": node, "process": int(shown.get("process-id", 0)), "redis": shown.get("port")}
@@ -113,16 +113,16 @@ class PusherServer:
         return self.http.arrival(None if certificates is None else Gate(certificates))
 
     async def send_away(self, drain_s: float) -> None:
-        """Let nobody in any more, and send the pages to other nodes, over so long a time. They come back at once."""
+        """Stops accepting clients, and disconnects the present ones over `drain_s`. They reconnect at once."""
         self.http.drain()
         self.loop.call_later(_IDLE_S, self.http.close_idle)
-        leaving = list(self.pusher.sessions.values())
+        remaining = list(self.pusher.sessions.values())
         slices = max(1, int(drain_s / _SLICE_S))
-        size = -(-len(leaving) // slices)
-        while leaving:
-            self._end(leaving[:size])
-            del leaving[:size]
-            await asyncio.sleep(_SLICE_S if leaving else 0)
+        size = -(-len(remaining) // slices)
+        while remaining:
+            self._end(remaining[:size])
+            del remaining[:size]
+            await asyncio.sleep(_SLICE_S if remaining else 0)
 
     def _end(self, sessions: Sequence[WebSession]) -> None:
         self.turn.enter()
@@ -199,7 +199,7 @@ class PusherServer:
             return text(403, app.message) if app.code < 4100 else head
         since = request.header(b"last-event-id") or query.get("since")
         try:
-            start = None if since is None else place(since)
+            start = None if since is None else read_since(since)
         except CommandError:
             return text(400, f"{since!r} is no id, `now` or number of events such as -50")
         if refusal := subscribing.stream_refusal(app, channel, query, time.time()):

@@ -1,8 +1,8 @@
 """Posts to webhooks (`Poster` of core/pusher/ports.py).
 
 It uses httpx' transports without its client, which takes as long as they do, and would keep the cookies of one app's
-webhook for another's on the same host. Redirects are not followed: they would leave the signed place. Each connection
-has a transport of its own, because a shared one looks at all its connections several times for each request.
+webhook for another's on the same host. Redirects are not followed: they would send a signed body to another URL. Each
+connection has its own transport, because a shared one scans all its connections several times for each request.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from urllib.request import getproxies, proxy_bypass
 import httpx
 import structlog
 
-from riverbus.core.pusher.hooks import place_of
+from riverbus.core.pusher.hooks import redacted_url
 from riverbus.limits import HOOK_ANSWER_BYTES_MAX, HOOK_ANSWER_S
 from riverbus.runtime.turn import Turn
 
 log = structlog.get_logger()
 
-_IDLE_S = 30.0  # the time between two looks for unused connections, which are closed
-_TELL_S = 60.0  # the time between two log lines about one webhook, if there is a new reason
-_TELL_AGAIN_S = 3600.0  # the time between them if the reason is the same
+_IDLE_S = 30.0  # unused connections are closed at this interval
+_WARN_S = 60.0  # the time between two log lines about one webhook, if there is a new reason
+_WARN_AGAIN_S = 3600.0  # the time between them if the reason is the same
 
 
 class _Connection:
@@ -52,7 +52,7 @@ class HttpPoster:
         self._turn = turn
         self._tls = httpx.create_ssl_context()
         self._idle: dict[str, list[_Connection]] = {}  # by URL
-        self._told: dict[str, tuple[str, float]] = {}  # by URL: why it took nothing, as the log has it, and since when
+        self._warned: dict[str, tuple[str, float]] = {}  # by URL: the last reason that was logged, and when
         self._requests: set[asyncio.Task[None]] = set()
         self._tidying = asyncio.get_running_loop().create_task(self._tidy())
 
@@ -79,16 +79,16 @@ class HttpPoster:
         except Exception as error:  # noqa: BLE001 - httpx passes on what names and proxies make others raise
             reason = reason or str(error) or repr(error)
         if not is_taken:
-            self._tell(url, reason)
+            self._warn(url, reason)
         self._turn.enter()
         done(is_taken)
 
-    def _tell(self, url: str, reason: str) -> None:
-        told, at = self._told.get(url, ("", -inf))
+    def _warn(self, url: str, reason: str) -> None:
+        last_reason, at = self._warned.get(url, ("", -inf))
         now = asyncio.get_running_loop().time()
-        if now - at >= (_TELL_AGAIN_S if reason == told else _TELL_S):
-            self._told[url] = reason, now
-            log.warning("a webhook did not take its events: they are sent again", url=place_of(url), reason=reason)
+        if now - at >= (_WARN_AGAIN_S if reason == last_reason else _WARN_S):
+            self._warned[url] = reason, now
+            log.warning("a webhook did not take its events: they are sent again", url=redacted_url(url), reason=reason)
 
     async def _tidy(self) -> None:
         while True:

@@ -98,7 +98,7 @@ class Child:
         assert isinstance(report, Report)
         self.report = report
         self._silent_ticks = self._waited_ticks = 0
-        self._pool.tell(self._account, report.rows)
+        self._pool.share(self._account, report.rows)
         self._on_report()
 
     @property

@@ -174,7 +174,7 @@ class Workers:
         client_memory, tally = self._engine.registry.client_memory, self._tally
         tally.learn(self._account.news.take(), self._node.loop.time())
         client_memory.budget_bytes = tally.share_memory(client_memory.bytes, self.memory_bytes, self.count + 1)
-        self._pool.tell(self._account, tally.news.take())
+        self._pool.share(self._account, tally.news.take())
         warnings = self._engine.registry.front_warnings
         warnings.pop(_MEMORY, None)
         for child in self._children.values():

@@ -1,7 +1,7 @@
-"""What pages get, as WebSocket frames (`WebEncoder` in core/pusher/ports.py). An app has an encoder of its own.
+"""Encodes the output of web clients as WebSocket frames (`WebEncoder` in core/pusher/ports.py). Each app has its own.
 
-Pages get an event's data as text. Data that is no text on the bus is written as JSON text. Whatever is published and is
-no event arrives as the event `message` with the payload as data, or as `binary` with base64 of it.
+Clients get an event's data as text. Data that is not text on the bus is written as JSON text. A published message that
+is not an event arrives as the event `message` with the payload as data, or as `binary` with the payload in base64.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ _encode = msgspec.json.Encoder(enc_hook=str).encode  # a MessageId is a tuple, a
 
 class PusherEncoder:
     def __init__(self, app: str, prefix: bytes, has_ids: bool = False) -> None:
-        """`has_ids`: events say their ids, for pages that resume."""
+        """`has_ids`: events say their ids, for clients that resume."""
         self.key = f"pusher {app} with ids" if has_ids else f"pusher {app}"
         self._prefix_size = len(prefix)
         self._has_ids = has_ids
 
-    # --- to one page --------------------------------------------------------------------------------------------------
+    # --- to one client ------------------------------------------------------------------------------------------------
 
-    def tell(self, told: Notice) -> bytes:
-        message: dict[str, object] = {"event": told.event, "data": _encode(told.data).decode()}
-        if told.channel is not None:
-            message["channel"] = told.channel
-        if told.id is not None and self._has_ids:
-            message["id"] = str(told.id)
+    def notice(self, notice: Notice) -> bytes:
+        message: dict[str, object] = {"event": notice.event, "data": _encode(notice.data).decode()}
+        if notice.channel is not None:
+            message["channel"] = notice.channel
+        if notice.id is not None and self._has_ids:
+            message["id"] = str(notice.id)
         return text_frame(_encode(message))
 
     def keepalive(self) -> bytes:
@@ -54,16 +54,16 @@ class PusherEncoder:
         return frame + close_frame(failure.code, failure.message) if failure.is_final else frame
 
     def encode(self, reply: Reply) -> bytes:
-        """The last words to a page that the node gives up."""
+        """The error for a client that the node disconnects."""
         assert isinstance(reply, ErrorReply)
         return self.fail(Failure(OVER_CAPACITY, reply.text))
 
-    # --- to all pages of a channel ------------------------------------------------------------------------------------
+    # --- to all clients of a channel ----------------------------------------------------------------------------------
 
     def deliver(
         self, space: str, channel: bytes, pattern: bytes | None, first: MessageId, payloads: Sequence[bytes]
     ) -> bytes:
-        """See `ReplyEncoder`. Pages are subscribed in the space "bus"."""
+        """See `ReplyEncoder`. Clients are subscribed in the space "bus"."""
         name = _encode(channel[self._prefix_size :].decode(errors="replace"))
         frames, spared, size = [], [], 0
         for at, payload in enumerate(payloads):
@@ -88,7 +88,7 @@ class PusherEncoder:
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
         name = channel[self._prefix_size :].decode(errors="replace")
-        return self.tell(Notice(GAP, {"after": str(after), "until": str(until)}, name, until))
+        return self.notice(Notice(GAP, {"after": str(after), "until": str(until)}, name, until))
 
 
 def read_event(payload: bytes) -> Event:
@@ -106,6 +106,6 @@ def read_event(payload: bytes) -> Event:
 
 
 def text_of(event: Event) -> str:
-    """Its data as pages get it. Raises DecodeError or UnicodeDecodeError if it is damaged."""
+    """Its data as clients get it. Raises DecodeError or UnicodeDecodeError if it is damaged."""
     data = bytes(event.data)
     return _texts.decode(data) if data.startswith(b'"') else data.decode()

@@ -1,4 +1,4 @@
-"""Reads the messages of pages into nouns (messages/pusher.py). Each event has a row."""
+"""Parses what web clients send into messages (messages/pusher.py). `_READERS` has an entry for each event."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from riverbus.wire.redis.parsing import CommandError, stream_id
 _COUNT = re.compile(r"-\d{1,20}")
 _ANY = msgspec.Raw(b"{}")
 _NULL = msgspec.Raw(b"null")
-AnyCommand = TypeVar("AnyCommand")
+Parsed = TypeVar("Parsed")
 
 
 class _Message(msgspec.Struct):
@@ -29,11 +29,11 @@ _texts = msgspec.json.Decoder(str)
 _optional_texts: msgspec.json.Decoder[str | None] = msgspec.json.Decoder(str | None)
 
 
-def _noun(kind: type[AnyCommand]) -> Callable[[_Message], AnyCommand]:
+def _reader(kind: type[Parsed]) -> Callable[[_Message], Parsed]:
     """Its data is an object, or text that has the object as JSON."""
     decoder = msgspec.json.Decoder(kind)
 
-    def read(message: _Message) -> AnyCommand:
+    def read(message: _Message) -> Parsed:
         data = bytes(message.data)
         return decode_json(decoder, _texts.decode(data) if data.startswith(b'"') else data)
 
@@ -50,12 +50,12 @@ class _Subscribe(msgspec.Struct):
     was: tuple[str, ...] = ()
 
 
-_subscribe = _noun(_Subscribe)
+_subscribe = _reader(_Subscribe)
 
 
 def _join(message: _Message) -> Join:
     channel, auth, channel_data, since, was = msgspec.structs.astuple(_subscribe(message))
-    return Join(channel, auth or "", _signed_text(channel_data), None if since is None else place(since), was)
+    return Join(channel, auth or "", _signed_text(channel_data), None if since is None else read_since(since), was)
 
 
 def _signed_text(channel_data: msgspec.Raw) -> str | None:
@@ -64,7 +64,7 @@ def _signed_text(channel_data: msgspec.Raw) -> str | None:
     return data.decode() if data.startswith(b"{") else _optional_texts.decode(data)
 
 
-def place(since: str) -> MessageId | int:
+def read_since(since: str) -> MessageId | int:
     """`now`, `-50` for the newest 50 events, or an id. Raises CommandError."""
     if since == "now":
         return 0
@@ -73,22 +73,22 @@ def place(since: str) -> MessageId | int:
     return stream_id(since.encode())
 
 
-_ROWS: dict[str, Callable[[_Message], Any]] = {
+_READERS: dict[str, Callable[[_Message], Any]] = {
     "pusher:subscribe": _join,
-    "pusher:unsubscribe": _noun(Quit),
-    "pusher:signin": _noun(SignIn),
+    "pusher:unsubscribe": _reader(Quit),
+    "pusher:signin": _reader(SignIn),
     "pusher:ping": lambda message: Ping(),
     "pusher:pong": lambda message: Pong(),
 }
 
 
 def read(text: bytes) -> Said:
-    """One message of a page. What can't be read is `Malformed`, which says why."""
+    """One message of a client. What can't be read is `Malformed`, which says why."""
     try:
         message = decode_json(_messages, text)
         bytes(message.data).decode()  # others may get it as it is
-        if (row := _ROWS.get(message.event)) is not None:
-            said: Said = row(message)
+        if (reader := _READERS.get(message.event)) is not None:
+            said: Said = reader(message)
             return said
         if message.event.startswith("client-") and message.channel is not None:
             return ClientEvent(message.event, message.channel, message.data)

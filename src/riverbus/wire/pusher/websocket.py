@@ -1,7 +1,7 @@
 """An open WebSocket connection: its bytes become text messages, and text becomes frames.
 
-A frame from a node is the same for all pages: it is neither masked nor compressed. So a message to ten thousand pages
-is encoded once.
+A frame from a node is the same for all clients: it is neither masked nor compressed. So a message to ten thousand
+clients is encoded once.
 """
 
 from __future__ import annotations

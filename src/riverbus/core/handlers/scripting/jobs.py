@@ -47,7 +47,7 @@ class ScriptLine(Execution):
     __slots__ = ("_answers", "_asking", "_jobs")
 
     def __init__(self, session: Session) -> None:
-        self._session, self.places = session, {}
+        self._session, self.slots = session, {}
         self._jobs = self._command_bytes = self._reply_bytes = 0
         self._answers: dict[PendingReply, Answer] = {}
         self._asking: Answer | None = None
