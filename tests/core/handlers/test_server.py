@@ -21,7 +21,7 @@ from riverbus.commands import (
     SetString,
     Traced,
 )
-from riverbus.core.sessions.monitors import quoted
+from riverbus.core.sessions.command_logs import quoted
 from riverbus.core.sessions.settings import BadSetting, NodeSettings, read_flags, show_flags
 from riverbus.messages import Kind, MessageId, NotAccepted
 from riverbus.wire.redis.table import command_of

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.core.pusher.rates import Rates
-from riverbus.core.pusher.tally import CLIENTS, EVENTS, HOST_CLIENTS, Pool, Tally
+from riverbus.core.pusher.tally import CLIENTS, EVENTS, HOST_CLIENTS, Pool, Rates, Tally
 
 
 class Worker:

@@ -12,8 +12,8 @@ from riverbus.core.gateway.home import HomeLink
 from riverbus.core.gateway.placement import OWN_COMMANDS
 from riverbus.core.gateway.session import GatewaySession
 from riverbus.core.handlers.table import HANDLERS
+from riverbus.core.sessions.command_logs import Monitors
 from riverbus.core.sessions.hung_up import HungUp
-from riverbus.core.sessions.monitors import Monitors
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import ErrorReply, Reply, Status
 from riverbus.messages.feed import AskCluster, Monitored

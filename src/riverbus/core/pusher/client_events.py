@@ -16,8 +16,8 @@ from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Result, submit_one
-from riverbus.core.pusher.rates import spend
-from riverbus.core.pusher.wanted import wants
+from riverbus.core.pusher.hooks import wants
+from riverbus.core.pusher.tally import spend
 from riverbus.messages import BusError, Kind, NotAccepted
 from riverbus.messages.pusher import ClientEvent, Event, Failure
 

@@ -18,9 +18,9 @@ from riverbus.commands import COUNTS, CountSubscribers
 from riverbus.core.delivery import cluster_query
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.ports.queries import LoggedCounts
+from riverbus.core.pusher.hooks import hooks_wanted
+from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
-from riverbus.core.pusher.wanted import hooks_wanted
-from riverbus.core.pusher.writing import write
 from riverbus.messages.pusher import Notice
 
 if TYPE_CHECKING:

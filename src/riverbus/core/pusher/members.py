@@ -29,9 +29,9 @@ from riverbus.core.model.levels import AT_HOME
 from riverbus.core.model.presence import Present, notified_count
 from riverbus.core.ports.queries import IsPresenceFull, PresenceMembers
 from riverbus.core.pusher import subscribing
+from riverbus.core.pusher.hooks import hooks_wanted
 from riverbus.core.pusher.member_info import id_of, list_of, parts_of, read_member
-from riverbus.core.pusher.wanted import hooks_wanted
-from riverbus.core.pusher.writing import write
+from riverbus.core.pusher.ports import write
 from riverbus.messages import BusError, Message, MessageId, OutcomeUnknown
 from riverbus.messages.pusher import Failure, Join, Notice
 

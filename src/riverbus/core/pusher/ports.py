@@ -1,4 +1,7 @@
-"""The interfaces of the Pusher service: its encoder, its poster of webhooks, and what a session needs from it."""
+"""How the Pusher service reaches the outside: its encoder, its poster of webhooks, and its writes to the log.
+
+`WebSessions` is what a session needs from the service.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +9,19 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
+from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY, WEB_STATE
 from riverbus.core.ports.interfaces import ReplyEncoder
-from riverbus.core.pusher.traffic import AppTraffic
+from riverbus.core.ports.writes import submit_one
+from riverbus.messages import BusError, NotAccepted
 from riverbus.messages.pusher import Failure, Notice, Said
 
 if TYPE_CHECKING:
+    from riverbus.commands import Command
+    from riverbus.core.ports.interfaces import Backend, Done
+    from riverbus.core.pusher.service import AppTraffic
     from riverbus.core.pusher.session import WebSession
     from riverbus.core.sessions.registry import Registry
+
 
 Handlers: TypeAlias = Mapping[type[Said], Callable[["WebSession", Any], None]]
 
@@ -53,3 +62,16 @@ class WebSessions(Protocol):
     def on_subscribed(self, session: WebSession, channel: bytes) -> None: ...
 
     def on_cache_miss(self, session: WebSession, channel: bytes) -> None: ...
+
+
+def write(
+    backend: Backend, shard: int, command: Command, done: Done = lambda error: None, level: int = WEB_STATE
+) -> None:
+    """Like `submit_one`, but refuses the command until every node can read `level` (core/model/levels.py).
+
+    `done` is called once: with None if the command is applied.
+    """
+    if backend.view.levels[shard] < level:
+        done(NotAccepted(UPGRADE_IS_UNDER_WAY))
+    else:
+        submit_one(backend, shard, command, lambda result: done(result if isinstance(result, BusError) else None))

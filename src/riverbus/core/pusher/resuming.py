@@ -24,8 +24,8 @@ from riverbus.commands import Command, WebClientLeft, WebClientOpen, WebClientsA
 from riverbus.core.delivery.checkpoints import Checkpoints
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.ports.queries import AppliedTime, ResumePosition
+from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
-from riverbus.core.pusher.writing import write
 from riverbus.messages import SEQ_MAX, MessageId
 from riverbus.messages.pusher import Failure
 

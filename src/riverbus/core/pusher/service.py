@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
+from msgspec import Struct
 from msgspec.structs import asdict
 
 from riverbus import limits
@@ -19,27 +20,62 @@ from riverbus.core.access.logins import host_of
 from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
 from riverbus.core.pusher import client_events, subscribing
 from riverbus.core.pusher.counts import SubscriberCounts
-from riverbus.core.pusher.hooks import Hooks
+from riverbus.core.pusher.hooks import Hooks, hooks_wanted
 from riverbus.core.pusher.members import Presence
-from riverbus.core.pusher.rates import Rates
-from riverbus.core.pusher.reach import Reach
 from riverbus.core.pusher.resuming import NamedSession, Returns
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.sightings import Sightings
-from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, WEB_CLIENTS, Tally
-from riverbus.core.pusher.traffic import AppTraffic
+from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, WEB_CLIENTS, Rates, Tally
 from riverbus.core.pusher.users import SignedIn
-from riverbus.core.pusher.wanted import hooks_wanted
 from riverbus.messages.pusher import USER_CHANNEL, App, ClientEvent, Failure, Join, Malformed, Ping, Pong, Quit, SignIn
 
 if TYPE_CHECKING:
     from riverbus.core.model.presence import MemberChange
-    from riverbus.core.ports.interfaces import Output
+    from riverbus.core.ports.interfaces import Backend, Output
     from riverbus.core.pusher.ports import Handlers, WebEncoder
     from riverbus.core.sessions.registry import Registry
+    from riverbus.messages import BusError
+
 
 _POLL_S = 1.0
 _MALFORMED = 4302  # the client may go on
+
+
+class AppTraffic(Struct):
+    """An app's traffic at this node, for its metrics and its connection limit.
+
+    `connected` is the current number of connections. The others are totals since the node's start.
+    """
+
+    connected: int = 0
+    opened: int = 0
+    received_messages: int = 0
+    received_bytes: int = 0
+    sent_bytes: int = 0
+    api_requests: int = 0
+    published_events: int = 0
+
+
+class Reach:
+    """Detects that this node cannot reach a majority of its cluster, so that its web clients can move on.
+
+    It asks shard 0 for a read index once a second. That needs the answers of a majority, but no entry in the log.
+    """
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._failures = 0  # consecutive. Counted and not timed, because a paused process has asked nobody.
+
+    @property
+    def is_alone(self) -> bool:
+        return self._failures >= limits.WEB_ALONE_S
+
+    def poll(self) -> None:
+        """Call it once a second."""
+        self._backend.await_read_index((0,), self._on_answer)
+
+    def _on_answer(self, error: BusError | None) -> None:
+        self._failures = 0 if error is None else self._failures + 1
 
 
 class PusherService:

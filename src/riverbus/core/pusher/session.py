@@ -13,7 +13,7 @@ from riverbus import limits
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.journal.notes import Party
 from riverbus.core.model.counters import WEB_SILENT
-from riverbus.core.pusher.rates import NOTHING
+from riverbus.core.pusher.tally import NOTHING
 from riverbus.messages import Message
 from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames
 

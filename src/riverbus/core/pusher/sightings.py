@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, NamedTuple
 from riverbus import limits
 from riverbus.commands import Hook, HooksSeen, QueueHooks
 from riverbus.core.model.levels import AT_HOME
-from riverbus.core.pusher.rates import NOTHING, spend
+from riverbus.core.pusher.hooks import wants
+from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.subscribing import CACHE_MISS
-from riverbus.core.pusher.wanted import wants
-from riverbus.core.pusher.writing import write
+from riverbus.core.pusher.tally import NOTHING, spend
 from riverbus.messages import MessageId, NotAccepted
 
 if TYPE_CHECKING:

@@ -21,8 +21,8 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import WEB_UNSIGNED
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher.member_info import member_of
+from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.signatures import is_authorized
-from riverbus.core.pusher.writing import write
 from riverbus.messages.pusher import USER_CHANNEL, Failure, SignIn, decode_json
 
 if TYPE_CHECKING:

@@ -1,8 +1,9 @@
-"""Lets in the writes of clients that pipeline: as many as can be committed within their time.
+"""Holds commands in their connections' backlogs: writes while their shard is full, and all during CLIENT PAUSE.
 
-A shard is full when it has as much of this node's writes under way as it gets done in a part of that time
-(core/consensus/pace.py). A write for a full shard waits where no clock runs: in its session's backlog and, as the
-session is not read meanwhile, in the client's socket. A command's time begins when it is let in.
+`Admission` lets in as many pipelined writes as can be committed in time. A shard is full when it has as much of this
+node's writes under way as it gets done in a part of that time (core/consensus/pace.py). A write for a full shard waits
+where no clock runs: in its session's backlog and, as the session is not read meanwhile, in the client's socket. A
+command's time begins when it is let in.
 
 A connection with nothing under way is always let in, so a client that sends one command after the other never waits
 behind clients that send thousands. The others go on in turns, when their shard has room again.
@@ -10,11 +11,14 @@ behind clients that send thousands. The others go on in turns, when their shard 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
+
+from riverbus.commands import Order
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.ports.interfaces import Backend
+    from riverbus.core.ports.interfaces import Backend, Cancellable
     from riverbus.core.sessions.inflight import InFlight
 
 
@@ -48,3 +52,39 @@ class Admission:
         """The session runs. It keeps its position in line if those before it have filled the shard again."""
         if session in self.line and self.line[session] not in self._backend.view.full_shards:
             del self.line[session]
+
+
+class Pause:
+    """CLIENT PAUSE. `is_on` is checked before each command that is not a plain publish.
+
+    While only writes are paused, reads go on, unless they are behind a write of the same connection.
+    """
+
+    def __init__(self, backend: Backend, on_change: Callable[[], None]) -> None:
+        self._backend = backend
+        self._on_change = on_change
+        self._timer: Cancellable | None = None
+        self.until = 0.0
+        self.writes_only = False
+        self.is_on = False
+
+    def begin(self, seconds: float, writes_only: bool) -> None:
+        """A longer or stricter pause that is on stays as it is, as in Redis."""
+        backend = self._backend
+        self.until = max(self.until if self.is_on else 0.0, backend.time() + seconds)
+        self.writes_only = writes_only and (self.writes_only or not self.is_on)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = backend.schedule(self.until, self.end)
+        self.is_on = True
+        self._on_change()
+
+    def end(self) -> None:
+        if self.is_on:
+            self.is_on = False
+            if self._timer is not None:
+                self._timer.cancel()
+            self._on_change()
+
+    def holds(self, order: Order, is_writing_exec: bool) -> bool:
+        return not self.writes_only or order is Order.WRITE or is_writing_exec

@@ -22,8 +22,8 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import Counters, LostHistory, Totals
 from riverbus.core.model.levels import LOST_EDGES
 from riverbus.core.model.status import GatewaysStatus, GatewayStatus, SessionsStatus, Usage, summed
+from riverbus.core.sessions.command_logs import Slow, Slowlog
 from riverbus.core.sessions.lost_edges import LostEdges
-from riverbus.core.sessions.slowlog import Slow, Slowlog
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery

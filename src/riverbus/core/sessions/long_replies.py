@@ -1,4 +1,7 @@
-"""The streaming encoder: a reply that is too long for one quantum is encoded in chunks, by a task.
+"""Makes the replies that need more than one quantum, or the disk, or room in the socket.
+
+`LongReplies` runs a connection's tasks for them one at a time, which keeps reads in order and bounds memory.
+`StreamingEncoder` encodes one reply in chunks.
 
 Nothing predicts a reply's size. The protocol's encoder gives up at CHUNK_BYTES, and is then given fewer items.
 """
@@ -7,15 +10,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from inspect import GEN_SUSPENDED, getgeneratorstate
 from itertools import chain
-from typing import Any, Protocol
+from types import GeneratorType
+from typing import TYPE_CHECKING, Any, Protocol
 
 from riverbus.commands import Command, Pairs, touched_by
-from riverbus.core.loop.steps import LazyArray, Steps, Wrap, slices
+from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.steps import LazyArray, Steps, Task, Wrap, slices
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
-from riverbus.core.ports.interfaces import Backend
+from riverbus.core.ports.interfaces import Backend, Cancellable
 from riverbus.core.ports.queries import LookUp
-from riverbus.limits import BYTES_PER_US, QUANTUM_US
+from riverbus.limits import (
+    BYTES_PER_US,
+    CLIENT_MEMORY_SMALL_BYTES,
+    COLD_KEYS_AHEAD_MAX,
+    LONG_REPLY_PAUSE_S,
+    OUTBOX_HIGH_BYTES,
+    QUANTUM_US,
+)
 from riverbus.messages import (
     Couples,
     Encoded,
@@ -28,6 +41,11 @@ from riverbus.messages import (
     Reply,
     Several,
 )
+
+if TYPE_CHECKING:
+    from riverbus.core.delivery.outbox import PendingReply
+    from riverbus.core.sessions.pipeline import Pipeline
+    from riverbus.core.sessions.session import Session
 
 CHUNK_BYTES = QUANTUM_US * BYTES_PER_US
 _SHAPES: dict[Wrap, str] = {Members: "set", Fields: "map"}
@@ -42,6 +60,125 @@ class BoundedEncoder(Protocol):
     def encode_within(self, reply: Reply, bytes_max: int) -> bytes | None:
         """None if the reply takes more bytes."""
         ...
+
+
+class LongReplies:
+    """One connection's queue of unfinished replies. `tasks` is empty for most, and callers test that first."""
+
+    __slots__ = (
+        "_backend",
+        "_is_parked",
+        "_outbox",
+        "_overdue",
+        "_pipeline",
+        "_queue",
+        "_session",
+        "_timer",
+        "_unfetched",
+        "held_bytes",
+        "tasks",
+    )
+
+    def __init__(self, session: Session, pipeline: Pipeline) -> None:
+        self._session = session
+        self._pipeline = pipeline
+        self._backend = session.backend
+        self._outbox = session.outbox
+        self._queue = session.registry.queue
+        self.tasks: list[Task[None]] = []
+        self.held_bytes = 0  # of the first reply, so far
+        self._is_parked = False  # the first task waits for the disk
+        self._unfetched: list[bytes] = []  # keys of the reads that wait with it
+        self._overdue = 0  # so many replies are made even if the connection is congested
+        self._timer: Cancellable | None = None  # it sets `_overdue`
+
+    @property
+    def is_congested(self) -> bool:
+        """True: large replies had better wait until some are written. What is held behind them doesn't count."""
+        session = self._session
+        return session.is_blocked or session.is_held_back or self._outbox.unsent_bytes > OUTBOX_HIGH_BYTES
+
+    def may_advance(self) -> bool:
+        return not self._is_parked and (self._overdue > 0 or not self.is_congested)
+
+    def add(self, pending: PendingReply, produce: Callable[[], Reply], read: Command | None = None) -> None:
+        """Queues a reply. The keys of `read` are fetched together with those of the other reads that wait."""
+        self._enqueue(self._make(pending, produce), read)
+
+    def start(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:
+        """Begins a reply now, and queues what is left of it. No other reply may be waiting."""
+        if not self._queue.advance(task := self._make(pending, produce)):
+            self._is_parked = self._queue.park(self._on_fetched)
+            self._enqueue(task, pending.asked)
+
+    def advance(self) -> None:
+        """Works on the replies in order, while the turn has time and the socket has room."""
+        tasks = self.tasks
+        while tasks and self._queue.left > 0 and self.may_advance():
+            if self._queue.advance(tasks[0]):
+                del tasks[:1]  # it is empty if the connection was closed meanwhile
+                self._overdue = max(0, self._overdue - 1)
+            else:
+                self._is_parked = self._queue.park(self._on_fetched)
+        self._session.wants_room = bool(tasks)
+        if not tasks:
+            self._unfetched.clear()
+        elif self.may_advance():
+            self._session.want_resume()
+
+    def clear(self) -> None:
+        """The connection is gone."""
+        self.tasks.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _enqueue(self, task: Task[None], read: Command | None) -> None:
+        if read is not None and self._session.registry.warming is not None:
+            self._unfetched += touched_by(read)[: COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
+        self.tasks.append(task)
+        self._session.wants_room = True
+        self._session.mark_dirty()
+        if self._timer is None:
+            self._set_timer()
+
+    def _on_fetched(self) -> None:
+        """The keys of the next reads are looked up together. Else each miss would take a turn of its own."""
+        keys, self._unfetched = self._unfetched, []
+        if len(keys) > 1 and (warming := self._session.registry.warming) is not None:
+            warming.then([(key, None) for key in keys], self._on_fetched, lambda _: self._on_fetched())
+        else:
+            self._is_parked = False
+            self._session.want_turn()
+
+    def _set_timer(self) -> None:
+        self._timer = self._backend.schedule(self._backend.time() + LONG_REPLY_PAUSE_S, self._on_overdue)
+
+    def _on_overdue(self) -> None:
+        """Finishes the replies that may hold frozen channels: one that has begun, and that of a blocking command."""
+        self._timer = None
+        if replies := self.tasks:
+            is_blocking = self._pipeline.is_in_blocking_read
+            self._overdue = len(replies) if is_blocking else int(getgeneratorstate(replies[0]) == GEN_SUSPENDED)
+            self._session.want_turn()
+            self._set_timer()
+
+    def _make(self, pending: PendingReply, produce: Callable[[], Reply]) -> Task[None]:
+        reads = self._queue.reads
+        try:
+            reply = yield from fetching(reads.volume, produce, lookups(self._backend, pending.asked))
+            if type(reply) is GeneratorType:
+                reply = yield from reply
+            encoder: BoundedEncoder = self._outbox.encoder  # type: ignore[assignment]
+            reply = yield from StreamingEncoder(encoder, self._pipeline.room_bytes, self._on_size).encode(reply)
+        except OSError as error:
+            reply = reads.report(error)
+        self.held_bytes = 0
+        pending.resolve(reply)
+
+    def _on_size(self, size: int) -> None:
+        self.held_bytes = size
+        if size >= CLIENT_MEMORY_SMALL_BYTES:
+            self._session.registry.client_memory.weigh(self._session)
 
 
 def lookups(backend: Backend, command: Command | None) -> Iterator[Callable[[], object]]:

@@ -6,14 +6,14 @@ other: many are in flight, and their slots in the outbox keep the replies in ord
 in, a RESP2 subscriber, in MULTI, CLIENT REPLY OFF) is checked only while `_is_plain` is false, so most commands cost
 little. `has_room` says when to stop reading the socket.
 
-core/handlers/ carries the commands out, and core/delivery/outbox.py holds their replies.
+core/handlers/ carries the commands out, and core/delivery/outbox.py holds their replies. modes.py applies the
+connection's state, and long_replies.py makes the replies that take more than one quantum.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from inspect import GEN_SUSPENDED, getgeneratorstate
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -21,15 +21,12 @@ from riverbus import limits
 from riverbus._native import NotYet
 from riverbus.commands import (
     FACTS,
-    Answered,
-    ClientReply,
     Command,
     Exec,
     Facts,
     Order,
     Pairs,
     Publish,
-    Reset,
     XRead,
     in_database,
     name_of,
@@ -37,18 +34,17 @@ from riverbus.commands import (
 )
 from riverbus.core.delivery.claims import DeferredRead
 from riverbus.core.delivery.outbox import Owner, PendingReply
-from riverbus.core.loop.cold_reads import STUCK_REPLY, DiskStuck, fetching
+from riverbus.core.loop.cold_reads import STUCK_REPLY, DiskStuck
 from riverbus.core.loop.steps import NOTHING, Task
-from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.inflight import InFlight, command_bytes
-from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, StreamingEncoder, lookups
+from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
+from riverbus.core.sessions.modes import answer_by_mode, reply_by_state, run_muted
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
 from riverbus.core.sessions.writing import start_batch
 from riverbus.messages import ErrorReply, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
-    from riverbus.core.ports.interfaces import Cancellable
     from riverbus.core.sessions.session import Session
 
 
@@ -72,25 +68,20 @@ class Pipeline:
         "_deferred",
         "_exclusive",
         "_handlers",
-        "_is_muted",
-        "_is_parked",
         "_is_plain",
-        "_long_bytes",
-        "_long_replies",
-        "_name",
+        "_long",
         "_outbox",
-        "_overdue",
         "_queue",
         "_rights",
         "_session",
-        "_timer",
-        "_unfetched",
         "_waiting",
         "_warming",
+        "command_name",
         "execution",
         "inflight",
         "is_awaited",
         "is_closed",
+        "is_muted",
         "owner",
         "reply_mode",
     )
@@ -108,19 +99,14 @@ class Pipeline:
         self._backlog: deque[Command] = deque()
         self._backlog_bytes = 0
         self._queue = session.registry.queue
-        self._long_replies: list[Task[None]] = []  # made one at a time: that keeps reads in order, and bounds memory
-        self._long_bytes = 0  # of the first of them, so far
-        self._is_parked = False  # the first of them waits for the disk
-        self._unfetched: list[bytes] = []  # keys of the reads that wait with it
-        self._overdue = 0  # so many of them are made even if the connection is congested
-        self._timer: Cancellable | None = None  # it sets `_overdue`
+        self._long = LongReplies(session, self)
         self._exclusive: PendingReply | None = None  # all commands behind it wait: EXEC, XREAD BLOCK
         self._waiting: Command | None = None  # the command of `_exclusive`
         self._is_plain = False
         self._rights: Rights | None = None  # the session's
         self._asked: Command | None = None  # the present command
-        self._name = ""  # ... and its name
-        self._is_muted = False  # the present command is not answered
+        self.command_name = ""  # ... and its name
+        self.is_muted = False  # the present command is not answered
         self.owner: Owner = self  # gets the reply of the present command: this pipeline, or an EXEC
         self.execution: Execution | None = None
         self.inflight = InFlight(session.outbox.waiting)
@@ -147,10 +133,15 @@ class Pipeline:
         return bool(self._backlog)
 
     @property
+    def is_in_blocking_read(self) -> bool:
+        """All later commands wait for an XREAD BLOCK."""
+        return type(self._waiting) is XRead and self._exclusive is not None
+
+    @property
     def held_bytes(self) -> int:
-        """Of commands that are under way or wait."""
+        """The memory of the commands that are under way or wait."""
         executed = 0 if self.execution is None else self.execution.held_bytes
-        return self.inflight.bytes + self._backlog_bytes + executed + self._long_bytes
+        return self.inflight.bytes + self._backlog_bytes + executed + self._long.held_bytes
 
     def update_plain(self) -> None:
         """Call it after any change that decides whether a command is carried out, queued or answered."""
@@ -196,15 +187,15 @@ class Pipeline:
                 if next(self._warming, None) is not None:
                     return 0
             except DiskStuck:
-                self._warming, self._name = None, ""
-                self._answer_by_mode(refuse(session, asked, STUCK_REPLY))
+                self._warming, self.command_name = None, ""
+                answer_by_mode(self, refuse(session, asked, STUCK_REPLY))
                 return 1
             self._warming = None
         if self._rights is not None or not self._is_plain:
             if registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, asked)):
                 return 0
-            if (reply := self._reply_by_state(asked, facts)) is not None:
-                self._answer_by_mode(reply)
+            if (reply := reply_by_state(session, asked, facts)) is not None:
+                answer_by_mode(self, reply)
                 return 1 if queued is None else 1 + queued.queue_writes(session, asked, behind, at)
         command = in_database(asked, session.database) if session.database else asked
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
@@ -228,9 +219,9 @@ class Pipeline:
             self._queue.left -= facts.cost_us + count
             return count
         if self.reply_mode == "on":
-            self._run(facts, command)
+            self.run(facts, command)
         else:
-            self._run_muted(facts, command)
+            run_muted(self, facts, command)
         if names_read and tracking is not None and tracking is session.tracking:
             tracking.cache(names_read)
         return 1
@@ -246,11 +237,11 @@ class Pipeline:
         """Must a write wait because its shard has no room for it?"""
         return bool(self._backend.view.full_shards) and self._admission.holds_back(self._session, inflight, names)
 
-    def _run(self, facts: Facts, command: Command) -> None:
+    def run(self, facts: Facts, command: Command) -> None:
         """Calls the command's handler, on behalf of the present owner."""
         self._queue.left -= facts.cost_us
         self._asked = command
-        name = self._name = facts.name if type(facts.name) is str else name_of(command)
+        name = self.command_name = facts.name if type(facts.name) is str else name_of(command)
         self._commands[name] += len(command.payloads) if type(command) is Publish else 1
         if self.owner is self:
             self._session.last_command = name
@@ -270,61 +261,6 @@ class Pipeline:
             self._waiting = command
         self._asked = None  # it may be large
 
-    def _answer_by_mode(self, reply: Reply) -> None:
-        """Answers a command that is refused or queued by MULTI, as far as CLIENT REPLY allows."""
-        if self.reply_mode == "on":
-            self.answer(reply)
-        elif self.reply_mode == "skip":
-            self.reply_mode = "on"
-            self.update_plain()
-            if type(reply) is Several and len(reply.replies) > 1:
-                self.answer(Several(reply.replies[1:]))
-
-    def _run_muted(self, facts: Facts, command: Command) -> None:
-        """CLIENT REPLY OFF, or SKIP for the one reply that follows."""
-        if isinstance(command, ClientReply | Reset):
-            self._run(facts, command)  # both turn replies on again before they answer
-            return
-        is_skip = self.reply_mode == "skip"
-        rest: Publish | None = None
-        if is_skip and isinstance(command, Publish) and len(command.payloads) > 1:
-            rest = command._replace(payloads=command.payloads[1:])
-            command = command._replace(payloads=command.payloads[:1])
-        self._is_muted = True
-        self._run(facts, command)
-        self._is_muted = False
-        if is_skip:
-            self.reply_mode = "on"
-            self.update_plain()
-        if rest is not None:
-            self._run(facts, rest)
-
-    def _reply_by_state(self, command: Command, facts: Facts) -> Reply | None:
-        """The reply if the command is refused, or queued by MULTI. None if it is to be carried out."""
-        transaction = self._session.transaction
-        self._session.last_command = name_of(command)
-        if (refusal := self._refusal(command, facts)) is not None:
-            self._name = ""
-            return refuse(self._session, command, refusal)
-        if transaction is not None and not facts.is_immediate:
-            return transaction.queue(command, command_bytes(command))
-        return None
-
-    def _refusal(self, command: Command, facts: Facts) -> ErrorReply | None:
-        """In the order of Redis' checks."""
-        session = self._session
-        if type(command) is Answered and not command.command:
-            return None  # not a valid command: the parser's error comes before any check of state
-        if not session.is_authenticated and not (facts.needs_no_auth or _is_bad_log_in(command)):
-            return NO_AUTH
-        if session.rights is not None and (denial := session.rights.denial(command)) is not None:
-            context = "toplevel" if session.transaction is None else "multi"
-            session.on_denied(denial, context)
-            return denial.reply(session.user)
-        if session.protocol == 2 and session.is_subscriber and not facts.is_for_subscribers:
-            return subscriber_refusal(name_of(command))
-        return None
-
     # --- waiting ----------------------------------------------------------------------------------------------------
 
     def go_on_with(self, parts: list[Command]) -> None:
@@ -338,18 +274,11 @@ class Pipeline:
 
     def resume(self) -> None:
         """Runs a quantum of the connection's task: continues long replies, then EXEC, then the backlog."""
-        replies, backlog = self._long_replies, self._backlog
-        while replies and self._queue.left > 0 and self._may_make_reply():
-            if self._queue.advance(replies[0]):
-                del replies[:1]  # it is empty if the connection was closed meanwhile
-                self._overdue = max(0, self._overdue - 1)
-            else:
-                self._is_parked = self._queue.park(self._on_fetched)
-        self._session.wants_room = bool(replies)
-        if not replies:
-            self._unfetched.clear()
-        elif self._may_make_reply():
-            self._session.want_resume()
+        backlog = self._backlog
+        if self._long.tasks:
+            self._long.advance()
+        else:
+            self._session.wants_room = False
         self._admission.let_in(self._session)
         if self.execution is not None:
             self.execution.advance()
@@ -368,15 +297,9 @@ class Pipeline:
 
     def on_taken(self) -> None:
         """The outbox was written out. What waited for that goes on, unless too much is held behind some reply."""
-        if self._may_make_reply() if self._long_replies else self._outbox.reply_bytes <= limits.OUTBOX_HIGH_BYTES:
+        if self._long.may_advance() if self._long.tasks else self._outbox.reply_bytes <= limits.OUTBOX_HIGH_BYTES:
             self._session.wants_room = False
             self._session.want_turn()
-
-    @property
-    def is_congested(self) -> bool:
-        """True: large replies had better wait until some are written. What is held behind them doesn't count."""
-        session = self._session
-        return session.is_blocked or session.is_held_back or self._outbox.unsent_bytes > limits.OUTBOX_HIGH_BYTES
 
     @property
     def room_bytes(self) -> int:
@@ -388,8 +311,8 @@ class Pipeline:
 
         `produce` is a read (loop/cold_reads.py), and is repeated if it needs the disk. A task does its own fetching.
         """
-        if self._long_replies or self._queue.left <= 0 or self.is_congested:
-            self._enqueue(self._long_reply(pending, produce), pending.asked)
+        if self._long.tasks or self._queue.left <= 0 or self._long.is_congested:
+            self._long.add(pending, produce, pending.asked)
             return
         volume = self._queue.reads.volume
         volume.may_block = False  # `without_blocking`, inlined to save every read a call
@@ -401,60 +324,8 @@ class Pipeline:
             volume.may_block = True
         if reply is not NOTHING and type(reply) is not GeneratorType:
             pending.resolve(reply)
-        elif not self._queue.advance(task := self._long_reply(pending, produce if reply is NOTHING else lambda: reply)):
-            self._is_parked = self._queue.park(self._on_fetched)
-            self._enqueue(task, pending.asked)
-
-    def _enqueue(self, task: Task[None], read: Command | None = None) -> None:
-        if read is not None and self._session.registry.warming is not None:
-            self._unfetched += touched_by(read)[: limits.COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
-        self._long_replies.append(task)
-        self._session.wants_room = True
-        self._session.mark_dirty()
-        if self._timer is None:
-            self._set_timer()
-
-    def _may_make_reply(self) -> bool:
-        return not self._is_parked and (self._overdue > 0 or not self.is_congested)
-
-    def _on_fetched(self) -> None:
-        """The keys of the next reads are looked up together. Else each miss would take a turn of its own."""
-        keys, self._unfetched = self._unfetched, []
-        if len(keys) > 1 and (warming := self._session.registry.warming) is not None:
-            warming.then([(key, None) for key in keys], self._on_fetched, lambda _: self._on_fetched())
         else:
-            self._is_parked = False
-            self._session.want_turn()
-
-    def _set_timer(self) -> None:
-        self._timer = self._backend.schedule(self._backend.time() + limits.LONG_REPLY_PAUSE_S, self._on_overdue)
-
-    def _on_overdue(self) -> None:
-        """Finishes the replies that may hold frozen channels: one that has begun, and that of a blocking command."""
-        self._timer = None
-        if replies := self._long_replies:
-            is_blocking = type(self._waiting) is XRead and self._exclusive is not None
-            self._overdue = len(replies) if is_blocking else int(getgeneratorstate(replies[0]) == GEN_SUSPENDED)
-            self._session.want_turn()
-            self._set_timer()
-
-    def _long_reply(self, pending: PendingReply, produce: Callable[[], Reply]) -> Task[None]:
-        reads = self._queue.reads
-        try:
-            reply = yield from fetching(reads.volume, produce, lookups(self._backend, pending.asked))
-            if type(reply) is GeneratorType:
-                reply = yield from reply
-            encoder: BoundedEncoder = self._outbox.encoder  # type: ignore[assignment]
-            reply = yield from StreamingEncoder(encoder, self.room_bytes, self._on_long_bytes).encode(reply)
-        except OSError as error:
-            reply = reads.report(error)
-        self._long_bytes = 0
-        pending.resolve(reply)
-
-    def _on_long_bytes(self, size: int) -> None:
-        self._long_bytes = size
-        if size >= limits.CLIENT_MEMORY_SMALL_BYTES:
-            self._session.registry.client_memory.weigh(self._session)
+            self._long.start(pending, produce if reply is NOTHING else lambda: reply)
 
     def close(self) -> None:
         """Nothing behind the present command is carried out."""
@@ -467,29 +338,27 @@ class Pipeline:
         """The connection is gone."""
         self.is_closed = True
         self.close()
-        self._long_replies.clear()
-        if self._timer is not None:
-            self._timer.cancel()
+        self._long.clear()
         execution, self.execution = self.execution, None
         if execution is not None:
             execution.on_closed()
 
     def release(self) -> None:
         """Breaks its reference cycles: an unanswered command refers to its owner."""
-        del self.owner, self.inflight, self._exclusive, self._deferred, self._warming
+        del self.owner, self.inflight, self._exclusive, self._deferred, self._warming, self._long
 
     # --- replies ----------------------------------------------------------------------------------------------------
 
     def expect(self, pending: PendingReply) -> None:
         """Reserves a slot for a reply that is not known yet."""
-        pending.name, pending.asked, pending.began = self._name, self._asked, self._session.active_at
+        pending.name, pending.asked, pending.began = self.command_name, self._asked, self._session.active_at
         if self.execution is not None and pending.owner is self.execution:
             self.execution.reserve(pending)
         else:
             self.reserve(pending)
 
     def reserve(self, pending: PendingReply) -> None:
-        pending.is_muted = self._is_muted
+        pending.is_muted = self.is_muted
         self._outbox.reserve(pending)
         self.inflight.add(pending)
 
@@ -508,10 +377,10 @@ class Pipeline:
             return
         if type(reply) is ErrorReply:
             session.counters.count_error(reply)
-            session.counters.failed[self._name] += 1
+            session.counters.failed[self.command_name] += 1
         if self.execution is not None and self.owner is self.execution:
             self.execution.answer(reply)
-        elif not self._is_muted or _is_push(reply):
+        elif not self.is_muted or _is_push(reply):
             self._outbox.add(self._outbox.encoder.encode(reply))
 
     def on_resolved(self, pending: PendingReply, reply: Reply) -> None:
@@ -530,7 +399,7 @@ class Pipeline:
         if encoded is None:
             self._queue.spend(limits.QUANTUM_US)  # to make the reply has taken time, too
             pending.owner = self  # its slot is kept until all of it is bytes
-            self._enqueue(self._long_reply(pending, lambda: reply))
+            self._long.add(pending, lambda: reply)
             return
         self._queue.left -= len(encoded) // limits.BYTES_PER_US
         self.inflight.remove(pending)
@@ -568,7 +437,7 @@ class Pipeline:
     def run_for(self, execution: Execution, command: Command) -> None:
         """Carry out a command of a transaction: its reply goes to `execution`."""
         self.owner = execution
-        self._run(FACTS[type(command)], command)
+        self.run(FACTS[type(command)], command)
         self.owner = self
 
     def invariants(self) -> None:
@@ -581,11 +450,6 @@ class Pipeline:
             self.update_plain()
             assert was_plain == self._is_plain, "a change of state without update_plain"
             assert had_rights is self._rights, "a change of rights without update_plain"
-
-
-def _is_bad_log_in(command: Command) -> bool:
-    """HELLO or AUTH in a form that the protocol has refused already."""
-    return type(command) is Answered and command.command in ("hello", "auth")
 
 
 def _is_push(reply: Reply) -> bool:

@@ -24,19 +24,17 @@ from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL
-from riverbus.core.sessions.admission import Admission
+from riverbus.core.sessions.admission import Admission, Pause
 from riverbus.core.sessions.applied import Applied
 from riverbus.core.sessions.client_memory import ClientMemory
 from riverbus.core.sessions.clients import Clients
+from riverbus.core.sessions.command_logs import Monitors, Slowlog
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
-from riverbus.core.sessions.monitors import Monitors
-from riverbus.core.sessions.pause import Pause
 from riverbus.core.sessions.script_scheduler import ScriptScheduler
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
-from riverbus.core.sessions.slowlog import Slowlog
 from riverbus.core.sessions.writing import Warming
 from riverbus.messages import MessageId
 

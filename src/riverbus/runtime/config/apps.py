@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr
 
-from riverbus.core.pusher.wanted import EVENTS, is_event
+from riverbus.core.pusher.hooks import EVENTS, is_event
 from riverbus.limits import (
     HOOK_BATCH_MAX,
     KIB,

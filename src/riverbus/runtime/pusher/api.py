@@ -22,16 +22,14 @@ from riverbus import limits
 from riverbus.core.model.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST
 from riverbus.core.pusher import publishing, users
 from riverbus.core.pusher.publishing import BadRequest, NewEvent
-from riverbus.core.pusher.rates import Rates
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
-from riverbus.core.pusher.tally import EVENTS
+from riverbus.core.pusher.tally import EVENTS, Rates
 from riverbus.messages import BusError, MessageId
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json
 from riverbus.runtime.pusher.channel_info import PRESENCE, Attributes, ChannelInfo
-from riverbus.runtime.pusher.dispatch import Exchange
+from riverbus.runtime.pusher.dispatch import GET, POST, Exchange, Handler, Route
 from riverbus.runtime.pusher.origins import is_foreign
 from riverbus.runtime.pusher.responses import Response, failure, json, text
-from riverbus.runtime.pusher.routing import GET, POST, Handler, Route
 from riverbus.runtime.turn import Turn
 from riverbus.runtime.turning import Core
 

@@ -18,11 +18,10 @@ from riverbus import limits
 from riverbus.core.pusher.publishing import BadRequest, publish_one
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Event
-from riverbus.runtime.pusher import health, origins
+from riverbus.runtime.pusher import origins
 from riverbus.runtime.pusher.api import acknowledge, decode
-from riverbus.runtime.pusher.dispatch import Exchange
-from riverbus.runtime.pusher.responses import Response, json
-from riverbus.runtime.pusher.routing import GET, Handler, Route
+from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Handler, Route
+from riverbus.runtime.pusher.responses import HEALTHY, Response, json
 from riverbus.runtime.turn import Turn
 from riverbus.runtime.turning import Core
 
@@ -47,7 +46,7 @@ def routes(core: Core, turn: Turn) -> list[Route]:
 
     def home(exchange: Exchange) -> Response:
         if built_in(exchange) is None or exchange.prefix:  # the chat's own URLs have no prefix
-            return health.OK
+            return HEALTHY
         return Response(200, (_STATIC / "chat.html").read_bytes(), "text/html; charset=utf-8")
 
     def authorize(exchange: Exchange) -> None:
@@ -59,7 +58,7 @@ def routes(core: Core, turn: Turn) -> list[Route]:
         return Route(path, ("POST", "OPTIONS"), handle, limits.WEB_EVENT_BYTES_MAX, authorize)
 
     return [
-        Route("/", health.METHODS, home),
+        Route("/", PROBE, home),
         local("/chat", partial(_say, core, turn)),
         local("/pusher/auth", _sign_channel),
         local("/broadcasting/auth", _sign_channel),

@@ -1,19 +1,22 @@
 """Takes each request of the Pusher port through the same steps: route, authorize, read the body, handle, respond.
 
 The steps are callbacks. Only a handler that is a coroutine gets a task.
+
+A proxy may leave its prefix on a path: `/ws/apps/1/events` is routed as `/apps/1/events`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from math import inf
-from typing import Protocol
+from typing import NamedTuple, Protocol
 from urllib.parse import unquote
 
 import structlog
+from starlette.routing import compile_path
 
 from riverbus import limits
 from riverbus.core.model.counters import API_CROWDED
@@ -27,11 +30,53 @@ from riverbus.runtime.http_server import HttpConnection, HttpServer, Request
 from riverbus.runtime.pusher import responses
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import Response
-from riverbus.runtime.pusher.routing import Route
 
 ANSWER_S = 1.0  # if a handler takes so much longer than a command may wait, the client gets a 504
 _SCHEME_AND_HOST = re.compile(r"\A[A-Za-z]+://[^/?]*(?=/)")  # the absolute form of RFC 9112, section 3.2.2
+GET = ("GET", "HEAD")
+POST = ("POST",)
+PROBE = (*GET, "OPTIONS")  # for health checks: HAProxy uses OPTIONS by default
+PREFIX_SEGMENTS_MAX = 8  # each costs an attempt with every route
+_OF_AN_APP = re.compile("/(?:apps?|sse)/[^/]")  # a wrong path of these must not pass for a prefix
 log = structlog.get_logger()
+
+# A handler that returns None calls `Exchange.respond` later. It may raise BadRequest or BusError.
+Handler = Callable[["Exchange"], Response | Awaitable[Response] | None]
+
+
+class Route(NamedTuple):
+    path: str
+    methods: Sequence[str]
+    handle: Handler
+    body_max: int = 0  # with 0, the handler does not wait for the body
+    authorize: Callable[[Exchange], None] | None = None  # runs before the body is read, and raises BadRequest
+    observe: Callable[[Exchange, Response], None] | None = None  # sees every response, errors too
+
+
+class Router:
+    def __init__(self, routes: Sequence[Route]) -> None:
+        self._patterns = [(compile_path(route.path)[0], route) for route in routes if route.path != "/"]
+        self._root = next(route for route in routes if route.path == "/")
+
+    def match(self, path: str) -> tuple[Route, dict[str, str]] | None:
+        """The route of a path without a prefix, and its parameters."""
+        for pattern, route in self._patterns:
+            if found := pattern.fullmatch(path):
+                return route, found.groupdict()
+        return None
+
+    def find(self, path: str) -> tuple[str, Route | None, dict[str, str]]:
+        """The shortest prefix that a route follows, the route, and its parameters."""
+        at = 0
+        for _ in range(PREFIX_SEGMENTS_MAX + 1):
+            if found := self.match(path[at:]):
+                return path[:at], *found
+            if (at := path.find("/", at + 1)) < 0:
+                break
+        is_prefix = path.endswith("/") and path.count("/") <= PREFIX_SEGMENTS_MAX + 1 and not _OF_AN_APP.search(path)
+        if is_prefix and not self.match(path[path.rfind("/", 0, -1) : -1]):  # unlike /ready/
+            return path[:-1], self._root, {}
+        return "", None, {}
 
 
 class Port(Protocol):

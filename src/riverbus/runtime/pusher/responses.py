@@ -20,6 +20,7 @@ from riverbus.runtime.http_server import Request
 
 EVENT_STREAM = "text/event-stream"
 _ORIGIN = re.compile(rb"[!-~]+")
+UNCACHED = "cache-control: no-store"
 _METHODS = ("GET", "HEAD", "POST")
 
 
@@ -43,6 +44,9 @@ class Response(msgspec.Struct):
         if not request.keep_alive:
             lines.append("connection: close")
         return b"%b\r\n\r\n%b" % ("\r\n".join(lines).encode("latin-1"), b"" if request.method == "HEAD" else self.body)
+
+
+HEALTHY = Response(200, b"OK", headers=(UNCACHED,))
 
 
 @lru_cache(maxsize=16)

@@ -2,7 +2,7 @@
 
 A connection that asks for a WebSocket or an event stream changes its protocol (connection.py), so that an event is
 written to thousands of clients without a task or a copy for each. All other requests are for the HTTP API (api.py),
-health checks (health.py) and the built-in app's chat (demo.py).
+health checks and the built-in app's chat (demo.py).
 """
 
 from __future__ import annotations
@@ -26,13 +26,12 @@ from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import HttpServer, Request
-from riverbus.runtime.pusher import demo, handshake, health, origins
+from riverbus.runtime.pusher import demo, handshake, origins
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection
-from riverbus.runtime.pusher.dispatch import Exchange, PusherConnection
+from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, PusherConnection, Route, Router
 from riverbus.runtime.pusher.pace import Pace
-from riverbus.runtime.pusher.responses import EVENT_STREAM, Response, preflight, text
-from riverbus.runtime.pusher.routing import GET, Route, Router
+from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
 from riverbus.runtime.security.tls import Certificates, Gate
 from riverbus.runtime.turn import Turn
 from riverbus.runtime.turning import Core
@@ -48,7 +47,7 @@ if TYPE_CHECKING:
 _WEBSOCKET = re.compile(r"/app/[^/]+\Z")
 # The retry time of an event stream: each client gets its own, so they don't all return at once.
 _RETRY_MS = (1000, 3000)
-_UNBUFFERED = ("cache-control: no-store", "x-accel-buffering: no")
+_UNBUFFERED = (UNCACHED, "x-accel-buffering: no")
 _KEEP_ALIVE_S = 75.0  # most proxies give up an idle connection after 60 s
 _NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others"
 _STOPS = Failure(4200, "this node stops")
@@ -78,7 +77,11 @@ class PusherServer:
         self._encoders: dict[str, tuple[PusherEncoder, PusherEncoder]] = {}  # by the app's key
         self._websocket = Route("/app/{key}", GET, partial(self._hand_over, self._open_websocket))
         self._stream = Route("/sse/{key}/{channel}", GET, partial(self._hand_over, self._open_stream))
-        checks = health.routes(core, lambda: self.http.is_draining)
+        checks = [  # at Reverb's and soketi's paths. The port is public, so they give no details.
+            Route("/up", PROBE, lambda _: json({"health": "OK"}, UNCACHED)),
+            Route("/ready", PROBE, self._readiness),
+            Route("/accept-traffic", PROBE, self._readiness),
+        ]
         self._router = Router([*Api(core, turn).routes, *checks, *demo.routes(core, turn), self._stream])
 
     @property
@@ -155,6 +158,10 @@ class PusherServer:
             location = f"{exchange.raw_path.rstrip('/')}?{exchange.raw_query}".removesuffix("?")
             return _constant(text(307, "Temporary Redirect", f"location: {location}"))
         return _constant(text(404, _NO_ROUTE))
+
+    def _readiness(self, _: Exchange) -> Response:
+        is_ready = not self.http.is_draining and not self._core.is_unfit()
+        return HEALTHY if is_ready else Response(503, b"not ready", headers=(UNCACHED,))
 
     def address_of(self, request: Request) -> Address:
         return origins.address_of(request.peer, request.headers, self.proxies)

@@ -1,0 +1,134 @@
+"""Shows operators the commands of this node: each as it arrives (MONITOR), and the newest slow ones (SLOWLOG).
+
+A monitor sees the commands that the protocol hands over as `Traced`. Passwords are left out, and so are admin commands,
+as in Redis. A monitor that doesn't keep up is disconnected: there is no history to serve it from.
+
+In SLOWLOG, a command's time is from the turn in which it came to the turn in which it was answered. For a write, that
+is the time of the disks of a majority. The clock is read once a turn, so what is answered in its own turn took no time.
+Commands that wait by their nature (XREAD BLOCK, WAIT, EXEC) are not here. Only keys and channels are kept of the
+arguments: no payloads, and no passwords. A gateway's entries come with its next report.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from riverbus.commands import FACTS, Command, Traced, name_of, plain_name
+from riverbus.core.model.counters import MONITOR_SLOW
+from riverbus.messages import Reply, Status
+
+if TYPE_CHECKING:
+    from riverbus.core.delivery.subscriber import Subscriber
+    from riverbus.core.sessions.settings import NodeSettings
+
+
+_ESCAPES = {ord("\\"): "\\\\", ord('"'): '\\"', 10: "\\n", 13: "\\r", 9: "\\t", 7: "\\a", 8: "\\b"}
+_QUOTED = [_ESCAPES.get(byte, chr(byte) if 32 <= byte < 127 else f"\\x{byte:02x}") for byte in range(256)]
+_NAMES_MAX = 31  # as Redis has it
+_NAME_BYTES_MAX = 128
+
+
+def quoted(argument: bytes) -> str:
+    """Quotes a string as Redis prints it (sdscatrepr)."""
+    return '"' + "".join([_QUOTED[byte] for byte in argument]) + '"'
+
+
+class Monitors:
+    """The monitors of a node. `are_on` is true if there is at least one."""
+
+    def __init__(self) -> None:
+        self._registry: dict[Subscriber, None] = {}
+        self.are_on = False
+
+    def __contains__(self, session: Subscriber) -> bool:
+        return session in self._registry
+
+    def add(self, session: Subscriber) -> None:
+        self._registry[session] = None
+        self.are_on = True
+
+    def remove(self, session: Subscriber) -> None:
+        self._registry.pop(session, None)
+        self.are_on = bool(self._registry)
+
+    def show(self, client: Subscriber, database: int, commands: Sequence[Command]) -> list[Command]:
+        """Shows the traces to every monitor, and returns the commands without their traces."""
+        bare: list[Command] = []
+        for command in commands:
+            if not isinstance(command, Traced):
+                bare.append(command)
+                continue
+            bare.append(command.command)
+            seconds, ms = divmod(client.backend.wall_ms(), 1000)
+            words = " ".join(map(quoted, command.arguments))
+            self.broadcast(Status(f"{seconds}.{ms:03d}000 [{database} {client.address}] {words}"))
+        return bare
+
+    def broadcast(self, line: Status) -> None:
+        for session in list(self._registry):
+            _deliver(session, line)
+
+
+def _deliver(session: Subscriber, line: Status) -> None:
+    if session.is_blocked:
+        session.disconnect(MONITOR_SLOW)
+        return
+    outbox = session.outbox
+    outbox.stream.append(outbox.encoder.encode(line))
+    session.mark_dirty()
+
+
+class Slow(NamedTuple):
+    """An entry without its number."""
+
+    at_s: int
+    usec: int
+    words: list[bytes]
+    address: bytes
+    name: bytes
+
+
+class Slowlog:
+    def __init__(self, settings: NodeSettings) -> None:
+        self._settings = settings
+        self._entries: deque[Slow] = deque()  # the newest first
+        self._count = 0  # the entries since the node started: the next entry's number
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def newest(self, count: int) -> list[Reply]:
+        """The newest `count` entries. -1 means all of them."""
+        entries = list(self._entries)[: None if count < 0 else count]
+        return [[self._count - 1 - at, *entry] for at, entry in enumerate(entries)]
+
+    def clear(self) -> None:
+        self._entries.clear()
+
+    def take(self, count: int) -> list[Slow]:
+        """Removes all entries, and returns the newest `count`, the oldest first."""
+        entries = list(self._entries)[:count]
+        self.clear()
+        return entries[::-1]
+
+    def add(self, command: Command, usec: float, client: Subscriber) -> None:
+        subjects = FACTS[type(command)].subjects_of(command)
+        names = [*(plain_name(key) for key, _ in subjects.keys), *subjects.channels, *subjects.patterns]
+        words = [*name_of(command).upper().encode().split(b"|"), *map(_shortened, names[:_NAMES_MAX])]
+        if len(names) > _NAMES_MAX:
+            words.append(b"... (%d more names)" % (len(names) - _NAMES_MAX))
+        at_s = client.backend.wall_ms() // 1000
+        self.keep(Slow(at_s, int(usec), words, client.address.encode(), client.name))
+
+    def keep(self, entry: Slow) -> None:
+        self._entries.appendleft(entry)
+        self._count += 1
+        while len(self._entries) > self._settings.slowlog_entries:
+            self._entries.pop()
+
+
+def _shortened(name: bytes) -> bytes:
+    more = len(name) - _NAME_BYTES_MAX
+    return name if more <= 0 else b"%b... (%d more bytes)" % (name[:_NAME_BYTES_MAX], more)
