@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.core.pusher.rates import Rates
-from riverbus.core.pusher.tally import CLIENTS, EVENTS, HOST_CLIENTS, Pool, Tally
+from riverbus.core.pusher.tally import CLIENTS, EVENTS, HOST_CLIENTS, Pool, Rates, Tally
 
 
 class Worker:
@@ -12,7 +11,7 @@ class Worker:
         self.tally.is_shared = True
 
     def report(self) -> None:
-        self.pool.tell(self.account, self.tally.news.take())
+        self.pool.share(self.account, self.tally.news.take())
 
     def learn(self, now: float = 10.0) -> Tally:
         self.tally.learn(self.account.news.take(), now)

@@ -1,26 +1,29 @@
-"""Makes a limit hold for all workers of a node together.
+"""Counts what clients use, for limits and rates that hold for all workers of a node together.
 
-Each worker notes in its `Tally` what its clients take and give back, and tells the node before it answers them. The
-node's `Pool` passes that on to the other workers, at the latest ahead of their next connection. So a limit is exact
-for clients that come one after the other, and those that come at the same moment may pass it.
+Each worker notes in its `Tally` what its clients use and release, and reports that to the node before it answers them.
+The node's `Pool` forwards it to the other workers, at the latest before their next connection. So a limit is exact for
+clients that come one after the other, and clients that come at the same moment may exceed it.
 
-What is held, such as a connection, counts until it is given back or its worker ends. What is spent goes into the other
-workers' rates, as if their own clients had spent it. In a process that serves alone, a tally notes nothing.
+What is *held*, such as a connection, counts until it is released or its worker ends. What is *spent* counts in the
+other workers' rates, as if their own clients had spent it. In a process without workers, a tally notes nothing.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
+
+from riverbus.limits import ADDRESSES_MAX
 
 # What is counted, and by whom. These are held:
 CLIENTS = 0  # Redis connections
 HOST_CLIENTS = 1  # by host
-PAGES = 2
+WEB_CLIENTS = 2
 APP_WEB_CLIENTS = 3  # by the app's id
 MEMORY = 4  # bytes (core/sessions/client_memory.py)
 # These are spent:
-ARRIVALS = 5  # pages, by the app's key and the host
+ARRIVALS = 5  # clients, by the app's key and the host
 EVENTS = 6  # by the app's id
 USER_COMMANDS = 7  # by user
 USER_BYTES = 8
@@ -29,7 +32,7 @@ Row: TypeAlias = tuple[int, str, int]  # what, by whom, and how much more
 
 
 class Amounts(dict[tuple[int, str], int]):
-    """It has no zeros."""
+    """Counts by what and by whom. An entry that reaches 0 is removed."""
 
     def add(self, what: int, who: str, more: int) -> None:
         if count := self.pop((what, who), 0) + more:
@@ -95,14 +98,61 @@ class Pool:
         return account
 
     def leave(self, account: Account) -> None:
-        self.tell(account, [(what, who, -count) for (what, who), count in account.held.items()])
+        self.share(account, [(what, who, -count) for (what, who), count in account.held.items()])
         self._accounts.remove(account)
 
-    def tell(self, account: Account, rows: Iterable[Row]) -> None:
-        """The news of this account's tally."""
+    def share(self, account: Account, rows: Iterable[Row]) -> None:
+        """Passes the news of this account's tally on to all other accounts."""
         for what, who, more in rows:
             if what <= MEMORY:
                 account.held.add(what, who, more)
             for other in self._accounts:
                 if other is not account:
                     other.news.add(what, who, more)
+
+
+# Rates are limited by windows of one second. What is refused does not count.
+Second: TypeAlias = tuple[float, int]  # when it began, and how many things have happened in it
+NOTHING: Second = (0.0, 0)
+
+
+def spend(second: Second, per_second: int, now: float, count: int = 1) -> Second | None:
+    """The second with `count` more in it, or None if it had `per_second` already. So a large count passes alone."""
+    began, before = _present(second, now)
+    return (began, before + count) if before < per_second else None
+
+
+def _present(second: Second, now: float) -> Second:
+    return second if now - second[0] < 1.0 else (now, 0)
+
+
+class Rates:
+    """The present second of each of many senders, such as addresses. The longest quiet one is forgotten first."""
+
+    def __init__(self, tally: Tally | None = None, what: int = 0) -> None:
+        """With a tally, what senders do at other workers counts as well."""
+        self._seconds: OrderedDict[str, Second] = OrderedDict()
+        self._tally = tally or Tally()
+        self._what = what
+        self._tally.spenders[what] = self._count_of_others
+
+    def is_over(self, who: str, per_second: int, now: float, count: int = 1) -> bool:
+        """Is the sender over its limit? If not, this call is counted. `per_second` 0: no limit."""
+        if not per_second:
+            return False
+        second = spend(self._seconds.get(who, NOTHING), per_second, now, count)
+        if second is None:
+            return True
+        self._keep(who, second)
+        self._tally.note(self._what, who, count)
+        return False
+
+    def _count_of_others(self, who: str, count: int, now: float) -> None:
+        began, before = _present(self._seconds.get(who, NOTHING), now)
+        self._keep(who, (began, before + count))
+
+    def _keep(self, who: str, second: Second) -> None:
+        self._seconds[who] = second
+        self._seconds.move_to_end(who)
+        if len(self._seconds) > ADDRESSES_MAX:
+            self._seconds.popitem(last=False)

@@ -24,19 +24,17 @@ from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL
-from riverbus.core.sessions.admission import Admission
+from riverbus.core.sessions.admission import Admission, Pause
 from riverbus.core.sessions.applied import Applied
 from riverbus.core.sessions.client_memory import ClientMemory
 from riverbus.core.sessions.clients import Clients
+from riverbus.core.sessions.command_logs import Monitors, Slowlog
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
-from riverbus.core.sessions.monitors import Monitors
-from riverbus.core.sessions.pause import Pause
 from riverbus.core.sessions.script_scheduler import ScriptScheduler
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
-from riverbus.core.sessions.slowlog import Slowlog
 from riverbus.core.sessions.writing import Warming
 from riverbus.messages import MessageId
 
@@ -243,7 +241,7 @@ class Registry(Delivery):
         self.ask_for_turn()
 
     def ask_all(self, report_name: str, given: Mapping[str, str], done: Callable[[list[NodeReport]], None]) -> None:
-        """Like `ask_cluster`, about a topic (topics.py)."""
+        """Like `ask_cluster`, for a named report (core/delivery/reports.py)."""
         question = cluster_query.encode(cluster_query.About(report_name, dict(given)))
         self.ask_cluster(question, lambda answers: done(cluster_query.decode_answers(answers, NodeReport)))
 

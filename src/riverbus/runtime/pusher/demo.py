@@ -1,6 +1,6 @@
-"""The built-in app's page, a chat; the backend that it needs; and static/resume.js, which all apps' pages may take.
+"""The built-in app's demo chat and its backend. Also serves static/resume.js, which the clients of any app may load.
 
-Only pages on this machine may use the built-in app, because everybody knows its secret. /pusher/auth and the similar
+Only clients on this machine may use the built-in app, because everybody knows its secret. /pusher/auth and the similar
 endpoints sign whatever they are asked, so that somebody who tries pusher-js or Laravel Echo needs no backend of their
 own.
 """
@@ -18,11 +18,10 @@ from riverbus import limits
 from riverbus.core.pusher.publishing import BadRequest, publish_one
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Event
-from riverbus.runtime.pusher import health, origins
+from riverbus.runtime.pusher import origins
 from riverbus.runtime.pusher.api import acknowledge, decode
-from riverbus.runtime.pusher.dispatch import Exchange
-from riverbus.runtime.pusher.responses import Response, json
-from riverbus.runtime.pusher.routing import GET, Handler, Route
+from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Handler, Route
+from riverbus.runtime.pusher.responses import HEALTHY, Response, json
 from riverbus.runtime.turn import Turn
 from riverbus.runtime.turning import Core
 
@@ -30,10 +29,10 @@ CHANNEL = "presence-chat"
 _STATIC = Path(__file__).with_name("static")
 
 
-class _Line(msgspec.Struct):
-    """A line of the chat. `page` and `number` tell a repeated request from a new one."""
+class _Line(msgspec.Struct, rename={"sender": "page"}):
+    """A line of the chat. `sender` and `number` identify it, so that a repeated request has no second effect."""
 
-    page: Annotated[str, msgspec.Meta(max_length=64)]
+    sender: Annotated[str, msgspec.Meta(max_length=64)]
     number: int
     name: str
     text: str
@@ -47,7 +46,7 @@ def routes(core: Core, turn: Turn) -> list[Route]:
 
     def home(exchange: Exchange) -> Response:
         if built_in(exchange) is None or exchange.prefix:  # the chat's own URLs have no prefix
-            return health.OK
+            return HEALTHY
         return Response(200, (_STATIC / "chat.html").read_bytes(), "text/html; charset=utf-8")
 
     def authorize(exchange: Exchange) -> None:
@@ -59,7 +58,7 @@ def routes(core: Core, turn: Turn) -> list[Route]:
         return Route(path, ("POST", "OPTIONS"), handle, limits.WEB_EVENT_BYTES_MAX, authorize)
 
     return [
-        Route("/", health.METHODS, home),
+        Route("/", PROBE, home),
         local("/chat", partial(_say, core, turn)),
         local("/pusher/auth", _sign_channel),
         local("/broadcasting/auth", _sign_channel),
@@ -77,7 +76,7 @@ def _file(name: str, media_type: str, _: Exchange) -> Response:
 def _say(core: Core, turn: Turn, exchange: Exchange) -> None:
     """Answered when a majority of the nodes has it on disk. The chat repeats it until then, with the same number."""
     line = decode(exchange, msgspec.json.Decoder(_Line))
-    channel, key = exchange.app.prefix + CHANNEL.encode(), f"{line.page}-{line.number}"
+    channel, key = exchange.app.prefix + CHANNEL.encode(), f"{line.sender}-{line.number}"
     payload = msgspec.json.encode(Event("say", msgspec.Raw(msgspec.json.encode(line))))
     turn.enter()
     publish_one(core.registry, channel, payload, key.encode(), partial(acknowledge, exchange))

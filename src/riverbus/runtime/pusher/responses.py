@@ -1,4 +1,4 @@
-"""HTTP responses of the edge port, with their CORS headers.
+"""HTTP responses of the Pusher port, with their CORS headers.
 
 Any origin may send requests. Cookies grant nothing here: each route checks a signature or the app's origins, or is
 public.
@@ -20,6 +20,7 @@ from riverbus.runtime.http_server import Request
 
 EVENT_STREAM = "text/event-stream"
 _ORIGIN = re.compile(rb"[!-~]+")
+UNCACHED = "cache-control: no-store"
 _METHODS = ("GET", "HEAD", "POST")
 
 
@@ -43,6 +44,9 @@ class Response(msgspec.Struct):
         if not request.keep_alive:
             lines.append("connection: close")
         return b"%b\r\n\r\n%b" % ("\r\n".join(lines).encode("latin-1"), b"" if request.method == "HEAD" else self.body)
+
+
+HEALTHY = Response(200, b"OK", headers=(UNCACHED,))
 
 
 @lru_cache(maxsize=16)
