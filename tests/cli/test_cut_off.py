@@ -29,7 +29,9 @@ def answer(node: str, path: str) -> object:
     """What a node's admin port tells."""
     linked = LINKED[node]
     if path == "/members":
-        return {"members": [], "shards": 8, "trouble": "" if len(linked) > 1 else "too many voters are out of reach"}
+        trouble = "" if len(linked) > 1 else "too many voters are out of reach"
+        settled = {"version": 1, "shards": 8, "shards_done": 8, "refused": "", "is_removed": False, "lacks": []}
+        return {**settled, "members": [], "trouble": trouble}
     topic = path.removeprefix("/api/").partition("?")[0]
     told = {each: MACHINES[each] if topic == "machine" else TOPICS[topic] for each in linked}
     return {"nodes": told, "silent": {each: "no answer in time" for each in "123" if each not in linked}}

@@ -102,7 +102,7 @@ async def test_pusher_js_comes_back_to_a_node_that_was_full_and_from_one_that_st
         assert process.stdout is not None
         assert await process.stdout.readline() == b"stop\n"
         front.node.turn.enter()
-        for session in list(front.server.edge.sessions.values()):
+        for session in list(front.server.pusher.sessions.values()):
             session.fail(Failure(4200, "as if this node stopped"))
         said, _ = await process.communicate()
         assert json.loads(said) == {"full": 4100, "isBack": True, "delay": 0}

@@ -10,20 +10,21 @@ import pytest
 from riverbus._native import Pending
 from riverbus.commands import (
     Command,
+    Publish,
     Trim,
     XAdd,
     XClaim,
     XDel,
     XGroupCreate,
-    XGroupCreateConsumer,
     XInfoGroups,
     XLen,
     XPending,
     XRange,
+    XReadGroup,
     XTrim,
 )
 from riverbus.limits import GROUPS_PER_STREAM_MAX
-from riverbus.messages import ID_MAX, ID_MIN, MessageId
+from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from tests.core.churn import Client, Node
 from tests.core.fakes import FakeClient, FakeNode
 from tests.core.heavy import ENTRY, MeteredNode
@@ -119,8 +120,8 @@ def test_pipelined_questions_about_many_consumers_or_groups_take_turns(question:
     node = MeteredNode()
     client = node.connect()
     client.do(XAdd(b"s", ENTRY), *[XGroupCreate(b"s", b"g%d" % number, ID_MIN) for number in range(1000)])
-    client.do(*[XGroupCreateConsumer(b"s", b"g0", b"c%d" % number) for number in range(2000)])
-    client.do(XClaim(b"s", b"g0", b"c0", 0, (node.machine(b"s").last_id(b"s"),), force=True))
+    client.do(Publish(b"s", Kind.XADD, [ENTRY] * 2000, "id"))
+    client.do(*[XReadGroup(b"g0", b"c%d" % number, (b"s",), (None,), 1) for number in range(2000)])
     node.turns = 0
     client.do(*[question] * 40)
     assert node.turns >= 10

@@ -116,7 +116,7 @@ class World:
         self.run_once()
         self.node.settle()
         self.node.registry.invariants()
-        assert not self.node.edge.sessions, "closed pages are forgotten"
+        assert not self.node.pusher.sessions, "closed pages are forgotten"
         for machine in self.node.machines:
             machine.invariants()
             while machine.release_some():

@@ -274,7 +274,7 @@ async def test_a_websocket_whose_client_has_closed_before_the_handshake_ends(tmp
     async with asyncio.timeout(25), serving(certificates=certificates) as front:
         for notifies in (False, True):
             assert statuses(await half_closed(front.address, posts(50) + UPGRADE, tls, notifies))[-1] == 101
-        await until(lambda: not front.server.edge.sessions, "no session is left")
+        await until(lambda: not front.server.pusher.sessions, "no session is left")
 
 
 async def test_a_handler_that_raises_costs_only_its_request(monkeypatch) -> None:

@@ -171,7 +171,7 @@ async def test_founders_that_wait_for_each_other_ask_around_and_nobody_calls_tha
             connection.lost.add_done_callback(lambda _: has_asked.set())
             return connection
 
-        monkeypatch.setattr(cluster[3].links, "knock", heard_out)
+        monkeypatch.setattr(cluster[3].links, "request_to_join", heard_out)
         taking = [asyncio.create_task(take(cluster[node], found)) for node, found in places.items()]
         await asyncio.wait_for(has_asked.wait(), WAIT_S)
         assert [found.trouble for found in places.values()] == [None, None]

@@ -37,8 +37,8 @@ def lines() -> Iterator[str]:
     for row in _defined("wire", "ROWS").values():
         yield from (f"command {each.name}" for each in (row, *row.subcommands.values()))
     for path, source in (_sources("runtime") | _sources("console")).items():
-        if "from starlette" in source or "edge.routing import" in source:
-            yield from _routes("browsers" if "edge" in path.parts else "admin", source)
+        if "from starlette" in source or re.search(r"(edge\.routing|pusher\.dispatch) import", source):
+            yield from _routes("browsers" if {"edge", "pusher"} & {*path.parts} else "admin", source)
         if re.search(r"\bMetrics[(:]", source):
             yield from (f"metric {name}" for name in re.findall(r'"(riverbus_\w+)"', source))
 

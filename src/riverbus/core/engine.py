@@ -120,22 +120,23 @@ class Engine(CoreBase):
         self.feeds = Feeds(self, self._reservations, touch)
         self.maintenance.gateway_origins = self.feeds.liveness.origins
         self._cache = self.maintenance.history.cache
-        is_caught_up = not settings.is_joining
-        self.regrouping = Regrouping(
-            self.members, self.shards, self.maintenance.successors, self.await_read_index, is_caught_up
-        )
-        self._read_membership()
-        self.drain = Drain(self.members, self.shards, self.maintenance, self.change_members, self.unready)
-        self._addresses = ClientAddresses(settings, self.shards, self.maintenance, self.drain)
-        self.listed = MemberFacts(
-            self.members, self.shards[MEMBERSHIP_SHARD], self.maintenance.agreement, self.change_members
-        )
+        self._follow_members()
         self._journal.open(settings.journal_bytes, {shard: log.last_index(shard) for shard in range(settings.shards)})
         self.registry.reports.add("explain", Explain(self.registry, self.shards, self.clocks, log).report)
         peers = PeerInbox(self, touch)
         self.on_messages, self.on_peer_up, self.on_peer_down = peers.on_messages, peers.on_peer_up, peers.on_peer_down
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
         self._cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
+
+    def _follow_members(self) -> None:
+        """Makes the parts that carry out changes of membership and drains."""
+        members, shards, maintenance = self.members, self.shards, self.maintenance
+        is_caught_up = not self.settings.is_joining
+        self.regrouping = Regrouping(members, shards, maintenance.successors, self.await_read_index, is_caught_up)
+        self._read_membership()
+        self.drain = Drain(members, shards, maintenance, self.change_members, self.unready)
+        self._addresses = ClientAddresses(self.settings, shards, maintenance, self.drain)
+        self._member_facts = MemberFacts(members, shards[MEMBERSHIP_SHARD], maintenance.agreement, self.change_members)
 
     def _check_rights(self) -> None:
         users = self.shards[USERS_SHARD].replica
@@ -162,7 +163,7 @@ class Engine(CoreBase):
         self.maintenance.on_tick(self.regrouping.is_caught_up and not self.disk.is_hanging)
         self.regrouping.on_tick(now, self.flushed_batch, self.completed_batch)
         self.drain.on_tick(now)
-        self.listed.on_tick(now)
+        self._member_facts.on_tick(now)
         self._cold = [shard.replica for shard in self.shards if shard.replica.machine.catalog.has_cold]
         self.registry.warming = Warmer(self.local, self.registry.reads) if self._cold else None
         self.registry.poll()

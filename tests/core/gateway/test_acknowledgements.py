@@ -41,7 +41,7 @@ def test_two_messages_are_two_acknowledgements(kind, where):
     server = Server()
     server.registry.script_scheduler.interpreter = SimInterpreter()
     place = server if where == "node" else getattr(server, where)
-    KINDS[kind](place, server.engine.edge if where == "node" else place.edge)
+    KINDS[kind](place, server.engine.pusher if where == "node" else place.pusher)
     server.settle()
     server.advance(1.3)
     server.connect().do("CONFIG RESETSTAT")

@@ -53,7 +53,7 @@ def test_a_client_event_follows_the_subscription_before_it(home, linked):
 @pytest.mark.parametrize("ring_bytes", [limits.FEED_RING_BYTES, 0])
 def test_members_are_the_same_everywhere_also_after_a_lost_link(monkeypatch, home, linked, ring_bytes):
     monkeypatch.setattr(limits, "FEED_RING_BYTES", ring_bytes)
-    ann, bob, cat = Browser(home.engine.edge), linked.browser(), home.add_gateway().browser()
+    ann, bob, cat = Browser(home.engine.pusher), linked.browser(), home.add_gateway().browser()
     for browser, user in ((ann, "ann"), (bob, "bob")):
         enter(browser, user)
         home.settle()
@@ -74,7 +74,7 @@ def test_members_are_the_same_everywhere_also_after_a_lost_link(monkeypatch, hom
 
 
 def test_the_members_of_a_living_gateway_stay_and_those_of_a_dead_one_go(home, linked):
-    ann, bob = Browser(home.engine.edge), linked.browser()
+    ann, bob = Browser(home.engine.pusher), linked.browser()
     enter(ann, "ann")
     enter(bob, "bob")
     home.advance(limits.DEPARTED_S + 2)

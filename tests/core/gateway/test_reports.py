@@ -132,9 +132,9 @@ def test_a_report_that_cannot_be_read_ends_the_link(server: Server) -> None:
 
 def test_clients_of_gateways_are_listed_once_and_can_be_disconnected(server: Server) -> None:
     add_reports(server.registry)
-    server.registry.reports.add("apps", partial(report_apps, server.engine.edge))
+    server.registry.reports.add("apps", partial(report_apps, server.engine.pusher))
     for each in server.gateways:
-        each.registry.reports.add("apps", partial(report_apps, each.edge))
+        each.registry.reports.add("apps", partial(report_apps, each.pusher))
     named(server.one, "durable:kept", "SUBSCRIBE news")
     listener, writer = named(server.edge, "listener", "GET k", "SUBSCRIBE 1:news"), named(server.two, "writer", "GET k")
     page = server.two.browser()

@@ -23,7 +23,7 @@ class Page:
         """With a `name` it resumes by that."""
         self.output = FakeOutput()
         encoders = PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True)
-        self.session = pusher.open(self.output, encoders, app, "test", page=name)
+        self.session = pusher.open(self.output, encoders, app, "test", web_client=name)
         self.app = app
 
     def join(self, channel: str, user: str | int, info: object = None, **more: Any) -> None:

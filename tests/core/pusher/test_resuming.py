@@ -30,7 +30,7 @@ class Named(Browser):
 
     def connect(self, pusher: PusherService) -> None:
         self.pusher, self.output = pusher, FakeOutput()
-        self.session = pusher.open(self.output, self.encoders, self.app, "test", page=self.name)
+        self.session = pusher.open(self.output, self.encoders, self.app, "test", web_client=self.name)
         self.session.greet({})
 
     def read(self) -> list[dict[str, Any]]:
