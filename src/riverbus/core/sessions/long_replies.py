@@ -15,20 +15,14 @@ from itertools import chain
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Protocol
 
+from riverbus import limits
 from riverbus.commands import Command, Pairs, touched_by
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import LazyArray, Steps, Task, Wrap, slices
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.ports.interfaces import Backend, Cancellable
 from riverbus.core.ports.queries import LookUp
-from riverbus.limits import (
-    BYTES_PER_US,
-    CLIENT_MEMORY_SMALL_BYTES,
-    COLD_KEYS_AHEAD_MAX,
-    LONG_REPLY_PAUSE_S,
-    OUTBOX_HIGH_BYTES,
-    QUANTUM_US,
-)
+from riverbus.limits import BYTES_PER_US, QUANTUM_US
 from riverbus.messages import (
     Couples,
     Encoded,
@@ -96,7 +90,7 @@ class LongReplies:
     def is_congested(self) -> bool:
         """True: large replies had better wait until some are written. What is held behind them doesn't count."""
         session = self._session
-        return session.is_blocked or session.is_held_back or self._outbox.unsent_bytes > OUTBOX_HIGH_BYTES
+        return session.is_blocked or session.is_held_back or self._outbox.unsent_bytes > limits.OUTBOX_HIGH_BYTES
 
     def may_advance(self) -> bool:
         return not self._is_parked and (self._overdue > 0 or not self.is_congested)
@@ -134,7 +128,7 @@ class LongReplies:
 
     def _enqueue(self, task: Task[None], read: Command | None) -> None:
         if read is not None and self._session.registry.warming is not None:
-            self._unfetched += touched_by(read)[: COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
+            self._unfetched += touched_by(read)[: limits.COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
         self.tasks.append(task)
         self._session.wants_room = True
         self._session.mark_dirty()
@@ -151,7 +145,7 @@ class LongReplies:
             self._session.want_turn()
 
     def _set_timer(self) -> None:
-        self._timer = self._backend.schedule(self._backend.time() + LONG_REPLY_PAUSE_S, self._on_overdue)
+        self._timer = self._backend.schedule(self._backend.time() + limits.LONG_REPLY_PAUSE_S, self._on_overdue)
 
     def _on_overdue(self) -> None:
         """Finishes the replies that may hold frozen channels: one that has begun, and that of a blocking command."""
@@ -177,7 +171,7 @@ class LongReplies:
 
     def _on_size(self, size: int) -> None:
         self.held_bytes = size
-        if size >= CLIENT_MEMORY_SMALL_BYTES:
+        if size >= limits.CLIENT_MEMORY_SMALL_BYTES:
             self._session.registry.client_memory.weigh(self._session)
 
 
