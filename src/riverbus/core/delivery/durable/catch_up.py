@@ -1,9 +1,9 @@
 """Lets a subscriber with a durable name catch up. It stays the inbox for ever, so that it sees each delivery.
 
-It does two things more than `CatchUp`. It tells the `DurableConnection` what it hands out, with ids. And a pattern that
-comes back reads what it missed: `PatternScan` looks for matching channels with news, a part of a shard's channels at a
-time, no faster than they are read. Until a part was scanned, live messages of its channels are left to the scan, which
-finds them in the windows: so nothing is missed or doubled between the two.
+It adds two things to `CatchUp`. It reports each delivery, with its ids, to the `DurableConnection`. And it lets a
+pattern that resumes read what it missed: `PatternScan` searches a shard for matching channels with new messages, one
+part at a time, and no faster than they are read. Live messages of a part that is not scanned yet are left to the scan,
+which finds them in the history. So no message is missed or delivered twice between the two.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.durable.connection import DurableConnection
     from riverbus.core.delivery.subscriber import Subscriber
 
-_PAGES_PER_ROUND = 16
+_PARTS_PER_ROUND = 16
 
 
 class PatternScan:
@@ -36,12 +36,12 @@ class PatternScan:
 
     __slots__ = ("exact", "glob", "pattern", "position", "shard", "whole")
 
-    def __init__(self, pattern: bytes, shard: int, place: DurableOffset) -> None:
+    def __init__(self, pattern: bytes, shard: int, offset: DurableOffset) -> None:
         self.pattern = pattern
         self.shard = shard
         self.glob = Glob(pattern)
-        self.whole = place.id
-        self.exact = dict(place.exact)
+        self.whole = offset.id
+        self.exact = dict(offset.exact)
         self.position = 0, b""
 
     def is_before(self, channel: bytes) -> bool:
@@ -103,7 +103,7 @@ class DurableCatchUp(CatchUp):
         budget, backend = DURABLE_SCAN_CHANNELS, self._session.backend
         while self._scans and budget > 0 and len(self._cursors) < DURABLE_SCAN_CURSORS:
             scan = next(iter(self._scans.values()))
-            query = ChangedChannels(scan.position, scan.whole, scan.pattern, DURABLE_SCAN_CHANNELS // _PAGES_PER_ROUND)
+            query = ChangedChannels(scan.position, scan.whole, scan.pattern, DURABLE_SCAN_CHANNELS // _PARTS_PER_ROUND)
             changes = yield from fetching(
                 self._session.registry.reads.volume, partial(backend.query, scan.shard, query), is_patient=True
             )
@@ -129,9 +129,9 @@ class DurableCatchUp(CatchUp):
 
     # --- patterns that come back --------------------------------------------------------------------------------------
 
-    def scan(self, pattern: bytes, shard: int, place: DurableOffset) -> None:
-        """Read on from this place in all channels of the shard that match."""
-        self._scans[pattern, shard] = PatternScan(pattern, shard, place)
+    def scan(self, pattern: bytes, shard: int, offset: DurableOffset) -> None:
+        """Read on from this offset in all channels of the shard that match."""
+        self._scans[pattern, shard] = PatternScan(pattern, shard, offset)
 
     def is_scanning(self, pattern: bytes, shard: int) -> bool:
         return (pattern, shard) in self._scans
@@ -162,6 +162,6 @@ class DurableCatchUp(CatchUp):
             self.report_forgotten(scan.pattern, scan.shard, scan.whole, forgotten_until)
 
     def report_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
-        if not self.is_scanning(pattern, shard):  # else it is told at the end of the scan
+        if not self.is_scanning(pattern, shard):  # else it is reported at the end of the scan
             super().report_forgotten(pattern, shard, after, until)
             self._durable.on_delivered(("pattern", pattern, pattern), after, after, shard)

@@ -7,7 +7,7 @@ A message goes through these steps:
 3. The client's kernel has acknowledged the byte (`Output.acknowledged_bytes`): `DurableProgress` moves on.
 4. `DurableNames` saves the progress in the log (core/delivery/durable/names.py).
 
-So a place in the log is never ahead of what has arrived. That something was written proves nothing: what a closing
+So an offset in the log is never ahead of what has arrived. That something was written proves nothing: what a closing
 connection drops comes again.
 """
 
@@ -50,16 +50,16 @@ class DurableProgress:
     __slots__ = ("exact", "is_given_up", "is_set_back", "owner", "shard", "target", "token", "whole")
 
     def __init__(
-        self, owner: tuple[bytes, bytes], token: int, target: DurableTarget, shard: int, place: DurableOffset
+        self, owner: tuple[bytes, bytes], token: int, target: DurableTarget, shard: int, offset: DurableOffset
     ) -> None:
         self.owner = owner
         self.token = token
         self.target = target
         self.shard = shard
-        self.whole = place.id
-        self.exact = dict(place.exact)
+        self.whole = offset.id
+        self.exact = dict(offset.exact)
         self.is_given_up = False  # UNSUBSCRIBE sets it
-        self.is_set_back = False  # the log's place is ahead, and wrong
+        self.is_set_back = False  # the log's offset is ahead, and wrong
 
     def advance(self, channel: bytes, last: MessageId) -> None:
         if self.target.space != "pattern":
@@ -78,8 +78,8 @@ class DurableProgress:
     def cursors(self, keep_ms: int) -> list[DurableCursor]:
         """The cursors to save. The log moves no cursor back, so a cursor that must go back is given up first."""
         here = DurableOffset(self.whole, tuple(list(self.exact.items())[-DURABLE_EXACT_MAX:]))
-        places = [None] if self.is_given_up else [None, here] if self.is_set_back else [here]
-        return [DurableCursor(*self.owner, self.token, keep_ms, self.target, place) for place in places]
+        offsets = [None] if self.is_given_up else [None, here] if self.is_set_back else [here]
+        return [DurableCursor(*self.owner, self.token, keep_ms, self.target, offset) for offset in offsets]
 
 
 class DurableConnection:
@@ -172,20 +172,20 @@ class DurableConnection:
         A pattern has a cursor in each shard. If only some shards knew the name, the others begin where it began there.
         This happens in a backup that was taken while the name was opened, and after an opening that was broken off.
         """
-        known = [place.id for place, is_known in begins.values() if is_known]
+        known = [offset.id for offset, is_known in begins.values() if is_known]
         shards = self._progress[target] = {}
-        for shard, (place, is_known) in begins.items():
+        for shard, (offset, is_known) in begins.items():
             if is_set_back := bool(known) and not is_known:
-                place = DurableOffset(min(known))
-            progress = shards[shard] = DurableProgress(self.owner, self.token, target, shard, place)
+                offset = DurableOffset(min(known))
+            progress = shards[shard] = DurableProgress(self.owner, self.token, target, shard, offset)
             if is_set_back:
                 progress.is_set_back = True
                 self.names.want_saved(progress)
                 self.names.save_soon()
             if target.space == "pattern":
-                self.catch_up.scan(target.name, shard, place)
+                self.catch_up.scan(target.name, shard, offset)
             else:
-                self.catch_up.restart((target.space, target.name, None), place.id)
+                self.catch_up.restart((target.space, target.name, None), offset.id)
         self.session.want_turn()
 
     def forget(self, space: str, name: bytes) -> None:

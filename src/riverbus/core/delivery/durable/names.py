@@ -42,9 +42,9 @@ NAME_IN_USE = ErrorReply("ERR the name of a connection with subscriptions cannot
 
 _REFRESHES = 4  # a cursor that does not move is saved so many times within its lifetime
 _CURSOR_BYTES = 64
-_LEFT_PER_TURN = 1024  # places given up in a turn: 2 ms
+_LEFT_PER_TURN = 1024  # offsets given up in a turn: 2 ms
 
-Left = tuple[tuple[bytes, bytes], int, DurableTarget, int]  # a place's owner, token, target and shard
+Left = tuple[tuple[bytes, bytes], int, DurableTarget, int]  # an offset's owner, token, target and shard
 
 
 class DurableNames(Checkpoints[DurableProgress]):
@@ -53,9 +53,9 @@ class DurableNames(Checkpoints[DurableProgress]):
     def __init__(self, registry: Delivery) -> None:
         super().__init__(registry, limits.DURABLE_SAVE_MS_DEFAULT)
         self.keep_ms = limits.DURABLE_KEEP_MS_DEFAULT
-        self.marker = b""  # marks a gap in the subscriber's own channel; empty: gaps are told as to other subscribers
+        self.marker = b""  # marks a gap in the subscriber's own channel; empty: it gets gaps like other subscribers
         self._connections: dict[DurableConnection, None] = {}
-        self._left: dict[Left, float] = {}  # places left by UNSUBSCRIBE, and when each is given up, earliest first
+        self._left: dict[Left, float] = {}  # offsets left by UNSUBSCRIBE, and when each is given up, earliest first
 
     # --- names --------------------------------------------------------------------------------------------------------
 
@@ -119,7 +119,7 @@ class DurableNames(Checkpoints[DurableProgress]):
         self._plan(self._give_up, DURABLE_LEAVE_S)
 
     def _give_up(self) -> None:
-        """Gives up the places whose time has come, some at a time."""
+        """Gives up the offsets whose time has come, some at a time."""
         now = self._backend.time()
         for left, due in list(islice(self._left.items(), _LEFT_PER_TURN)):
             if due > now:
