@@ -256,7 +256,7 @@ def test_nothing_is_written_that_a_node_of_the_release_before_could_not_read(mak
     assert node.applied_entries == entries
     assert page.take() == []
     edge_of(node)  # the upgrade is finished
-    node.registry.applied.pages = pusher
+    node.registry.applied.web_clients = pusher
     node.advance(1.0)
     node.settle()
     assert [event for event, _ in page.take()] == [LISTED]
