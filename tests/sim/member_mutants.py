@@ -71,7 +71,7 @@ def removed_before_another_is_added() -> Iterator[None]:
 @contextmanager
 def promoted_at_once() -> Iterator[None]:
     """A newcomer gets its vote before it has the log."""
-    with patch.object(Ripeness, "look", lambda _, group, fit: frozenset(group.progress)):
+    with patch.object(Ripeness, "poll", lambda _, group, fit: frozenset(group.progress)):
         yield
 
 

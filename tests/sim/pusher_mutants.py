@@ -26,7 +26,7 @@ _CALM: dict[str, object] = {"nodes": 3, "browsers": 12, "fault_kinds": ("reset",
 @contextmanager
 def dead_nodes_keep_their_members() -> Iterator[None]:
     """Nobody says of a node that died that its members are gone."""
-    with patch.object(Departed, "look", lambda *_: None):
+    with patch.object(Departed, "poll", lambda *_: None):
         yield
 
 

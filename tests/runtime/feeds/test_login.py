@@ -49,7 +49,7 @@ def test_any_listed_secret_logs_in_and_is_never_sent(secret):
     pair.edge.accept()
     pair.home.receive(pair.up[-1] + b"the feed")
     assert (pair.home.is_done, pair.home.secret, pair.home.rest) == (True, secret, b"the feed")
-    assert pair.home.theirs.doors == DOORS
+    assert pair.home.theirs.client_ports == DOORS
     assert secret not in b"".join(pair.up + pair.down)
 
 

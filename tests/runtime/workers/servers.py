@@ -15,7 +15,7 @@ from typing import Any
 
 import httpx
 
-from riverbus.conformance.pusher.site import Backend, Page, Site, page_at, site_of
+from riverbus.conformance.pusher.site import Backend, Site, WebClient, connected, site_of
 from riverbus.conformance.redis.server import Client
 from riverbus.conformance.redis.wire import Wire
 from tests.kit.cluster import READY_S, Node
@@ -42,11 +42,11 @@ def is_alive(process: int) -> bool:
         return False
 
 
-def worker_of(page: Page) -> str:
+def worker_of(page: WebClient) -> str:
     return page.socket_id.partition(".")[0]
 
 
-async def hear(page: Page, event: str) -> dict[str, Any]:
+async def hear(page: WebClient, event: str) -> dict[str, Any]:
     """The next message of this kind."""
     async with asyncio.timeout(READY_S):
         while (message := json.loads(await page._connection.recv()))["event"].rpartition(":")[2] != event:
@@ -54,7 +54,7 @@ async def hear(page: Page, event: str) -> dict[str, Any]:
     return message
 
 
-async def join(page: Page, channel: str, user: str | None = None) -> dict[str, Any]:
+async def join(page: WebClient, channel: str, user: str | None = None) -> dict[str, Any]:
     await page.say(page.subscribe(channel, user and json.dumps({"user_id": user})))
     return await hear(page, "subscription_succeeded")
 
@@ -83,10 +83,10 @@ class Clients:
         url = f"http://key{number}:{'s' * 20}@127.0.0.1:{self.node.http_port}/apps/{number}"
         return site_of(url, self.tls)._replace(run="test")
 
-    async def page(self, number: int = 1) -> Page:
-        return await self._stack.enter_async_context(page_at(self.site(number)))
+    async def page(self, number: int = 1) -> WebClient:
+        return await self._stack.enter_async_context(connected(self.site(number)))
 
-    async def pages_of_two_workers(self, number: int = 1) -> tuple[Page, Page]:
+    async def pages_of_two_workers(self, number: int = 1) -> tuple[WebClient, WebClient]:
         first = await self.page(number)
         for _ in range(50):  # one worker may have more connections
             if worker_of(other := await self.page(number)) != worker_of(first):

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 import pytest
 import pytest_asyncio
 
-from riverbus.conformance.pusher.site import Page
+from riverbus.conformance.pusher.site import WebClient
 from tests.kit.cluster import Node, running, until
 from tests.kit.half_close import half_closed
 from tests.runtime.pusher.serving import Backend
@@ -113,7 +113,7 @@ async def test_the_limit_of_redis_clients_is_the_servers(clients: Clients, limit
     assert text in clients.redis().error()
 
 
-def is_let_in(page: Page) -> bool:
+def is_let_in(page: WebClient) -> bool:
     return page.first["event"] == "pusher:connection_established"
 
 

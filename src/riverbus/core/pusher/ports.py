@@ -9,6 +9,8 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
+from msgspec import Struct
+
 from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY, WEB_STATE
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.ports.writes import submit_one
@@ -18,7 +20,6 @@ from riverbus.messages.pusher import Failure, Notice, Said
 if TYPE_CHECKING:
     from riverbus.commands import Command
     from riverbus.core.ports.interfaces import Backend, Done
-    from riverbus.core.pusher.service import AppTraffic
     from riverbus.core.pusher.session import WebSession
     from riverbus.core.sessions.registry import Registry
 
@@ -46,6 +47,21 @@ class Poster(Protocol):
     def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
         """`done` is called once, in a turn and within HOOK_ANSWER_S: was the answer one of 200 to 299?"""
         ...
+
+
+class AppTraffic(Struct):
+    """An app's traffic at this node, for its metrics and its connection limit.
+
+    `connected` is the current number of connections. The others are totals since the node's start.
+    """
+
+    connected: int = 0
+    opened: int = 0
+    received_messages: int = 0
+    received_bytes: int = 0
+    sent_bytes: int = 0
+    api_requests: int = 0
+    published_events: int = 0
 
 
 class WebSessions(Protocol):

@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from msgspec import Struct
 from msgspec.structs import asdict
 
 from riverbus import limits
@@ -22,6 +21,7 @@ from riverbus.core.pusher import client_events, subscribing
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted
 from riverbus.core.pusher.members import Presence
+from riverbus.core.pusher.ports import AppTraffic
 from riverbus.core.pusher.resuming import NamedSession, Returns
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.sightings import Sightings
@@ -39,21 +39,6 @@ if TYPE_CHECKING:
 
 _POLL_S = 1.0
 _MALFORMED = 4302  # the client may go on
-
-
-class AppTraffic(Struct):
-    """An app's traffic at this node, for its metrics and its connection limit.
-
-    `connected` is the current number of connections. The others are totals since the node's start.
-    """
-
-    connected: int = 0
-    opened: int = 0
-    received_messages: int = 0
-    received_bytes: int = 0
-    sent_bytes: int = 0
-    api_requests: int = 0
-    published_events: int = 0
 
 
 class Reach:

@@ -24,6 +24,7 @@ from riverbus.core.ports.interfaces import Backend, Cancellable
 from riverbus.core.ports.queries import LookUp
 from riverbus.limits import BYTES_PER_US, QUANTUM_US
 from riverbus.messages import (
+    BusError,
     Couples,
     Encoded,
     EncodedArray,
@@ -38,8 +39,8 @@ from riverbus.messages import (
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.outbox import PendingReply
-    from riverbus.core.sessions.pipeline import Pipeline
-    from riverbus.core.sessions.session import Session
+    from riverbus.core.delivery.subscriber import Subscriber
+    from riverbus.core.sessions.client_memory import ClientMemory
 
 CHUNK_BYTES = QUANTUM_US * BYTES_PER_US
 _SHAPES: dict[Wrap, str] = {Members: "set", Fields: "map"}
@@ -56,11 +57,39 @@ class BoundedEncoder(Protocol):
         ...
 
 
+class KeyFetcher(Protocol):
+    def then(
+        self, uses: list[tuple[bytes, Any]], done: Callable[[], object], refused: Callable[[BusError], object]
+    ) -> None:
+        """Each name comes with a command, or with None if only its key is needed. It may call back at once."""
+        ...
+
+
+class ReplyHost(Protocol):
+    """The registry of all sessions."""
+
+    client_memory: ClientMemory
+
+    @property
+    def warming(self) -> KeyFetcher | None: ...
+
+
+class ReplyRoom(Protocol):
+    """A connection's pipeline."""
+
+    @property
+    def room_bytes(self) -> int: ...
+
+    @property
+    def is_in_blocking_read(self) -> bool: ...
+
+
 class LongReplies:
     """One connection's queue of unfinished replies. `tasks` is empty for most, and callers test that first."""
 
     __slots__ = (
         "_backend",
+        "_host",
         "_is_parked",
         "_outbox",
         "_overdue",
@@ -73,7 +102,8 @@ class LongReplies:
         "tasks",
     )
 
-    def __init__(self, session: Session, pipeline: Pipeline) -> None:
+    def __init__(self, session: Subscriber, pipeline: ReplyRoom, host: ReplyHost) -> None:
+        self._host = host
         self._session = session
         self._pipeline = pipeline
         self._backend = session.backend
@@ -127,7 +157,7 @@ class LongReplies:
             self._timer.cancel()
 
     def _enqueue(self, task: Task[None], read: Command | None) -> None:
-        if read is not None and self._session.registry.warming is not None:
+        if read is not None and self._host.warming is not None:
             self._unfetched += touched_by(read)[: limits.COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
         self.tasks.append(task)
         self._session.wants_room = True
@@ -138,7 +168,7 @@ class LongReplies:
     def _on_fetched(self) -> None:
         """The keys of the next reads are looked up together. Else each miss would take a turn of its own."""
         keys, self._unfetched = self._unfetched, []
-        if len(keys) > 1 and (warming := self._session.registry.warming) is not None:
+        if len(keys) > 1 and (warming := self._host.warming) is not None:
             warming.then([(key, None) for key in keys], self._on_fetched, lambda _: self._on_fetched())
         else:
             self._is_parked = False
@@ -172,7 +202,7 @@ class LongReplies:
     def _on_size(self, size: int) -> None:
         self.held_bytes = size
         if size >= limits.CLIENT_MEMORY_SMALL_BYTES:
-            self._session.registry.client_memory.weigh(self._session)
+            self._host.client_memory.weigh(self._session)
 
 
 def lookups(backend: Backend, command: Command | None) -> Iterator[Callable[[], object]]:

@@ -6,8 +6,8 @@ other: many are in flight, and their slots in the outbox keep the replies in ord
 in, a RESP2 subscriber, in MULTI, CLIENT REPLY OFF) is checked only while `_is_plain` is false, so most commands cost
 little. `has_room` says when to stop reading the socket.
 
-core/handlers/ carries the commands out, and core/delivery/outbox.py holds their replies. modes.py applies the
-connection's state, and long_replies.py makes the replies that take more than one quantum.
+core/handlers/ carries the commands out, and core/delivery/outbox.py holds their replies. long_replies.py makes the
+replies that take more than one quantum.
 """
 
 from __future__ import annotations
@@ -21,12 +21,15 @@ from riverbus import limits
 from riverbus._native import NotYet
 from riverbus.commands import (
     FACTS,
+    Answered,
+    ClientReply,
     Command,
     Exec,
     Facts,
     Order,
     Pairs,
     Publish,
+    Reset,
     XRead,
     in_database,
     name_of,
@@ -36,9 +39,9 @@ from riverbus.core.delivery.claims import DeferredRead
 from riverbus.core.delivery.outbox import Owner, PendingReply
 from riverbus.core.loop.cold_reads import STUCK_REPLY, DiskStuck
 from riverbus.core.loop.steps import NOTHING, Task
+from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.inflight import InFlight, command_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
-from riverbus.core.sessions.modes import answer_by_mode, reply_by_state, run_muted
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
 from riverbus.core.sessions.writing import start_batch
 from riverbus.messages import ErrorReply, Push, Reply, Several
@@ -99,7 +102,7 @@ class Pipeline:
         self._backlog: deque[Command] = deque()
         self._backlog_bytes = 0
         self._queue = session.registry.queue
-        self._long = LongReplies(session, self)
+        self._long = LongReplies(session, self, session.registry)
         self._exclusive: PendingReply | None = None  # all commands behind it wait: EXEC, XREAD BLOCK
         self._waiting: Command | None = None  # the command of `_exclusive`
         self._is_plain = False
@@ -188,14 +191,14 @@ class Pipeline:
                     return 0
             except DiskStuck:
                 self._warming, self.command_name = None, ""
-                answer_by_mode(self, refuse(session, asked, STUCK_REPLY))
+                _answer_by_mode(self, refuse(session, asked, STUCK_REPLY))
                 return 1
             self._warming = None
         if self._rights is not None or not self._is_plain:
             if registry.pause.is_on and registry.pause.holds(facts.order, may_write(session, asked)):
                 return 0
-            if (reply := reply_by_state(session, asked, facts)) is not None:
-                answer_by_mode(self, reply)
+            if (reply := _reply_by_state(session, asked, facts)) is not None:
+                _answer_by_mode(self, reply)
                 return 1 if queued is None else 1 + queued.queue_writes(session, asked, behind, at)
         command = in_database(asked, session.database) if session.database else asked
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
@@ -221,7 +224,7 @@ class Pipeline:
         if self.reply_mode == "on":
             self.run(facts, command)
         else:
-            run_muted(self, facts, command)
+            _run_muted(self, facts, command)
         if names_read and tracking is not None and tracking is session.tracking:
             tracking.cache(names_read)
         return 1
@@ -455,3 +458,69 @@ class Pipeline:
 def _is_push(reply: Reply) -> bool:
     """Subscription commands answer by pushes, which CLIENT REPLY does not turn off."""
     return type(reply) is Push or (type(reply) is Several and type(reply.replies[0]) is Push)
+
+
+# --- a connection that is not plain: its state refuses commands, queues them for EXEC, or mutes their replies ---------
+
+
+def _reply_by_state(session: Session, command: Command, facts: Facts) -> Reply | None:
+    """The reply if the command is refused, or queued by MULTI. None if it is to be carried out."""
+    transaction = session.transaction
+    session.last_command = name_of(command)
+    if (refusal := _refusal(session, command, facts)) is not None:
+        session.pipeline.command_name = ""
+        return refuse(session, command, refusal)
+    if transaction is not None and not facts.is_immediate:
+        return transaction.queue(command, command_bytes(command))
+    return None
+
+
+def _refusal(session: Session, command: Command, facts: Facts) -> ErrorReply | None:
+    """Why the session may not run the command now. The checks are in Redis' order."""
+    if type(command) is Answered and not command.command:
+        return None  # not a valid command: the parser's error comes before any check of state
+    if not session.is_authenticated and not (facts.needs_no_auth or _is_bad_log_in(command)):
+        return NO_AUTH
+    if session.rights is not None and (denial := session.rights.denial(command)) is not None:
+        context = "toplevel" if session.transaction is None else "multi"
+        session.on_denied(denial, context)
+        return denial.reply(session.user)
+    if session.protocol == 2 and session.is_subscriber and not facts.is_for_subscribers:
+        return subscriber_refusal(name_of(command))
+    return None
+
+
+def _is_bad_log_in(command: Command) -> bool:
+    """HELLO or AUTH in a form that the protocol has refused already."""
+    return type(command) is Answered and command.command in ("hello", "auth")
+
+
+def _answer_by_mode(pipeline: Pipeline, reply: Reply) -> None:
+    """Answers a command that is refused or queued by MULTI, as far as CLIENT REPLY allows."""
+    if pipeline.reply_mode == "on":
+        pipeline.answer(reply)
+    elif pipeline.reply_mode == "skip":
+        pipeline.reply_mode = "on"
+        pipeline.update_plain()
+        if type(reply) is Several and len(reply.replies) > 1:
+            pipeline.answer(Several(reply.replies[1:]))
+
+
+def _run_muted(pipeline: Pipeline, facts: Facts, command: Command) -> None:
+    """Carries a command out under CLIENT REPLY OFF, or under SKIP, which mutes one reply."""
+    if isinstance(command, ClientReply | Reset):
+        pipeline.run(facts, command)  # both turn replies on again before they answer
+        return
+    is_skip = pipeline.reply_mode == "skip"
+    rest: Publish | None = None
+    if is_skip and isinstance(command, Publish) and len(command.payloads) > 1:
+        rest = command._replace(payloads=command.payloads[1:])
+        command = command._replace(payloads=command.payloads[:1])
+    pipeline.is_muted = True
+    pipeline.run(facts, command)
+    pipeline.is_muted = False
+    if is_skip:
+        pipeline.reply_mode = "on"
+        pipeline.update_plain()
+    if rest is not None:
+        pipeline.run(facts, rest)

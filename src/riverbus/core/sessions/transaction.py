@@ -91,7 +91,7 @@ class QueuedTransaction:
     def queue_writes(self, session: Session, before: Command, commands: Sequence[Command], at: int) -> int:
         """If `before` is a write that was queued, queues the writes from `at` on, with one answer. Returns how many.
 
-        It stops before one that modes.py would refuse.
+        It stops before one that pipeline.py would refuse.
         """
         queued, rights = self.commands, session.rights
         if not queued or queued[-1] is not before or not is_plain(before) or session.pipeline.reply_mode != "on":

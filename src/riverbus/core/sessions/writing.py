@@ -10,7 +10,7 @@ on waiting until the commit, so that a connection sees what it has written. A fa
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from riverbus import limits
 from riverbus._native import size_of
@@ -35,6 +35,7 @@ from riverbus.core.model.rules import MEMORY, QUORUM
 from riverbus.core.ports.queries import NodeEntries
 from riverbus.core.ports.writes import Result, Write, ack_of
 from riverbus.core.sessions.inflight import InFlight
+from riverbus.core.sessions.long_replies import KeyFetcher
 from riverbus.messages import BusError, ErrorReply, Reply, Several
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ class ReplyLine(Owner, Protocol):
     def reserve(self, pending: PendingReply) -> None: ...
 
 
-class Warming(Protocol):
+class Warming(KeyFetcher, Protocol):
     """Fetches from the disk what a write reads before it is proposed (core/local/warming.py)."""
 
     def lacks_for_rights(self, session: Session, command: Command) -> bool: ...
@@ -65,12 +66,6 @@ class Warming(Protocol):
 
         The task raises DiskStuck if the command has to be refused.
         """
-        ...
-
-    def then(
-        self, uses: list[tuple[bytes, Any]], done: Callable[[], object], refused: Callable[[BusError], object]
-    ) -> None:
-        """Each name comes with a command, or with None if only its key is needed. It may call back at once."""
         ...
 
 

@@ -21,7 +21,7 @@ from riverbus.core.model.glob import literal
 from riverbus.core.model.membership import name_of
 from riverbus.core.observe.health import report_apps
 from riverbus.core.pusher.members import members_of
-from riverbus.core.pusher.service import AppTraffic
+from riverbus.core.pusher.ports import AppTraffic
 from riverbus.messages import Kind, Unavailable
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.runtime.turn import Turn
