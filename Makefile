@@ -229,7 +229,7 @@ lowest: setup
 	$(LOWEST)/bin/python -m pytest -m 'not full and not long' $(PYTEST_FLAGS)
 
 # Longer than the tests' slices: 2,000 simulated clusters; everything, over an hour on two cores; thousands of power cuts and flipped
-# bits; a million malformed inputs to each edge; the interface fuzzer's own uses.
+# bits; a million malformed inputs to each parser; the interface fuzzer's own uses.
 sim: setup
 	$(BIN)/riverbus sim --seed 1 --seeds 2000 --chaos 90
 

@@ -86,10 +86,10 @@ class LocalMember:
         return None if self._joiner is None else self._joiner.trouble
 
     async def _request_to_join(self) -> Membership:
-        request_to_join = JoinRequest(self.facts.address, self.facts.client_address, self.facts.release)
+        request = JoinRequest(self.facts.address, self.facts.client_address, self.facts.release)
         founds = not self._identity.is_bootstrapped and not self._config.node.join
         learns_shards = not self._identity.is_bootstrapped and self._config.node.shards is None
-        self._joiner = Joiner(self._links, request_to_join, self._known_addresses, founds, learns_shards)
+        self._joiner = Joiner(self._links, request, self._known_addresses, founds, learns_shards)
         return await self._joiner.run()
 
     @property
@@ -183,19 +183,19 @@ class LocalMember:
     # --- letting others in --------------------------------------------------------------------------------------------
 
     def on_join_request(
-        self, engine: Engine, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
+        self, engine: Engine, theirs: Hello, request: JoinRequest, answer: Callable[[Known | Waits], None]
     ) -> None:
         visitors = self._links.visitors
         is_news = False  # a member that was only cut off also asks, with its old address
         if theirs.is_bootstrapped:
-            self._links.addresses.found_at(theirs.peer, parse_address(request_to_join.address))
+            self._links.addresses.found_at(theirs.peer, parse_address(request.address))
 
         def enter(membership: Membership) -> Membership:
             nonlocal is_news
             member = membership.member_of(theirs.node_id)
             is_known = member is not None and (member.incarnation, member.address) == (
                 theirs.incarnation,
-                request_to_join.address,
+                request.address,
             )
             is_news = is_news or not is_known
             if not theirs.is_bootstrapped:
@@ -203,19 +203,17 @@ class LocalMember:
             if self._admits(membership, theirs):
                 membership = membership.invite(theirs.node_id)
             return membership.enter(
-                theirs.node_id, theirs.incarnation, NodeFacts(*request_to_join, Levels(theirs.oldest, theirs.newest))
+                theirs.node_id, theirs.incarnation, NodeFacts(*request, Levels(theirs.oldest, theirs.newest))
             )
 
         def changed(outcome: Membership | Refusal | BusError) -> None:
             if isinstance(outcome, Membership):
                 if is_news:
-                    log.info("let a node in", node=theirs.node_id, address=request_to_join.address)
+                    log.info("let a node in", node=theirs.node_id, address=request.address)
                 visitors.let_in(theirs.node_id)
                 answer(Known(to_bytes(outcome)))
             else:
-                visitors.refuse(
-                    theirs.node_id, request_to_join.address, str(outcome), engine.members.membership.version
-                )
+                visitors.refuse(theirs.node_id, request.address, str(outcome), engine.members.membership.version)
                 answer(Waits(str(outcome)))
 
         engine.change_members(enter, changed)

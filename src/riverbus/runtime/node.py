@@ -394,13 +394,11 @@ class Node(OperatedNode):
         elif self.links is not None:
             self.links.follow(membership)
 
-    def on_join_request(
-        self, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
-    ) -> None:
+    def on_join_request(self, theirs: Hello, request: JoinRequest, answer: Callable[[Known | Waits], None]) -> None:
         if self.engine is None or self.member is None:
             answer(Waits(f"node {self.config.node.id} is starting"))
         else:
-            self.take(self.member.on_join_request, self.engine, theirs, request_to_join, answer)
+            self.take(self.member.on_join_request, self.engine, theirs, request, answer)
 
 
 def _secret_text(secret: SecretStr | None) -> str | None:

@@ -209,7 +209,7 @@ class Clock(Protocol):
 
 
 class Backend(Clock, Protocol):
-    """All that sessions, delivery and the edge see of their node. No state machine passes through it.
+    """All that sessions, delivery and web clients see of their node. No state machine passes through it.
 
     A callback may be called before the method returns.
     """

@@ -57,16 +57,16 @@ class JoinReceiver:
 class _Visit:
     """The node's end (`Owner`)."""
 
-    def __init__(self, links: PeerLinks, address: Address, request_to_join: JoinRequest) -> None:
+    def __init__(self, links: PeerLinks, address: Address, request: JoinRequest) -> None:
         self._links = links
         self._address = address
-        self._request_to_join = request_to_join
+        self._request = request
         self.answer: Known | Waits | None = None
 
     def on_handshake(self, connection: PeerConnection) -> None:
         if (theirs := connection.handshake.theirs) is not None:
             self._links.addresses.found_at(theirs.peer, self._address)
-        connection.send(self._request_to_join)
+        connection.send(self._request)
 
     def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
         if isinstance(frames[0], Known | Waits):
@@ -100,14 +100,14 @@ class Joiner:
     def __init__(
         self,
         links: PeerLinks,
-        request_to_join: JoinRequest,
+        request: JoinRequest,
         members: Callable[[], Sequence[Address]],
         founds: bool = False,
         learns_shards: bool = False,
     ) -> None:
         self._is_member = links.identity.is_bootstrapped
         self._links = links
-        self._request_to_join = request_to_join
+        self._request = request
         self._members = members
         self._said: set[str] = set()
         self._founds = founds
@@ -138,7 +138,7 @@ class Joiner:
             log.warning("this node is not let into the cluster", reason=worst.text)
 
     async def _visit(self, address: Address, may_learn: bool) -> Membership | _Trouble:
-        visit = _Visit(self._links, address, self._request_to_join)
+        visit = _Visit(self._links, address, self._request)
         try:
             connection = await self._links.request_to_join(address, visit, self._founds, self.shards)
         except OSError as error:

@@ -43,9 +43,7 @@ class PeerHandler(Protocol):
         """A peer knows of changes of the members."""
         ...
 
-    def on_join_request(
-        self, theirs: Hello, request_to_join: JoinRequest, answer: Callable[[Known | Waits], None]
-    ) -> None:
+    def on_join_request(self, theirs: Hello, request: JoinRequest, answer: Callable[[Known | Waits], None]) -> None:
         """A node wants to be let in, or has another address. Call `answer` once."""
         ...
 

@@ -176,7 +176,7 @@ def _founded(cluster_id: bytes, tail: bytes) -> Founded:
     return Founded(cluster_id.hex(), known)
 
 
-def _request_to_join(tail: bytes) -> JoinRequest:
+def _join_request(tail: bytes) -> JoinRequest:
     lines = _text(tail).split("\n")
     _require(len(lines) == len(JoinRequest._fields), "a JOINER has three lines")
     return JoinRequest(*lines)
@@ -233,7 +233,7 @@ _LAYOUTS = (
     _Layout(32, control.Ping, "Q"),
     _Layout(33, control.Pong, "Q"),
     _Layout(34, Founded, "16s*", _founded, lambda it: (bytes.fromhex(it.cluster_id), _pack_known(it.known))),
-    _Layout(35, JoinRequest, "*", _request_to_join, lambda it: ["\n".join(it).encode()]),
+    _Layout(35, JoinRequest, "*", _join_request, lambda it: ["\n".join(it).encode()]),
     _Layout(36, control.Known, "*"),
     _Layout(37, control.Waits, "*", lambda tail: control.Waits(_text(tail)), _pack_reason),
     _Layout(44, messages.StateCopy, "HQ"),
