@@ -89,7 +89,8 @@ def test_no_turn_is_long_in_a_flush_of_one_database(is_on_disk):
 
 @pytest.mark.parametrize("line", ["LPOS l missing", "HSCAN h 0 COUNT 4000 MATCH missing*"])
 def test_searches_of_many_clients_take_turns_though_their_replies_are_short(make_node, line) -> None:
-    node, elements = make_node(), tuple(b"%d" % number for number in range(8000))
+    node = make_node(level=LEVEL)  # level 1 has no collections
+    elements = tuple(b"%d" % number for number in range(8000))
     clients = [node.connect() for _ in range(200)]
     clients[0].do(*[ListPush(b"l", elements, "rpush")] * 8, HSet(b"h", elements))
     for each in clients:
