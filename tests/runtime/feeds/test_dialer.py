@@ -9,7 +9,8 @@ import pytest
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.feeds import dialer as dialing
 from riverbus.runtime.feeds.dialer import Dialer
-from riverbus.runtime.feeds.login import Greeting, HomeLogin
+from riverbus.runtime.feeds.greeting import Greeting
+from riverbus.runtime.feeds.login import HomeLogin
 from tests.kit.cluster import until
 from tests.kit.ports import free_ports
 from tests.runtime.feeds.test_login import DOORS, NEW

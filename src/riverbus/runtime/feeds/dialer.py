@@ -20,7 +20,8 @@ import structlog
 from riverbus import limits
 from riverbus.messages.feed import VERSION
 from riverbus.runtime.config.units import Address, words_of
-from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, EdgeLogin, Greeting, Hello, LoginError, Unfinished
+from riverbus.runtime.feeds.greeting import Greeting
+from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, EdgeLogin, Hello, LoginError, Unfinished
 from riverbus.runtime.security.tls import reason_of
 
 log = structlog.get_logger("riverbus.edge")
