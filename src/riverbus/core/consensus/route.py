@@ -434,7 +434,7 @@ class BaseRoute(ABC):
 
 
 class Route(BaseRoute):
-    """That of a node."""
+    """A node's route. It learns the outcomes from its own replica."""
 
     def __init__(
         self,

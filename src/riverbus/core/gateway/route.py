@@ -1,6 +1,6 @@
 """Takes a gateway's writes to a shard's leader, through whichever home it has. The feed brings their outcomes.
 
-A home may drop a batch without a word, and a new home has none of them. So batches that stay without an outcome are
+A home may drop a batch silently, and a new home has none of them. So batches that stay without an outcome are
 sent again (core/consensus/route.py).
 """
 
@@ -37,7 +37,7 @@ class GatewayRoute(BaseRoute):
         self._shard = shard
         self._home = home
         self._backend = registry.backend
-        self._sent_at = 0.0  # since then the first batch in flight waits
+        self._sent_at = 0.0  # when the oldest batch in flight began to wait
         self.term = 0  # whose leader is in reach
         self.web_offsets: dict[bytes, WebOffset | None] = {}  # results of the `WebClientOpen`s being answered
 

@@ -52,7 +52,7 @@ class Write(msgspec.Struct, eq=False):
     plain_count: int = 0  # if all commands are known to be plain: their `count_of`; and `size` is their `size_of`
     size: int = 0
     shards: Sequence[int] | None = None  # of each command. None: that of its first key
-    grace_s: float = 0.0  # once it is sent, its outcome is awaited until it is so old, even if the node is cut off
+    grace_s: float = 0.0  # a sent write waits for its outcome until this age, even if the node is cut off
 
     results: Sequence[Result] = ()
     may_have_errors: bool = False
