@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
 from random import Random
 
 import pytest
@@ -118,6 +120,6 @@ def test_an_endless_loop_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_memory_that_grows_is_found() -> None:
-    with pytest.raises(MemoryGrows):
-        run(Edge("greedy", Greedy, bytes_of, 10), 2_000, 1)
-    Greedy.kept.clear()
+    # In a new process: this one may hold hundreds of MiB that earlier tests freed, and a leak would only reuse those.
+    with ProcessPoolExecutor(1, get_context("spawn")) as fresh, pytest.raises(MemoryGrows):
+        fresh.submit(run, Edge("greedy", Greedy, bytes_of, 10), 2_000, 1).result()
