@@ -1,7 +1,7 @@
 """Fetches what a replica's entries will read from the archive, so that the event loop does not wait for the disk.
 
 It looks ahead in the log, and fetches for many entries in one job, usually during their fsync. Right before an entry is
-applied it probes again. If something is missing then, the entry waits (fetch_rounds.py). One job runs at a time.
+applied it probes again. If something is missing then, the entry waits (`FetchRounds`). One job runs at a time.
 
 An entry that needs a damaged file halts the replica until it has a peer's state (storage/history/repair.py). A lone
 replica goes on without that part (state/quarantine.py).
@@ -10,17 +10,69 @@ replica goes on without that part (state/quarantine.py).
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Job, Log
-from riverbus.core.consensus.fetch_rounds import FetchRounds
 from riverbus.core.ports.results import AppliedEntry
+from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.entries import DamagedEntry, Entry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
 from riverbus.core.state.quarantine import Failures, Quarantine, note_failure
+
+
+@dataclass(slots=True)
+class FetchRounds:
+    """Bounds the wait of work that must have its data in memory before it begins.
+
+    A read that misses the cache begins again (loop/cold_reads.py). A write cannot, so it waits beforehand, in rounds:
+    it probes for what is missing (state/probing.py), a thread fetches that, and it probes again. The rounds end when
+    nothing is missing, a fetch fails, or a limit is reached. Whatever is missing then is read on the event loop.
+
+    Commands wait so before they are submitted (local/warming.py), a lone node's batches before they are proposed
+    (screen.py), and entries before they are applied.
+    """
+
+    count: int = 0
+    fetched_bytes: int = 0
+    has_failed: bool = False
+    are_over: bool = False  # a fetch has failed, or a limit is reached
+    held: Catalog | None = None  # it keeps the needed channels in memory
+    fetch: Missing | None = None  # its job runs, or its result has yet to be taken
+
+    def begin(self, fetch: Missing, start: Callable[[Job], None], may_hold: bool = True) -> None:
+        """Begins a round, unless a job runs.
+
+        With `may_hold`, nothing that the work needs is evicted until `end`. A catalog has one such set at a time.
+        """
+        if may_hold:
+            self.held = fetch.catalog
+            self.held.hold(fetch.needed, 2 * limits.PREFETCH_BYTES_MAX)
+        if self.fetch is None:
+            self.count, self.fetch = self.count + 1, fetch
+            start(fetch.job)
+
+    def take(self, fetch: Missing, catalog: Catalog) -> None:
+        """Takes the result of a job that has run, if it is for `catalog`: a snapshot may have replaced its own."""
+        self.fetch = None
+        self.fetched_bytes += fetch.job.bytes_done
+        if fetch.catalog is catalog and not fetch.finish():
+            self.has_failed = True
+        is_at_limit = self.count >= limits.PREFETCH_JOBS_MAX or self.fetched_bytes >= limits.PREFETCH_BYTES_MAX
+        self.are_over = self.has_failed or is_at_limit
+
+    def restart(self) -> None:
+        self.count = self.fetched_bytes = 0
+        self.has_failed = self.are_over = False
+
+    def end(self) -> None:
+        if self.held is not None:
+            self.held.hold((), 0)
+        self.held = None
+        self.restart()
 
 
 class BrokenState(Exception):
@@ -56,7 +108,6 @@ class Prefetcher:
         self._decoded: dict[int, _Decoded] = {}  # by index. The log may have replaced them since
         self._step = range(0)  # the entries of the last look ahead
         self._again: list[Use] = []  # their uses: probed for pages once their records are in memory
-        self._fetch: Missing | None = None
         self._rounds = FetchRounds()  # of the next entry. They hold its channels while it waits
 
     def look_ahead(self) -> None:
@@ -65,9 +116,9 @@ class Prefetcher:
             return
         applied, uses, self._again = self._machine.applied_index, self._again, []
         if uses and applied + 1 < self._step.stop:
-            self._begin(probe(self._machine.keyspace, uses, None))
-        if self._fetch is None and applied + 1 >= self._step.start and (uses := self._read_step(applied)):
-            self._begin(fetch := probe(self._machine.keyspace, uses, None))
+            self._fetch_ahead(uses)
+        if self._rounds.fetch is None and applied + 1 >= self._step.start and (uses := self._read_step(applied)):
+            fetch = self._fetch_ahead(uses)
             self._again = uses if fetch is not None and fetch.unknown else []
 
     def _read_step(self, applied: int) -> list[Use]:
@@ -100,20 +151,22 @@ class Prefetcher:
             known = self._decoded[index] = _Decoded(data, entry, uses)
         return known
 
-    def _begin(self, fetch: Missing | None) -> None:
-        self._fetch = fetch
+    def _fetch_ahead(self, uses: list[Use]) -> Missing | None:
+        fetch = self._rounds.fetch = probe(self._machine.keyspace, uses, None)
         if fetch is not None:
             self._start(fetch.job)
+        return fetch
 
     def _finish(self) -> bool:
         """False while a job runs."""
-        if (fetch := self._fetch) is not None and fetch.job.has_run:
-            self._fetch = None
-            if self._rounds.count:
-                self._rounds.take(fetch, fetch.catalog)
+        rounds = self._rounds
+        if (fetch := rounds.fetch) is not None and fetch.job.has_run:
+            if rounds.count:
+                rounds.take(fetch, fetch.catalog)
             else:
+                rounds.fetch = None
                 fetch.finish()  # a look ahead counts against no entry
-        return self._fetch is None
+        return rounds.fetch is None
 
     def is_ready(self, index: int, data: bytes) -> bool:
         """May the next entry be applied? If not, a job runs, or the replica is halted."""
@@ -129,10 +182,7 @@ class Prefetcher:
         fetch = probe(self._machine.keyspace, decoded.uses, time_ms, self._rounds.count)
         if fetch is None:
             return not (self._failures or self.catalog.quarantine) or self._may_go_on(index, decoded.entry)
-        self._rounds.hold(fetch)
-        if self._fetch is None:
-            self._rounds.count += 1
-            self._begin(fetch)
+        self._rounds.begin(fetch, self._start)
         return False
 
     def _may_go_on(self, index: int, entry: Entry) -> bool:

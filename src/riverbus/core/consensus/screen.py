@@ -13,12 +13,12 @@ from contextlib import suppress
 
 from riverbus._native import Job, Run
 from riverbus.commands import FlushDatabase, Publish, Transaction, Unreadable
-from riverbus.core.consensus.fetch_rounds import FetchRounds
+from riverbus.core.consensus.prefetch import FetchRounds
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.model.levels import REPAIRS
 from riverbus.core.state.entries import Batch, check_batch, encode_batch
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.probing import Missing, probe, uses_of
+from riverbus.core.state.probing import probe, uses_of
 from riverbus.core.state.quarantine import Quarantine
 from riverbus.messages import BusError, unreadable
 
@@ -31,12 +31,11 @@ class Screen:
         self._start = start
         self._submitted: list[tuple[int | None, int, bytes]] = []  # the batches that are being screened
         self._batches: list[Batch] = []
-        self._fetch: Missing | None = None
         self._rounds = FetchRounds()
 
     def passed(self, time_ms: int) -> int | None:
         """How many of the submitted batches may be proposed now. None: ask again when the shard is marked."""
-        replica, fetch, rounds = self._replica, self._fetch, self._rounds
+        replica, fetch, rounds = self._replica, self._rounds.fetch, self._rounds
         if not replica.has_committed_in_term or (fetch is not None and not fetch.job.has_run):
             return None
         has_changed = self._submitted != replica.submitted[: len(self._submitted)]
@@ -44,13 +43,13 @@ class Screen:
             self._submitted = replica.submitted.copy()
             self._batches = [check_batch(batch) for _, _, batch in self._submitted]
         if fetch is not None:
-            self._fetch = None
             if has_changed:
                 rounds.restart()
             rounds.take(fetch, replica.machine.catalog)
         ahead = replica.prefetcher.unapplied_ops()
         ops = [*ahead, *(op for batch in self._batches for op in batch.ops)]
-        if not rounds.are_over and self._begin_fetch(ops, may_hold=not ahead):
+        if not rounds.are_over and (missing := probe(replica.machine.keyspace, uses_of(ops), None, rounds.count)):
+            rounds.begin(missing, self._start, may_hold=not ahead)  # an earlier entry may be holding its own channels
             return None
         count = len(self._batches)
         if rounds.has_failed or replica.machine.catalog.quarantine is not None or _may_flush(ops):
@@ -59,17 +58,6 @@ class Screen:
             rounds.end()
         self._submitted, self._batches = [], []
         return count
-
-    def _begin_fetch(self, ops: list[AnyCommand], may_hold: bool) -> bool:
-        """False if nothing is missing. Without `may_hold`, an earlier entry may be holding its own channels."""
-        fetch = self._fetch = probe(self._replica.machine.keyspace, uses_of(ops), None, self._rounds.count)
-        if fetch is None:
-            return False
-        if may_hold:
-            self._rounds.hold(fetch)
-        self._rounds.count += 1
-        self._start(fetch.job)
-        return True
 
     def _damage_for(self, ops: list[AnyCommand], time_ms: int) -> list[str]:
         """FLUSHDB reads the whole catalog, which no probe does."""

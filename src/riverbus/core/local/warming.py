@@ -1,7 +1,7 @@
 """Fetches what a write reads before it is proposed: for its rights, its bounds, its estimate or its rehearsal.
 
 None of these can be repeated after a miss, as a read is. So the command waits beforehand
-(consensus/fetch_rounds.py). If the disk is stuck, it is refused.
+(consensus/prefetch.py). If the disk is stuck, it is refused.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus import commands, limits
 from riverbus.commands import Command, Publish, in_database, is_plain, stored_name
-from riverbus.core.consensus.fetch_rounds import FetchRounds
+from riverbus.core.consensus.prefetch import FetchRounds
 from riverbus.core.local.state import LocalState
 from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch, Wake, waiting_for
 from riverbus.core.loop.steps import Task
