@@ -92,11 +92,7 @@ class Engine(CoreBase):
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal
         self.flushed_batch, self.completed_batch = bootstrap(settings, log)
-        counters = self.registry.counters
-        self.shards: list[Shard] = [
-            open_shard(number, settings, log, links, snapshots, self, self.fanout, counters, self._journal)
-            for number in range(settings.shards)
-        ]
+        self.shards: list[Shard] = [self._open_shard(number, snapshots) for number in range(settings.shards)]
         self.replicas = Replicas([shard.replica for shard in self.shards], links)
         self.relayer = Relayer(links, self.members, self.registry)
         self._has_relayed = False  # `relayer` has something to send
@@ -116,7 +112,6 @@ class Engine(CoreBase):
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
-        self._check_rights()
         self.feeds = Feeds(self, self._reservations, touch)
         self.maintenance.gateway_origins = self.feeds.liveness.origins
         self._cache = self.maintenance.history.cache
@@ -138,10 +133,10 @@ class Engine(CoreBase):
         self._addresses = ClientAddresses(self.settings, shards, maintenance, self.drain)
         self._member_facts = MemberFacts(members, shards[MEMBERSHIP_SHARD], maintenance.agreement, self.change_members)
 
-    def _check_rights(self) -> None:
-        users = self.shards[USERS_SHARD].replica
-        for shard in self.shards:
-            shard.route.rights = RightsCheck(self, lambda: users.applied_index, partial(self.mark, shard.number))
+    def _open_shard(self, number: int, snapshots: Snapshots) -> Shard:
+        rights = RightsCheck(self, lambda: self.shards[USERS_SHARD].replica.applied_index, lambda: self.mark(number))
+        for_route = self.fanout, self.registry.counters, self._journal, rights
+        return open_shard(number, self.settings, self.log, self.links, snapshots, self, *for_route)
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 

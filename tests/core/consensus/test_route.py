@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from hypothesis import given
@@ -77,8 +77,9 @@ class Log:
 def new_route(pending_bytes_max: int = MIB) -> Route:
     audience = Mock(receivers=lambda *_: 3, receivers_of=lambda runs: [3] * len(runs))
     machine = StateMachine(Rules())
-    route = Route(ORIGIN, Mock(machine=machine), audience, Counters(), pending_bytes_max, 256 * KIB, Journal())
-    route.rights = RightsCheck(Mock(), lambda: 5, Mock())
+    rights = RightsCheck(Mock(), lambda: 5, Mock())
+    with patch.multiple("riverbus.limits", NODE_INFLIGHT_BYTES_MAX=pending_bytes_max, UNDER_WAY_BYTES_MIN=256 * KIB):
+        route = Route(ORIGIN, 1, Mock(machine=machine), audience, Counters(), Journal(), rights)
     return route
 
 

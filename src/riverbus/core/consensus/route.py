@@ -95,16 +95,15 @@ class BaseRoute(ABC):
     """
 
     _last_seq = 0  # of the batch that was made last, without IN_MEMORY. Numbers have no holes
-    rights: RightsCheck  # whoever flushes the route sets it
 
-    def __init__(
-        self, origin: int, counters: Counters, pending_bytes_max: int, under_way_bytes_min: int, journal: Journal
-    ) -> None:
+    def __init__(self, origin: int, shards: int, counters: Counters, journal: Journal, rights: RightsCheck) -> None:
+        """Each of the `shards` has an equal part of what a process may have pending, and under way."""
         self._journal = journal
+        self._rights = rights
         self.why = FOR_ROUND  # what has not left yet waits; see `WAITS`
         self._origin = origin
         self._counters = counters
-        self._pending_bytes_max = pending_bytes_max
+        self._pending_bytes_max = limits.NODE_INFLIGHT_BYTES_MAX // shards
         self._queue: deque[Write] = deque()
         self._target: Target = (0, 0)  # all that is flying was sent to this one
         self._flying: dict[int, _Batch] = {}  # by the low bits of seq, in order
@@ -116,9 +115,9 @@ class BaseRoute(ABC):
         self._has_hole = False  # batches were taken back. The leader takes a later one only as the first in flight
         self._estimate: Estimate | None = None  # knows what the writes under way add to their keys
         self._estimate_until: Write | None = None  # it is dropped with this write, to forget what is applied
-        self._pace = Pace(under_way_bytes_min)
+        self._pace = Pace(limits.UNDER_WAY_BYTES_MIN // shards)
         self.pending_bytes = 0
-        self.room_bytes: float = pending_bytes_max  # for what is pending; see `is_full`
+        self.room_bytes: float = self._pending_bytes_max  # for what is pending; see `is_full`
         self.unknown_outcomes = 0
         self.is_disk_tight = False  # this node's, and so probably the leader's
         self._is_leader_full = False  # it has said so, and has accepted nothing since that takes space
@@ -170,7 +169,7 @@ class BaseRoute(ABC):
         """See rights_check.py. Every copy of a batch has the index with which it was first sent."""
         if (batch := self._flying[seq & SEQ_MASK]).users_index is None:
             is_ordered = self._level >= RESENDS  # else the leader would take the batches behind a stale one
-            batch.users_index = self.rights.index_for(batch.submitted_at) if is_ordered else UNCHECKED
+            batch.users_index = self._rights.index_for(batch.submitted_at) if is_ordered else UNCHECKED
         return batch.users_index
 
     def is_first(self, seq: int) -> bool:
@@ -189,7 +188,7 @@ class BaseRoute(ABC):
         while self._again:
             if (batch := self._flying.get(self._again.popleft())) is not None:
                 return batch.seq, batch.data
-        if self._has_hole and (self._flying or self.rights.is_catching_up):
+        if self._has_hole and (self._flying or self._rights.is_catching_up):
             return None
         self._has_hole = False
         if self.flying_bytes >= self._pace.room_bytes or self._flying_work >= limits.HEAVY_WORK:
@@ -218,7 +217,7 @@ class BaseRoute(ABC):
     def _fill(self, batch: _Batch) -> None:
         # A leader with a full disk refuses a batch unless all of it frees space, so such writes get their own.
         queue, separates = self._queue, self.is_disk_tight or self._is_leader_full
-        checked_before = self.rights.checked_before
+        checked_before = self._rights.checked_before
         while queue:
             write = queue[0]
             if (client := write.client) is not None and not write.is_held:
@@ -304,7 +303,7 @@ class BaseRoute(ABC):
         if code == StaleRights.code:
             self._take_back(batch.seq & ~IN_MEMORY)
             self._has_hole = True
-            self.rights.catch_up()
+            self._rights.catch_up()
             return
         if code == DiskFull.code:
             self._is_leader_full = True
@@ -331,12 +330,12 @@ class BaseRoute(ABC):
             for write in batch.writes:
                 self._note_refusals(write)
 
-    def _land(self, seq: int) -> _Batch | None:
-        """The batch is no longer in flight."""
+    def _land(self, seq: int, is_lost: bool = False) -> _Batch | None:
+        """The batch is no longer in flight. The writes of a lost one are still to come, so the estimate stays."""
         if (batch := self._flying.pop(seq & SEQ_MASK, None)) is not None:
             self.flying_bytes -= batch.charge_bytes
             self._flying_work -= batch.extra_work
-            if self._estimate is not None and self._estimate_until in batch.writes:
+            if self._estimate is not None and not is_lost and self._estimate_until in batch.writes:
                 self._estimate = self._estimate_until = None
         return batch
 
@@ -355,9 +354,7 @@ class BaseRoute(ABC):
         """These batches are in no log, and never will be. Their writes go before all that waits."""
         lost = [batch for batch in self._flying.values() if batch.seq & ~IN_MEMORY >= first_seq]
         for batch in lost:
-            del self._flying[batch.seq & SEQ_MASK]
-            self.flying_bytes -= batch.charge_bytes
-            self._flying_work -= batch.extra_work
+            self._land(batch.seq, is_lost=True)
         self._queue.extendleft(reversed([write for batch in lost for write in batch.unanswered()]))
 
     def on_snapshot(self, index: int) -> None:
@@ -439,14 +436,14 @@ class Route(BaseRoute):
     def __init__(
         self,
         origin: int,
+        shards: int,
         replica: Replica,
         audience: Audience,
         counters: Counters,
-        pending_bytes_max: int,
-        under_way_bytes_min: int,
         journal: Journal,
+        rights: RightsCheck,
     ) -> None:
-        super().__init__(origin, counters, pending_bytes_max, under_way_bytes_min, journal)
+        super().__init__(origin, shards, counters, journal, rights)
         self._replica = replica
         self._audience = audience
 

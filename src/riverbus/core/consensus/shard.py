@@ -20,6 +20,7 @@ from riverbus.core.consensus.memory_acks import MemoryAcks
 from riverbus.core.consensus.prefetch import Prefetcher
 from riverbus.core.consensus.recovery import Recovery
 from riverbus.core.consensus.replica import Host, Replica
+from riverbus.core.consensus.rights_check import RightsCheck
 from riverbus.core.consensus.route import Audience, Route
 from riverbus.core.consensus.screen import Screen
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
@@ -212,6 +213,7 @@ def open_shard(
     audience: Audience,
     counters: Counters,
     journal: Journal,
+    rights: RightsCheck,
 ) -> Shard:
     machine = _restored(number, log, snapshots, volume := settings.storage.volume)
     raft = Raft(
@@ -245,8 +247,7 @@ def open_shard(
     trailing = settings.snapshot_log_bytes, settings.snapshot_log_s
     keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
-    shares = (limits.NODE_INFLIGHT_BYTES_MAX // settings.shards, limits.UNDER_WAY_BYTES_MIN // settings.shards)
-    route = Route(settings.origin, replica, audience, counters, *shares, journal)
+    route = Route(settings.origin, settings.shards, replica, audience, counters, journal, rights)
     early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host)
     recovery = Recovery(replica, log, links, memory_acks.was_counted)

@@ -214,14 +214,17 @@ class Gateway(CoreBase):
         if self._cluster_id is None:
             self._cluster_id, shards = welcome.cluster_id, welcome.shards
             self._set_shards(shards)
-            self.routes = [GatewayRoute(n, shards, self.origin, self._home, self.registry) for n in range(shards)]
             positions = self.follower.positions
-            for route in self.routes:
-                route.rights = RightsCheck(self, lambda: positions[USERS_SHARD].index, partial(self._dirty.add, route))
+            for n in range(shards):
+                rights = RightsCheck(self, lambda: positions[USERS_SHARD].index, partial(self._wake_route, n))
+                self.routes.append(GatewayRoute(n, shards, self.origin, self._home, self.registry, rights))
         if (welcome.cluster_id, welcome.shards) == (self._cluster_id, len(self.routes)):
             self.home = welcome.node
         else:
             self._leave(f"this home is of cluster {welcome.cluster_id}, and the earlier ones of {self._cluster_id}")
+
+    def _wake_route(self, shard: int) -> None:
+        self._dirty.add(self.routes[shard])
 
     def _on_view(self, update: feed.View) -> None:
         view, registry = self.view, self.registry

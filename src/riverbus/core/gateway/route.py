@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from riverbus import limits
 from riverbus.commands import Command, Publish, WebClientOpen
 from riverbus.core.consensus.route import BaseRoute, refusal_of
 from riverbus.core.journal.pages import RUN
@@ -22,6 +21,7 @@ from riverbus.messages import ErrorReply, MessageId, Repeated, RunIds
 from riverbus.messages.feed import Outcome, Submit
 
 if TYPE_CHECKING:
+    from riverbus.core.consensus.rights_check import RightsCheck
     from riverbus.core.delivery.subscriber import Delivery
     from riverbus.core.gateway.home import HomeLink
 
@@ -31,9 +31,10 @@ _RESEND_S = 0.3  # far above a commit's time
 class GatewayRoute(BaseRoute):
     _last_seq = OF_GATEWAY
 
-    def __init__(self, shard: int, shards: int, origin: int, home: HomeLink, registry: Delivery) -> None:
-        shares = limits.NODE_INFLIGHT_BYTES_MAX // shards, limits.UNDER_WAY_BYTES_MIN // shards
-        super().__init__(origin, registry.counters, *shares, registry.journal)
+    def __init__(
+        self, shard: int, shards: int, origin: int, home: HomeLink, registry: Delivery, rights: RightsCheck
+    ) -> None:
+        super().__init__(origin, shards, registry.counters, registry.journal, rights)
         self._shard = shard
         self._home = home
         self._backend = registry.backend
