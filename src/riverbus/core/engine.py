@@ -109,7 +109,7 @@ class Engine(CoreBase):
         self.mark: Callable[[int], None] = self.turns.mark
         self.deadline = self.turns.deadline
         self.maintenance = Maintenance(
-            settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
+            settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.unready
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
         self.feeds = Feeds(self, self._reservations, touch)

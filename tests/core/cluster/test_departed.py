@@ -28,10 +28,11 @@ class Leader:
             self.presence.change(
                 PresenceUpdate(origin, (PresenceMember(b"c", b"%d" % origin), PresenceMember(b"d", b"x"))), 0
             )
-        self.departed = Departed(self._propose)
-        self.shard: Any = SimpleNamespace(number=0, replica=SimpleNamespace(machine=SimpleNamespace(keyspace=self)))
+        self.departed = Departed()
+        replica = SimpleNamespace(machine=SimpleNamespace(keyspace=self))
+        self.shard: Any = SimpleNamespace(number=0, replica=replica, propose=self._propose)
 
-    def _propose(self, _: object, noun: PresenceUpdate | WebClientsLost) -> None:
+    def _propose(self, noun: PresenceUpdate | WebClientsLost) -> None:
         if isinstance(noun, PresenceUpdate):
             self.presence.change(noun, 0)
         else:

@@ -184,7 +184,7 @@ def test_the_mark_goes_once_no_rule_asks_for_it_and_all_that_was_counted_is_appl
 
 
 def test_a_start_with_the_mark_tells_that_it_was_counted() -> None:
-    assert Node(metas={MARK_KEY: b"1"}).acks.was_counted
+    assert Node(metas={MARK_KEY: b"1"}).acks.is_marked
     assert not Node(metas={}).log.metas.get(b"other")
 
 

@@ -10,7 +10,7 @@ node that was only cut off finds the removal in the log when it is back, and ann
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from itertools import islice
 
 from riverbus.commands import PresenceUpdate, WebClientsLost
@@ -20,8 +20,7 @@ from riverbus.limits import DEPARTED_S, PRESENCE_NOTIFIED_MAX, PRESENCE_UPDATE_M
 
 
 class Departed:
-    def __init__(self, propose: Callable[[Shard, PresenceUpdate | WebClientsLost], None]) -> None:
-        self._propose = propose
+    def __init__(self) -> None:
         self._missing_since: dict[tuple[int, int], float] = {}  # by shard and origin
         self._ending: dict[int, int] = {}  # by shard: the origin that is being ended
 
@@ -33,11 +32,8 @@ class Departed:
     def poll(self, shard: Shard, living: Collection[int], now: float) -> None:
         """Call it once a second for each shard that this node leads. `living` are the origins of nodes in reach."""
         self._ending.pop(shard.number, None)
-        members, web_clients = (
-            shard.replica.machine.keyspace.presence.origins,
-            shard.replica.machine.keyspace.web_clients.held,
-        )
-        held = {*members, *web_clients}
+        keyspace = shard.replica.machine.keyspace
+        held = {*keyspace.presence.origins, *keyspace.web_clients.held}
         for number, origin in [key for key in self._missing_since if key[0] == shard.number]:
             if origin in living or origin not in held:
                 del self._missing_since[number, origin]
@@ -61,9 +57,9 @@ class Departed:
             if notified > PRESENCE_NOTIFIED_MAX:
                 break
         if gone:
-            self._propose(shard, PresenceUpdate(origin, gone=tuple(gone)))
+            shard.propose(PresenceUpdate(origin, gone=tuple(gone)))
         elif origin in web_clients.held:
-            self._propose(shard, WebClientsLost(origin, tuple(islice(web_clients.held[origin], PRESENCE_UPDATE_MAX))))
+            shard.propose(WebClientsLost(origin, tuple(islice(web_clients.held[origin], PRESENCE_UPDATE_MAX))))
         else:
             del self._ending[shard.number]
 

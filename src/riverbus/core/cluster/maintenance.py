@@ -16,16 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from riverbus import limits
-from riverbus.commands import (
-    LevelSet,
-    MarkRestore,
-    MemoryShare,
-    PresenceUpdate,
-    RulesCopy,
-    StoredShare,
-    Sweep,
-    WebClientsLost,
-)
+from riverbus.commands import LevelSet, MarkRestore, RulesCopy
 from riverbus.core.cluster.departed import Departed
 from riverbus.core.cluster.successors import SETTLED_S, Successors
 from riverbus.core.consensus.agreement import Agreement, AskNodes
@@ -35,9 +26,8 @@ from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.levels import LINKS, MEMBERSHIP
-from riverbus.core.model.rules import RULES_SHARD, Rules, commanded_to_bytes
+from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
-from riverbus.core.state.entries import encode_batch
 from riverbus.core.storage.history.maintenance import HistoryMaintenance
 from riverbus.core.storage.history.repair import Repair, damage_of
 from riverbus.core.storage.reclaiming import Cleaning, Reclaiming
@@ -61,22 +51,20 @@ class Maintenance:
         clocks: Clocks,
         disk: DiskWatch,
         ask: AskNodes,
-        mark: Callable[[int], None],
-        unready: Callable[[], list[str]],
+        unready: Callable[[], list[str]],  # why this node can't serve now
     ) -> None:
-        """`mark`: the end of the turn has something to do for this shard. `unready`: why this node can't serve now."""
         self._settings = settings
         self._shards = shards
         self._links = links
         self._timers = timers
         self._clocks = clocks
         self._disk = disk
-        self._mark = mark
+        self._ask = ask
         self._unready = unready
         self._next_at = self._unstalled_at = 0.0
-        self.history = HistoryMaintenance(shards, settings.storage, timers, disk, mark)
-        self.repair = Repair(shards, settings.members, links, timers, mark)
-        self.cleaning = Cleaning(shards, Reclaiming(shards, disk, mark))
+        self.history = HistoryMaintenance(shards, settings.storage, timers, disk)
+        self.repair = Repair(shards, settings.members, links, timers)
+        self.cleaning = Cleaning(shards, Reclaiming(shards, disk))
         self.gateway_origins: Callable[[], set[int]] = set  # of the cluster's living gateways
         self._health = Health(True, Stage.STARTS, settings.origin)  # this node's
         self.successors = Successors(settings.members, timers, clocks)
@@ -85,10 +73,10 @@ class Maintenance:
         self.agreement = Agreement(
             settings, ask, self.on_agreement, lambda: any(shard.replica.machine.restore_gap_ms for shard in shards)
         )
-        self.retention = Retention(shards, timers, self.agreement, self._write)
-        self.disk_budget = DiskBudget(shards, self.agreement, self._write)
-        self.sweeper = Sweeper(shards, settings.storage, timers, clocks, self._write)
-        self._departed = Departed(self._write)
+        self.retention = Retention(shards, timers, self.agreement)
+        self.disk_budget = DiskBudget(shards, self.agreement)
+        self.sweeper = Sweeper(shards, settings.storage, timers, clocks)
+        self._departed = Departed()
         self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules
         self._clock_entry_at: dict[int, float] = {}  # by shard
         self._resting: dict[int, int] = {}  # by shard: an applied index at which nothing expires in this period
@@ -161,7 +149,7 @@ class Maintenance:
         if rules is not None and not replica.machine.rules.is_configured_as(rules):
             if rules.at_level(replica.machine.level) != rules:
                 self._maybe_raise_level(shard)
-            self._write(shard, rules)
+            shard.propose(rules)
 
     def _follow_budget(self) -> None:
         for shard in self._shards:
@@ -170,29 +158,12 @@ class Maintenance:
 
     def _maybe_raise_level(self, shard: Shard) -> None:
         if shard.replica.machine.level < (level := self._settings.members.membership.level):
-            self._write(shard, LevelSet(level))
+            shard.propose(LevelSet(level))
         self.disk_budget.maybe_begin(shard)
 
     def _maybe_mark_restore(self, shard: Shard) -> None:
         if shard.replica.machine.awaits_restore_gap:
-            self._write(shard, MarkRestore())
-
-    def _write(
-        self,
-        shard: Shard,
-        command: PresenceUpdate
-        | LevelSet
-        | MemoryShare
-        | WebClientsLost
-        | Rules
-        | RulesCopy
-        | StoredShare
-        | Sweep
-        | MarkRestore,
-    ) -> None:
-        """Nobody waits for the outcome: no batch of clients has the number 0."""
-        shard.replica.submit(None, 0, encode_batch(self._settings.origin, 0, [command]))
-        self._mark(shard.number)
+            shard.propose(MarkRestore())
 
     def on_rules(self, shard: Shard) -> None:
         """Other rules hold in a shard. Those that a command has set in shard 0 must hold in all."""
@@ -204,7 +175,7 @@ class Maintenance:
         replica, source = shard.replica, self._shards[RULES_SHARD].replica.machine.rules
         if not replica.is_leader or replica.machine.rules.version >= source.version:
             return
-        self._write(shard, RulesCopy(source.version, commanded_to_bytes(source)))
+        shard.propose(RulesCopy(source.version, commanded_to_bytes(source)))
 
     def on_tick(self, is_well: bool) -> None:
         now = self._timers.now

@@ -43,7 +43,7 @@ class MemoryAcks:
         self._log = log
         self._links = links
         self._batches = batches
-        self._is_marked = log.get_meta(replica.shard, MARK_KEY) is not None
+        self.is_marked = log.get_meta(replica.shard, MARK_KEY) is not None  # at a start: it may have lost entries
         self._certain_from = 0  # the log's batch that has the mark and the present term
         self._counted: int | None = None  # up to here this node may have been counted; None: not known yet
         self._term = 0
@@ -54,22 +54,17 @@ class MemoryAcks:
         self._on_since = 0  # the entry after which `is_on` became true
         self._notified: dict[int, int] = {}  # by peer: the index of its last `Held`
 
-    @property
-    def was_counted(self) -> bool:
-        """Asked at the start: this node may have been counted with entries that it has lost since."""
-        return self._is_marked
-
     def on_rules(self) -> None:
         """Other rules may be in force."""
         if not self.is_on:
             self._on_since = self._replica.applied_index
             self._notified.clear()
         self.is_on = self._replica.machine.has_memory_rules
-        if self.is_on and not self._is_marked:
-            self._is_marked = True
+        if self.is_on and not self.is_marked:
+            self.is_marked = True
             self._log.put_meta(self._replica.shard, MARK_KEY, b"1")
             self._certain_from = self._batches.flushed_batch + 1
-        self.has_turn = self.is_on or self._is_marked
+        self.has_turn = self.is_on or self.is_marked
 
     def on_received(self, peer: int, term: int, index: int) -> None:
         """A follower has the log up to `index` in memory. Raises BadMessage."""
@@ -158,6 +153,6 @@ class MemoryAcks:
 
     def _maybe_unmark(self) -> None:
         """Remove the mark once no rule needs it, and all entries with which this node was counted are committed."""
-        if self._is_marked and self._counted is not None and self._replica.applied_index >= self._counted:
-            self._is_marked = self.has_turn = False
+        if self.is_marked and self._counted is not None and self._replica.applied_index >= self._counted:
+            self.is_marked = self.has_turn = False
             self._log.put_meta(self._replica.shard, MARK_KEY, None)

@@ -7,12 +7,13 @@ not keep a shard from opening.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
+from riverbus.commands import Command
 from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.early import EarlyApplier
 from riverbus.core.consensus.members import Members
@@ -33,6 +34,7 @@ from riverbus.core.model.rules import Rules
 from riverbus.core.ports.interfaces import Links, Snapshots
 from riverbus.core.state.backup import Section
 from riverbus.core.state.channels.store import Store
+from riverbus.core.state.entries import encode_batch
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.quarantine import Failures, note_failure, replay
 from riverbus.core.state.restore import DamagedSnapshot, fed_with
@@ -78,6 +80,8 @@ class Shard:
     early: EarlyApplier
     recovery: Recovery
     screen: Screen
+    origin: int
+    mark: Callable[[], None]  # the end of the turn has something to do here
 
     @property
     def store(self) -> Store:
@@ -92,6 +96,11 @@ class Shard:
     def is_in_charge(self) -> bool:
         """This node leads it, and may decide by its state."""
         return self.replica.is_leader and self.replica.has_committed_in_term
+
+    def propose(self, command: Command) -> None:
+        """For the leader's own bookkeeping. Nobody waits for the outcome: no batch of clients has the number 0."""
+        self.replica.submit(None, 0, encode_batch(self.origin, 0, [command]))
+        self.mark()
 
     def on_rare_raft(self, peer: int, data: bytes) -> bool:
         """A snapshot, or a call for an election. True if the end of the turn has work for it."""
@@ -215,6 +224,9 @@ def open_shard(
     journal: Journal,
     rights: RightsCheck,
 ) -> Shard:
+    def mark() -> None:
+        host.mark(number)
+
     machine = _restored(number, log, snapshots, volume := settings.storage.volume)
     raft = Raft(
         log,
@@ -243,14 +255,16 @@ def open_shard(
         partial(Prefetcher, number, log, prefetch, lambda: replica.is_alone, failures),
     )
     install = SnapshotInstall(replica, log, snapshots, volume, links.send, failures.clear)
-    flush = partial(settings.storage.run, lane="flush", done=lambda: host.mark(number))
+    flush = partial(settings.storage.run, lane="flush", done=mark)
     trailing = settings.snapshot_log_bytes, settings.snapshot_log_s
     keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
     route = Route(settings.origin, settings.shards, replica, audience, counters, journal, rights)
     early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host)
-    recovery = Recovery(replica, log, links, memory_acks.was_counted)
+    recovery = Recovery(replica, log, links, memory_acks.is_marked)
     memory_acks.on_rules()
-    screen = Screen(replica, partial(settings.storage.run, lane="apply", done=lambda: host.mark(number)))
-    return Shard(number, replica, route, barriers, keeper, install, memory_acks, early, recovery, screen)
+    screen = Screen(replica, partial(settings.storage.run, lane="apply", done=mark))
+    return Shard(
+        number, replica, route, barriers, keeper, install, memory_acks, early, recovery, screen, settings.origin, mark
+    )

@@ -77,7 +77,7 @@ class SnapshotKeeper:
         self._trailing_s = trailing_s
         self._last_at: float | None = None
         self._last_bytes = 0
-        self._last = read_descriptor(log, replica.shard)
+        self.last = read_descriptor(log, replica.shard)  # the newest snapshot that is on the disk
         self._marks: deque[tuple[int, int]] = deque()  # (bytes logged up to, index), about every _MARK_BYTES
         self.writer: SnapshotWriter | None = None
         self._file: SnapshotFile | None = None
@@ -90,9 +90,9 @@ class SnapshotKeeper:
         self.taken = 0
         self.failed = 0
         self.last_failure: str | None = None  # None again when a later snapshot is there
-        if self._last is not None:
-            self.archives[self._last.index] = replica.machine.catalog.archive.frozen()
-            self._offer(self._last)
+        if self.last is not None:
+            self.archives[self.last.index] = replica.machine.catalog.archive.frozen()
+            self._offer(self.last)
 
     @property
     def is_busy(self) -> bool:
@@ -125,13 +125,8 @@ class SnapshotKeeper:
         return self._taking is not None or bool(self._obsolete)
 
     @property
-    def last(self) -> Descriptor | None:
-        """The newest snapshot that is on the disk."""
-        return self._last
-
-    @property
     def last_index(self) -> int:
-        return 0 if self._last is None else self._last.index
+        return 0 if self.last is None else self.last.index
 
     def take(self, done: Callable[[str | None], None]) -> None:
         """Asks for a snapshot of all that is applied. `done` gets None once it is on disk, or else the failure."""
@@ -311,7 +306,7 @@ class SnapshotKeeper:
         self._compact(taken)
 
     def _record(self, taken: Descriptor) -> None:
-        self._last = taken
+        self.last = taken
         self.last_failure = None
         write_descriptor(self.log, self._replica.shard, taken)
         self._offer(taken)
@@ -324,8 +319,8 @@ class SnapshotKeeper:
         if self._obsolete_after is None:
             # The record may be in this turn's batch, which has the next number.
             self._obsolete_after = flushed + 1
-        elif flushed < self._obsolete_after and self._last is not None:
-            write_descriptor(self.log, self._replica.shard, self._last)  # an idle log would never write that batch
+        elif flushed < self._obsolete_after and self.last is not None:
+            write_descriptor(self.log, self._replica.shard, self.last)  # an idle log would never write that batch
         if completed >= self._obsolete_after:
             for index in self._obsolete:
                 self._snapshots.delete(self._replica.shard, index)

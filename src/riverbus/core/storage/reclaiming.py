@@ -7,7 +7,7 @@ snapshot. `Cleaning` uses the same means to remove erased messages.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.shard import Shard
@@ -21,11 +21,9 @@ _CLEANED_KEY = b"cleaned"
 
 
 class Reclaiming:
-    def __init__(self, shards: Sequence[Shard], disk: DiskWatch, mark: Callable[[int], None]) -> None:
-        """`mark`: the end of the turn has something to do for this shard."""
+    def __init__(self, shards: Sequence[Shard], disk: DiskWatch) -> None:
         self._shards = shards
         self._disk = disk
-        self._mark = mark
         self._log = shards[0].keeper.log
         self._due: list[Shard] = []  # the present pass has yet to begin their snapshots
         self._begun: list[Shard] = []
@@ -78,9 +76,9 @@ class Reclaiming:
                 break
             if shard.keeper.payload_bytes < self._disk.free_bytes and shard.keeper.begin(now):
                 self._begun.append(shard)
-                self._mark(shard.number)
+                shard.mark()
             elif shard.replica.is_early_paused:
-                self._mark(shard.number)
+                shard.mark()
                 break
             del self._due[0]
         return bool(self._begun or self._due)

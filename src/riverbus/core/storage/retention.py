@@ -5,7 +5,7 @@ Until every node is known to read `MemoryShare`, each shard has its equal part.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from math import inf
 
 from riverbus.commands import MemoryShare
@@ -32,17 +32,10 @@ _MARGIN_PARTS = 32
 class Retention:
     """Each node has one. `cut` counts the messages dropped since the start, and `refused` the writes, by reason."""
 
-    def __init__(
-        self,
-        shards: Sequence[Shard],
-        timers: Timers,
-        agreement: Agreement,
-        propose: Callable[[Shard, MemoryShare], None],
-    ) -> None:
+    def __init__(self, shards: Sequence[Shard], timers: Timers, agreement: Agreement) -> None:
         self._shards = shards
         self._timers = timers
         self._agreement = agreement
-        self._propose = propose
         self.cut = dict.fromkeys(REASONS, 0)
         self.refused = dict.fromkeys(LACKS, 0)
         self._count_at = 0.0
@@ -105,7 +98,7 @@ class Retention:
         budget = led[0].replica.machine.rules.shard_bytes_max * len(machines)
         shares = [Share(machine.memory_bytes, machine.explicit_bytes, machine.memory_max) for machine in machines]
         for number, limit in new_limits(shares, [it.number for it in led], budget, budget // _MARGIN_PARTS).items():
-            self._propose(self._shards[number], MemoryShare(limit))
+            self._shards[number].propose(MemoryShare(limit))
 
     # --- what is cut --------------------------------------------------------------------------------------------------
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from riverbus.commands import StoredShare
@@ -61,18 +61,15 @@ class DiskBudget:
     its share.
     """
 
-    def __init__(
-        self, shards: Sequence[Shard], agreement: Agreement, propose: Callable[[Shard, StoredShare], None]
-    ) -> None:
+    def __init__(self, shards: Sequence[Shard], agreement: Agreement) -> None:
         self._shards = shards
         self._agreement = agreement
-        self._propose = propose
 
     def maybe_begin(self, shard: Shard) -> None:
         """Gives a shard its first share without waiting for other nodes: it has nothing on disk that could be cut."""
         if (own := self._agreement.own_disk) is not None and not shard.store.stored_max:
             budget = self._budget(own.setting or own.fitting, 0)
-            self._propose(shard, StoredShare(budget, budget, is_first=True))
+            shard.propose(StoredShare(budget, budget, is_first=True))
 
     def on_tick(self) -> None:
         led = [shard for shard in self._shards if shard.is_in_charge and shard.store.stored_max]
@@ -87,7 +84,7 @@ class DiskBudget:
             # A limit below the streams would free nothing, and still refuse appends after a DEL.
             limit = max(limits.get(shard.number, before), min(kept, before, budget))
             if (limit, budget) != (before, shard.store.stored_budget):
-                self._propose(shard, StoredShare(limit, budget))
+                shard.propose(StoredShare(limit, budget))
 
     def _setting(self) -> int | None:
         """That of most voters, which may be 0."""

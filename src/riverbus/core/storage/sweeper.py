@@ -40,19 +40,11 @@ _AGE_BITS = 6  # the significant bits of an age in `Ages`, so it is rounded by a
 
 
 class Sweeper:
-    def __init__(
-        self,
-        shards: Sequence[Shard],
-        storage: Storage,
-        timers: Timers,
-        clocks: Clocks,
-        propose: Callable[[Shard, Sweep], None],
-    ) -> None:
+    def __init__(self, shards: Sequence[Shard], storage: Storage, timers: Timers, clocks: Clocks) -> None:
         self.shards = shards
         self.storage = storage
         self.timers = timers
         self.clocks = clocks
-        self.propose = propose
         self.scanned = 0  # channels, since the start
         self._by_shard: dict[int, _ShardSweeper] = {}  # by shard
         self._busy: deque[_ShardSweeper] = deque()
@@ -167,7 +159,7 @@ class _ShardSweeper:
                 if again_at and not (sweep := self._readable(sweep)).names:
                     return
                 again_at = node.timers.now + _PROPOSE_AGAIN_S
-                node.propose(self._shard, sweep)
+                self._shard.propose(sweep)
             yield _WORKED if is_due else _WAITED
 
     def _readable(self, sweep: Sweep) -> Sweep:
@@ -221,7 +213,7 @@ class _ShardSweeper:
         if damage_of(self._shard):
             self._rest(_REST_AFTER_FAILURE_S)  # it may have left channels out
         elif store.past_cuts.changes:
-            self._node.propose(self._shard, Sweep(scanned_ms=began_ms))
+            self._shard.propose(Sweep(scanned_ms=began_ms))
             self._rest(_REST_S)
 
     def _is_overdue(self, channel: Channel, now_ms: int) -> bool:

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from riverbus._native import SimTrees
 from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.model.rules import Rules
+from riverbus.core.storage.history.maintenance import HistoryMaintenance
 from riverbus.limits import GIB, KIB, TICK_S
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.sim.open_access import OpenAccess
@@ -123,3 +124,14 @@ class DiskNode(LoneNode):
         told = []
         self.engine.shards[0].keeper.take(told.append)
         self.until(lambda: told == [None])
+
+
+def is_settled(history: HistoryMaintenance) -> bool:
+    """Nothing is under way, and the disk has only the trees of the present states."""
+    if history.is_erasing or any(each.catalog.is_flushing for each in history.cache.flushers) or history._unused():
+        return False
+    return not any(
+        each._sampled != each._basis or each.retired_bytes or worker.job is not None
+        for each in history._compactors
+        for worker in (each._sampler, *each.workers.values())
+    )

@@ -8,7 +8,7 @@ import pytest
 
 from riverbus.limits import GIB, KIB, MIB
 from riverbus.sim.scenario import Story
-from tests.core.storage.history.disk_node import DiskNode
+from tests.core.storage.history.disk_node import DiskNode, is_settled
 
 
 @pytest.mark.parametrize(("shards", "streams", "size"), [(1, 1, 4000), (1, 10**6, 10), (4, 2000, 2000)])
@@ -100,7 +100,7 @@ def test_a_failed_flush_is_retried_with_a_pause_and_loses_nothing():
         node.tick()
     assert 2 <= node.storage.begun["flush"] <= 12, "once a second each, with and without a snapshot"
     node.trees.fail_writes(None, 0)
-    node.until(lambda: node.engine.maintenance.history.is_settled and not node.engine.warnings())
+    node.until(lambda: is_settled(node.engine.maintenance.history) and not node.engine.warnings())
     assert not node.add(["s"])
     node.restart()
     assert len(node.read("s")) == count + 1

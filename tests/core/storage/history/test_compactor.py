@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from riverbus.limits import KIB, LAYERS_MAX, SCRUB_S, SEGMENTS_MAX
-from tests.core.storage.history.disk_node import DiskNode
+from tests.core.storage.history.disk_node import DiskNode, is_settled
 
 SMALL = [f"small{at}" for at in range(200)]
 
@@ -25,7 +25,7 @@ def test_an_idle_node_gives_space_back(command, restarts):
         node.restart()
     node.until(lambda: len(node.trees.contents()) < before / 8)
     node.rest(30)
-    assert node.engine.maintenance.history.is_settled
+    assert is_settled(node.engine.maintenance.history)
     begun = node.storage.begun.copy()
     node.rest(30)
     assert node.storage.begun == begun

@@ -7,7 +7,7 @@ log.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from riverbus import limits
 from riverbus.core.consensus.disk_watch import DiskWatch
@@ -33,16 +33,13 @@ _WORK_PER_FLUSH_STEP = 128
 
 
 class Cache:
-    def __init__(
-        self, shards: Sequence[Shard], storage: Storage, timers: Timers, disk: DiskWatch, mark: Callable[[int], None]
-    ) -> None:
+    def __init__(self, shards: Sequence[Shard], storage: Storage, timers: Timers, disk: DiskWatch) -> None:
         self.flushers = [Flusher(shard, storage, timers, self.wake) for shard in shards]
         self.has_turn = False
         self._shards = shards
         self._storage = storage
         self._timers = timers
         self._disk = disk
-        self._mark = mark
         self._check_at = [0.0] * len(shards)  # resident bytes
         self._work = 0  # applied since the last `on_turn`
         self._limit_pages()
@@ -66,7 +63,7 @@ class Cache:
 
     def wake(self) -> None:
         self.has_turn = True
-        self._mark(0)
+        self._shards[0].mark()
 
     def on_tick(self) -> None:
         for flusher in self.flushers:
@@ -117,7 +114,7 @@ class Cache:
             self.wake()
         else:
             flusher.begin()
-        self._mark(flusher.shard.number)
+        flusher.shard.mark()
 
     def _evict(self, steps: int) -> bool:
         """True if it has freed something."""
@@ -136,7 +133,7 @@ class Cache:
             if shard.replica.is_stalled and pressure < 1:
                 shard.replica.resume()
             if self._disk.may_propose and not could_propose:
-                self._mark(shard.number)
+                shard.mark()
         # The job of a snapshot's flush wakes only its keeper.
         self.has_turn |= pressure >= _LAGGING_AT
 

@@ -85,7 +85,7 @@ def trees_of(*archives: Archive) -> dict[int, Tree]:
 
 
 class Compactor:
-    def __init__(self, flusher: Flusher, storage: Storage, timers: Timers, mark: Callable[[int], None]) -> None:
+    def __init__(self, flusher: Flusher, storage: Storage, timers: Timers) -> None:
         self.workers = {kind: Worker(storage, kind, timers) for kind in KINDS}
         self.compactions = 0
         self.compacted_bytes = 0
@@ -93,22 +93,17 @@ class Compactor:
         self._shard = flusher.shard
         self._storage = storage
         self._timers = timers
-        self._mark = mark
         self._expected_bytes = dict.fromkeys(KINDS, 0)  # of each worker's output
         self._sampler = Worker(storage, "layers", timers)
         self._live_shares: dict[int, float] = {}
         self._sampled: tuple[int, list[int]] = (0, [])  # see `_basis`
         self._sample_at = 0.0
-        self._stored_peak = self._stored_bytes  # since the last flush that was started here
+        self._stored_peak = self._shard.store.stored_bytes  # since the last flush that was started here
         self._retired_since: float | None = None
 
     @property
     def archive(self) -> Archive:
         return self._flusher.catalog.archive
-
-    @property
-    def _stored_bytes(self) -> int:
-        return self._shard.replica.machine.keyspace.store.stored_bytes
 
     @property
     def retired_bytes(self) -> int:
@@ -127,13 +122,8 @@ class Compactor:
         """A sample holds until this changes."""
         return self.archive.manifest[0], [tree.id for tree in self.archive.layers]
 
-    @property
-    def is_settled(self) -> bool:
-        is_working = any(each.job is not None for each in (self._sampler, *self.workers.values()))
-        return not is_working and self._sampled == self._basis and not self.retired_bytes
-
     def find_dead(self, is_urgent: bool) -> None:
-        now, stored = self._timers.now, self._stored_bytes
+        now, stored = self._timers.now, self._shard.store.stored_bytes
         self._stored_peak = max(self._stored_peak, stored)
         if now < self._sample_at and not is_urgent:
             return
@@ -193,7 +183,7 @@ class Compactor:
             shard.keeper.take(lambda _: None)
         else:  # a snapshot is named by its index, so it needs a new entry
             shard.route.submit(Write([Sweep()], lambda _: None), now)
-        self._mark(shard.number)
+        shard.mark()
 
 
 def _dead_share_max(is_urgent: bool) -> float:

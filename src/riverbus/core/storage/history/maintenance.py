@@ -6,7 +6,7 @@ The node runs one compaction of layers and one of segments at a time. Shards tak
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 from riverbus._native import Tree
@@ -26,12 +26,10 @@ _RESUME_S = 30.0  # after a start, the trees of an interrupted transfer wait so 
 
 
 class HistoryMaintenance:
-    def __init__(
-        self, shards: Sequence[Shard], storage: Storage, timers: Timers, disk: DiskWatch, mark: Callable[[int], None]
-    ) -> None:
-        self.cache = Cache(shards, storage, timers, disk, mark)
+    def __init__(self, shards: Sequence[Shard], storage: Storage, timers: Timers, disk: DiskWatch) -> None:
+        self.cache = Cache(shards, storage, timers, disk)
         self.scrub = Scrub(storage, timers)
-        self._compactors = [Compactor(each, storage, timers, mark) for each in self.cache.flushers]
+        self._compactors = [Compactor(each, storage, timers) for each in self.cache.flushers]
         self._erasures = list(map(Erasure, self.cache.flushers, self._compactors))
         self._collector = Worker(storage, "collect", timers)
         self._shards = shards
@@ -47,12 +45,6 @@ class HistoryMaintenance:
     @property
     def is_erasing(self) -> bool:
         return any(each.is_waiting for each in self._erasures)
-
-    @property
-    def is_settled(self) -> bool:
-        """Nothing is under way, and the disk has only the trees of the present states."""
-        is_busy = self.is_erasing or any(each.catalog.is_flushing for each in self.cache.flushers)
-        return not (is_busy or self._unused()) and all(each.is_settled for each in self._compactors)
 
     @property
     def _flushes(self) -> int:
@@ -141,7 +133,7 @@ class HistoryMaintenance:
         return HistoryRoom(self.cache.unwritten_bytes, max(0, max(layers + segment, expected) - borrowed))
 
     def status(self) -> HistoryStatus:
-        stores = [shard.replica.machine.keyspace.store for shard in self._shards]
+        stores = [shard.store for shard in self._shards]
         trees = self._live() | self._named()
         return HistoryStatus(
             stored_bytes=sum(each.stored_bytes for each in stores),

@@ -11,7 +11,7 @@ serves what it can. Only an entry that needs the damaged part halts it (consensu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from zlib import crc32
 
 from riverbus._native import HistoryDamaged, Tree
@@ -70,14 +70,11 @@ def damage_of(shard: Shard) -> str:
 
 
 class Repair:
-    def __init__(
-        self, shards: Sequence[Shard], members: Members, links: Links, timers: Timers, mark: Callable[[int], None]
-    ) -> None:
+    def __init__(self, shards: Sequence[Shard], members: Members, links: Links, timers: Timers) -> None:
         self._shards = shards
         self._members = members
         self._links = links
         self._timers = timers
-        self._mark = mark
         self._asked: dict[int, tuple[int, float]] = {}  # by shard: how often, and when it may ask again
         self._poll_at = 0.0
         self._last_damage, self._warn_until = "", 0.0
@@ -114,7 +111,7 @@ class Repair:
             self._on_request(peer, shard)
         elif index > shard.keeper.last_index and not shard.keeper.is_replacing and damage_of(shard):
             shard.install.on_copy_offered(peer, index)
-        self._mark(shard.number)
+        shard.mark()
 
     def _on_request(self, peer: int, shard: Shard) -> None:
         """A snapshot is named by its index. After a new entry, that is above the index of the peer's own snapshot."""
@@ -125,7 +122,7 @@ class Repair:
 
         def take(_: object) -> None:
             shard.keeper.take(offer)
-            self._mark(shard.number)
+            shard.mark()
 
         if not damage_of(shard):
             shard.route.submit(Write([Sweep()], take), self._timers.now)
