@@ -67,7 +67,7 @@ async def test_in_a_directory_messages_are_there_again_at_the_next_start(tmp_pat
 async def test_a_bus_that_closes_flushes_what_durability_memory_has_left_for_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("riverbus.core.consensus.early.MEMORY_FLUSH_S", 60.0)
+    monkeypatch.setattr("riverbus.core.consensus.memory_acks.MEMORY_FLUSH_S", 60.0)
     settings = {"channel": [{"match": "c", "durability": "memory"}]}
 
     async with riverbus.embedded(tmp_path, settings) as bus:

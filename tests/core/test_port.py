@@ -16,8 +16,7 @@ from riverbus.core.loop.timers import Timer
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.presence import Present
 from riverbus.core.model.rules import ChannelRule, Rules
-from riverbus.core.ports.history import ReadResult
-from riverbus.core.ports.interfaces import NodeAddress, Topology
+from riverbus.core.ports.interfaces import NodeAddress, ReadResult, Topology
 from riverbus.core.ports.queries import IsPresenceFull, LongRead, PresenceMembers
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.ports.writes import hand_out

@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from riverbus.commands import Eval
-from riverbus.core.ports.interpreter import Script
+from riverbus.core.ports.interfaces import Script
 from riverbus.messages import ErrorReply
 from riverbus.runtime.scripts import interpreter, sandbox
 from riverbus.runtime.scripts.interpreter import ScriptProcess

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus.core.consensus import clocks
-from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.state.channels.restore_gaps import RestoreGaps
 from riverbus.messages import MessageId
 from riverbus.sim.swarm import BACKUP, Window

@@ -9,7 +9,7 @@ from riverbus.core.consensus.snapshot_keeper import SnapshotKeeper
 from riverbus.core.model.rules import DISK
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.keys.disk_keys import DiskKeys
-from riverbus.core.storage.history.erasure import Erasure
+from riverbus.core.storage.history.compactor import Erasure
 from riverbus.limits import GIB
 from riverbus.sim.swarm import Window
 from tests.sim.mutants import Mutant

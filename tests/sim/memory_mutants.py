@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus.core.consensus.members import Electorate
-from riverbus.core.consensus.recovery import Recovery
+from riverbus.core.consensus.memory_acks import Recovery
 from riverbus.core.consensus.replica import Replica
 from riverbus.sim.swarm import Window
 from tests.sim.mutants import Mutant

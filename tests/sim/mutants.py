@@ -24,7 +24,7 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.route import Route, Target
 from riverbus.core.consensus.tickets import SEQ_MASK
 from riverbus.core.engine import Engine
-from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.ports.writes import Write
 from riverbus.core.sessions.registry import Registry

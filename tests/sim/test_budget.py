@@ -7,8 +7,7 @@ from collections import defaultdict
 import pytest
 
 from riverbus.core.consensus.agreement import Agreement
-from riverbus.core.model.budget import Capacity, fitted_budget
-from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.model.rules import Capacity, ChannelRule, Rules, fitted_budget
 from riverbus.sim.scenario import Story
 from tests.sim.test_retention import engines, length, publish
 

@@ -9,7 +9,7 @@ import pytest
 from riverbus._native import Volume
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.loop.disk_jobs import Storage
-from riverbus.core.model.budget import DiskCapacity
+from riverbus.core.model.rules import DiskCapacity
 from riverbus.sim.scenario import Story
 from tests.sim.test_budget import after
 from tests.sim.test_retention import engines, length, publish

@@ -1,7 +1,7 @@
 """One node without its sockets, its clock and its disk: everything between a command and its reply.
 
 `runtime/` runs it in the real world, and `sim/` in the simulator, in turns (turn/base.py). turn/peer_inbox.py hands
-other nodes' messages to its parts, and observe/readiness.py judges its health.
+other nodes' messages to its parts, and observe/health.py judges its health.
 
 `do_work` has this order: writes go to their shards' leaders; the shards that this node leads propose what has come;
 the other nodes get their messages; the log is flushed once; and clients get what was applied.
@@ -17,25 +17,22 @@ from riverbus import limits
 from riverbus._native import Log
 from riverbus.commands import MembershipSet, Transaction
 from riverbus.core.access.users import USERS_SHARD, Access
-from riverbus.core.cluster.addresses import ClientAddresses
-from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit
-from riverbus.core.cluster.drain import Drain
+from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit, MemberFacts
+from riverbus.core.cluster.drain import ClientAddresses, Drain
 from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
-from riverbus.core.cluster.member_facts import MemberFacts
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
-from riverbus.core.consensus.early import FlushDelay
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.memory_acks import FlushDelay
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
-from riverbus.core.consensus.rights_check import RightsCheck
 from riverbus.core.consensus.shard import Settings, Shard, bootstrap, open_shard
-from riverbus.core.consensus.tickets import feed_of
+from riverbus.core.consensus.tickets import RightsCheck, feed_of
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
 from riverbus.core.feeds.feeds import Feeds
@@ -43,14 +40,12 @@ from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
 from riverbus.core.local.warming import Warmer
-from riverbus.core.model.budget import Capacity
 from riverbus.core.model.membership import Membership
-from riverbus.core.model.rules import NONE, Rules
+from riverbus.core.model.rules import NONE, Capacity, Rules
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
-from riverbus.core.observe import readiness
+from riverbus.core.observe import health
 from riverbus.core.observe.explain.explain import Explain
-from riverbus.core.observe.health import node_status
 from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.ports.writes import Write, split_by_shard
@@ -418,7 +413,7 @@ class Engine(CoreBase):
         return self._access
 
     def status(self) -> Status:
-        return node_status(self)
+        return health.node_status(self)
 
     # --- calls from the runtime and the simulator ---------------------------------------------------------------------
 
@@ -431,13 +426,13 @@ class Engine(CoreBase):
 
     def unready(self) -> list[str]:
         """Why this node cannot serve writes now; empty when it can."""
-        return readiness.unready(self)
+        return health.why_unready(self)
 
     def is_unfit(self) -> bool:
-        return readiness.is_unfit(self)
+        return health.is_unfit(self)
 
     def warnings(self) -> dict[str, str]:
-        return readiness.warnings(self)
+        return health.node_warnings(self)
 
     def invariants(self) -> None:
         for shard in self.shards:

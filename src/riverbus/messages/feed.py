@@ -89,7 +89,7 @@ class Submit(Record, tag=13):
     term: Number
     is_first: bool
     batch: bytes
-    users_index: Number = 0  # see core/consensus/rights_check.py
+    users_index: Number = 0  # see core/consensus/tickets.py
 
 
 class Request(Record):

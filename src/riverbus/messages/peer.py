@@ -30,7 +30,7 @@ class Forward(NamedTuple):
 
 
 class CheckedForward(NamedTuple):
-    """A `Forward` whose writes were judged by the users as of this index (core/consensus/rights_check.py)."""
+    """A `Forward` whose writes were judged by the users as of this index (core/consensus/tickets.py)."""
 
     shard: int
     term: int

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from riverbus.core.ports.interpreter import Caller, Script
+from riverbus.core.ports.interfaces import Caller, Script
 from riverbus.messages import ErrorReply, Reply
 from riverbus.wire.redis.table import command_in_script
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from riverbus.commands import PresenceMember, PresenceUpdate, WebClientOpen, WebClientsLost
-from riverbus.core.cluster import departed
-from riverbus.core.cluster.departed import Departed
+from riverbus.core.cluster import maintenance
+from riverbus.core.cluster.maintenance import Departed
 from riverbus.core.state.presence import PresenceState
 from riverbus.core.state.web_offsets import WebOffsets
 from riverbus.limits import DEPARTED_S
@@ -72,7 +72,7 @@ def test_the_time_begins_anew_with_each_leader() -> None:
 
 
 def test_many_members_are_ended_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(departed, "PRESENCE_UPDATE_MAX", 1)
+    monkeypatch.setattr(maintenance, "PRESENCE_UPDATE_MAX", 1)
     leader = Leader()
     leader.poll(50, OURS)
     assert leader.poll(70, OURS) == {OURS, THEIRS}

@@ -56,7 +56,7 @@ def test_rounds_share_a_flush_and_the_last_one_is_flushed_without_a_tick(
 def test_what_needs_the_disk_does_not_wait_for_a_delayed_flush(
     story: Story, client: str, command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("riverbus.core.consensus.early.MEMORY_FLUSH_S", 10.0)
+    monkeypatch.setattr("riverbus.core.consensus.memory_acks.MEMORY_FLUSH_S", 10.0)
     monkeypatch.setattr(Engine, "on_tick", lambda _: None)
     story.carry_out("sue @1")
     assert story.carry_out("sue: PUBLISH ticks x") == ["(integer) 0"]

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from riverbus.core.consensus.members import Electorate
-from riverbus.core.consensus.recovery import Recovery
+from riverbus.core.consensus.memory_acks import Recovery
 from riverbus.limits import COMEBACK_TICKS
 from riverbus.messages.peer import PeerMessage, Recall, Recalled
 

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.commands import Append, Command, Del, Publish, SetString, Transaction, XReadGroup
-from riverbus.core.consensus.rights_check import RightsCheck
 from riverbus.core.consensus.route import Route, writes_in
+from riverbus.core.consensus.tickets import RightsCheck
 from riverbus.core.journal.journal import Journal
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.levels import RESENDS
@@ -79,8 +79,7 @@ def new_route(pending_bytes_max: int = MIB) -> Route:
     machine = StateMachine(Rules())
     rights = RightsCheck(Mock(), lambda: 5, Mock())
     with patch.multiple("riverbus.limits", NODE_INFLIGHT_BYTES_MAX=pending_bytes_max, UNDER_WAY_BYTES_MIN=256 * KIB):
-        route = Route(ORIGIN, 1, Mock(machine=machine), audience, Counters(), Journal(), rights)
-    return route
+        return Route(ORIGIN, 1, Mock(machine=machine), audience, Counters(), Journal(), rights)
 
 
 def submit(route: Route, channel: bytes = b"c", payloads: tuple[bytes, ...] = (b"x",), now: float = 0.0) -> Waiter:

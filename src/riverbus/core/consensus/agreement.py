@@ -18,10 +18,9 @@ from functools import partial
 import msgspec
 
 from riverbus.core.consensus.shard import Settings
-from riverbus.core.model.budget import Capacity, DiskCapacity
 from riverbus.core.model.levels import FITTED_BUDGET, ON_DISK, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.membership import OLDER, NodeFacts, name_of
-from riverbus.core.model.rules import ChannelRule, Rules, rules_from_bytes, rules_to_bytes
+from riverbus.core.model.rules import Capacity, ChannelRule, DiskCapacity, Rules, rules_from_bytes, rules_to_bytes
 
 AskNodes = Callable[
     [Sequence[int], bytes, Callable[[list[bytes]], None]], None
@@ -85,7 +84,7 @@ class Agreement:
 
     @property
     def is_budget_fitted(self) -> bool:
-        """Do the agreed configurations leave the budget to model/budget.py? Then the one in `rules` does not count."""
+        """Do the agreed configurations leave the budget to model/rules.py? Then the one in `rules` does not count."""
         own = self._capacity
         if own is not None and own.is_followed and self.rules == self.own_rules:
             return True

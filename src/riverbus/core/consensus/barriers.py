@@ -2,7 +2,7 @@
 
 Source: Raft thesis, section 6.4 (ReadIndex). All reads that arrive in one turn share one barrier and one request. Raft
 drops a request silently while there is no leader, or when a message is lost, so it is repeated until the reads
-run out of time (deadline.py). An answer holds for every read that began before its request was made.
+run out of time (`Deadline`). An answer holds for every read that began before its request was made.
 """
 
 from __future__ import annotations

@@ -17,10 +17,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from riverbus.core.consensus.clocks import Clocks
-from riverbus.core.consensus.deadline import Deadline
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.members import Members
-from riverbus.core.consensus.reach import Contact, leader_fault, missing_majority
+from riverbus.core.consensus.reach import Contact, Deadline, leader_fault, missing_majority
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import for_level, ticket_of

@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.consensus.rights_check import UNCHECKED, StaleRights
 from riverbus.core.consensus.route import writes_in
-from riverbus.core.consensus.tickets import IS_FIRST, TICKET, feed_of
+from riverbus.core.consensus.tickets import IS_FIRST, TICKET, UNCHECKED, StaleRights, feed_of
 from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry
 from riverbus.messages import BusError, NotAccepted
 from riverbus.messages.peer import CheckedForward, Forward

@@ -2,27 +2,35 @@
 
 Before its flush, each follower reports how far its log in memory agrees with the leader's (`Received`).
 The leader counts itself and them, and notifies the followers (`Held`): they answer their clients, and apply early
-(early.py). A follower that is a majority together with the leader counts for itself, once a `Held` has shown that the
-leader may be counted. Without a rule of durability `memory`, a shard sends and counts nothing.
+(`EarlyApplier`). A follower that is a majority together with the leader counts for itself, once a `Held` has shown that
+the leader may be counted. Without a rule of durability `memory`, a shard sends and counts nothing.
 
 An entry that is counted survives, as long as no majority of the nodes loses its memory at once: any new leader needs
 the vote of a node that has the entry, and nodes vote for nobody whose log is behind theirs. A restart would break this,
-so a node that has lost entries does not vote (recovery.py). Before a node may be counted, its disk must therefore have
+so a node that has lost entries does not vote (`Recovery`). Before a node may be counted, its disk must therefore have
 two things: the present term, and a mark that it may have been counted (MARK_KEY).
 """
 
 from __future__ import annotations
 
-from riverbus._native import BadMessage, Log
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+
+from riverbus._native import ENTRY_NORMAL, BadMessage, Log
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.replica import Batches, Replica
 from riverbus.core.consensus.route import Route
+from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.ports.interfaces import Links
-from riverbus.messages.peer import Held, Received
+from riverbus.core.state.entries import is_in_memory
+from riverbus.limits import COMEBACK_TICKS, EARLY_COMMITS_MAX, MEMORY_FLUSH_S
+from riverbus.messages.peer import Held, Recall, Recalled, Received
 
 MARK_KEY = b"memory"  # the key of the mark in the log's meta data of the shard
 # A follower that counts for itself still gets a `Held` after so many entries: a snapshot may have voided its last one.
 _UNREPORTED_MAX = 64
+_VOTING = (5, 14, 17)  # eraftpb.MessageType: MsgRequestVote, MsgTimeoutNow, MsgRequestPreVote
+_FRESH_TICKS = 3  # a recovering peer says so on every tick, and is counted for so long after the last time
 
 
 class MemoryAcks:
@@ -156,3 +164,156 @@ class MemoryAcks:
         if self.is_marked and self._counted is not None and self._replica.applied_index >= self._counted:
             self.is_marked = self.has_turn = False
             self._log.put_meta(self._replica.shard, MARK_KEY, None)
+
+
+class EarlyApplier:
+    """Entries of durability `memory` are applied before they are committed, so that their subscribers wait for no disk.
+
+    An entry is *fit* if each of its batches is marked IN_MEMORY (route.py), and all entries before it are applied or
+    fit. It is applied *early* when a majority has it in memory (`MemoryAcks`). Only the state and the subscribers get
+    it then. Read barriers, snapshots and Raft itself go by `Replica.applied_index`, which is committed. Neither
+    publishers nor subscribers of fit entries wait for their flush, so several rounds share one.
+
+    If a majority loses its memory, another entry may be committed in the place of an early one. Then the replica builds
+    its state anew from its disk (`Replica._rewind`). Decision 30 has the reasons.
+    """
+
+    def __init__(self, replica: Replica, log: Log) -> None:
+        self.replica = replica
+        self.may_flush_wait = False  # as of the end of this turn
+        self._is_hurried = False
+        self._log = log
+        self._term = 0  # in which the entries below were read
+        self._fit: deque[tuple[int, bytes]] = deque()  # index and data of those that are not applied yet
+        self._unfit = 0  # this entry has to wait for its commit
+
+    def hurry(self) -> None:
+        """A read may need this turn's flush: a follower sends nothing to its leader before its disk has all entries."""
+        self._is_hurried = True
+
+    def on_turn(self, held: int | None) -> None:
+        """`held` is what `MemoryAcks.on_turn` has returned."""
+        replica, fit = self.replica, self._fit
+        is_hurried, self._is_hurried = self._is_hurried, False
+        if self._term != replica.term:
+            self._term, self._unfit = replica.term, 0
+            fit.clear()
+        while fit and fit[0][0] <= replica.machine.applied_index:
+            fit.popleft()
+        # Until a commit in this term, the state may have early entries of a former one.
+        if held is None or not replica.has_committed_in_term or replica.is_early_paused:
+            self.may_flush_wait = False
+            return
+        self.may_flush_wait = self._read_fit(replica.machine.applied_index + len(fit)) and not is_hurried
+        while fit and fit[0][0] <= held and replica.may_apply_early and replica.prefetcher.is_ready(*fit[0]):
+            if not replica.apply_early(*fit.popleft()):
+                fit.clear()
+
+    def _read_fit(self, after: int) -> bool:
+        """Reads the next entries while they are fit. True if it has reached the end of the log.
+
+        It keeps only a few, because a follower that catches up gets thousands at once.
+        """
+        shard = self.replica.shard
+        for index in range(after + 1, self._log.last_index(shard) + 1):
+            if index == self._unfit or len(self._fit) >= EARLY_COMMITS_MAX:
+                return False
+            _, kind, data = self._log.entry(shard, index)
+            if kind != ENTRY_NORMAL or not is_in_memory(data):
+                self._unfit = index
+                return False
+            self._fit.append((index, data))
+        return True
+
+
+class FlushDelay:
+    """Leaves out the flush of a node's log while only fit entries wait for it, for MEMORY_FLUSH_S at most.
+
+    `appliers` are those of all shards, in order. `touch` asks for another turn.
+    """
+
+    def __init__(self, appliers: Sequence[EarlyApplier], timers: Timers, touch: Callable[[], None]) -> None:
+        self._appliers = appliers
+        self._timers = timers
+        self._touch = touch
+        self._timer: Timer | None = None  # ends the present delay
+
+    def holds(self, waiting: Iterable[tuple[int, bool]]) -> bool:
+        """At the end of a turn: is the flush left out? `waiting` comes from `Groups.in_batch`."""
+        may_wait = [self._appliers[shard].may_flush_wait and not owes_heartbeat for shard, owes_heartbeat in waiting]
+        if may_wait and all(may_wait):
+            if self._timer is None:
+                self._timer = self._timers.schedule(self._timers.now + MEMORY_FLUSH_S, self._touch)
+            if self._timers.now < self._timer.at:
+                return True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        return False
+
+
+class Recovery:
+    """Keeps a node from voting after a restart, until it has regained the entries that it acknowledged.
+
+    The node asks on every tick where the leader's log ends (`Recall`). Once its own log reaches that index, in the
+    leader's term, it takes part in elections again. Until then requests for its vote are dropped, as if the network had
+    lost them. Source: Viewstamped Replication Revisited (Liskov and Cowling, 2012), section 4.3.
+
+    A majority of living nodes must be able to go on. So recovery also ends:
+
+    - at once, when a majority of the nodes is recovering: what only they had in memory may be lost whoever leads;
+    - after COMEBACK_TICKS in any case. That is twice what the other nodes need to elect a leader, if they can.
+
+    The recovery of one shard. `is_needed`: this node may have been counted before it restarted.
+    """
+
+    def __init__(self, replica: Replica, log: Log, links: Links, is_needed: bool) -> None:
+        self.is_under_way = is_needed and replica.electorate.peers != {replica.node}
+        self._replica = replica
+        self._log = log
+        self._links = links
+        self._ticks = 0
+        self._others: dict[int, int] = {}  # by recovering peer: the tick when it last said so
+        self._target: tuple[int, int] | None = None  # the leader's term, and where its log ended
+
+    def admits(self, kind: int) -> bool:
+        """May Raft see a message of this type now?"""
+        return not self.is_under_way or kind not in _VOTING
+
+    def on_tick(self) -> None:
+        if not self.is_under_way:
+            return
+        self._ticks += 1
+        if self._ticks >= COMEBACK_TICKS:
+            self.is_under_way = False
+            return
+        replica = self._replica
+        for peer in sorted(replica.electorate.peers - {replica.node}):
+            self._links.send(peer, Recall(replica.shard))
+
+    def on_recall(self, peer: int) -> None:
+        replica = self._replica
+        if replica.is_leader:
+            last = self._log.last_index(replica.shard)
+            self._links.send(peer, Recalled(replica.shard, replica.term, last))
+        elif self.is_under_way:
+            if peer not in self._others:
+                # The peer must learn now that this node recovers too: that may end before the next tick.
+                self._links.send(peer, Recall(replica.shard))
+            self._others[peer] = self._ticks
+            fresh = [each for each, since in self._others.items() if self._ticks - since <= _FRESH_TICKS]
+            if replica.electorate.is_blocked_by((replica.node, *fresh)):
+                self.is_under_way = False
+
+    def on_recalled(self, peer: int, answer: Recalled) -> None:
+        if peer == self._replica.leader and answer.term == self._replica.term:
+            self._target = (answer.term, answer.log_index)
+
+    def on_turn(self) -> None:
+        if not self.is_under_way or self._target is None:
+            return
+        replica = self._replica
+        term, index = self._target
+        last = self._log.last_index(replica.shard)
+        if replica.term == term and last >= index and replica.raft.term_of(last) == term:
+            self.is_under_way = False

@@ -6,7 +6,7 @@
 2. At the end of the turn the engine flushes the log, once for all shards.
 3. When the log has a batch on disk, `Groups.persisted` lets go what had to wait for it: all messages of a follower. It
    also counts a replica's own vote for its entries. So a committed entry is on the disks of a majority. Only entries of
-   durability `memory` are applied before that (early.py).
+   durability `memory` are applied before that (memory_acks.py).
 
 A leader is given batches of writes by `submit`. Those of one turn become as few entries as their size allows.
 """
@@ -34,7 +34,7 @@ _new = tuple.__new__  # makes a named tuple in half the time
 
 
 class Early(NamedTuple):
-    """An entry that is applied and not committed yet: see early.py."""
+    """An entry that is applied and not committed yet: see `EarlyApplier`."""
 
     term: int
     applied: AppliedEntry

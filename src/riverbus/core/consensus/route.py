@@ -6,7 +6,7 @@ seq). The sender learns the outcome from the entry that has this batch.
 If a link may have lost batches, they are sent again under their numbers: a leader takes each once, and in order
 (intake.py). It takes only batches of its own term. So once an entry of a later term is applied, what has not appeared
 in the log is lost for certain, and goes to the new leader. Until then the new leader is sent nothing: later writes
-would overtake earlier ones. Clients notice only a pause. If it is too long (deadline.py), the outcome is unknown.
+would overtake earlier ones. Clients notice only a pause. If it is too long (`Deadline`), the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -24,8 +24,7 @@ from riverbus.commands import Command, Receivers, Transaction, count_of
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.consensus.rights_check import UNCHECKED, RightsCheck, StaleRights
-from riverbus.core.consensus.tickets import SEQ_MASK
+from riverbus.core.consensus.tickets import SEQ_MASK, UNCHECKED, RightsCheck, StaleRights
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
 from riverbus.core.journal.pages import SentBatch
 from riverbus.core.model.counters import Counters
@@ -166,7 +165,7 @@ class BaseRoute(ABC):
             self._again = deque(self._flying)
 
     def users_index(self, seq: int) -> int:
-        """See rights_check.py. Every copy of a batch has the index with which it was first sent."""
+        """See `RightsCheck`. Every copy of a batch has the index with which it was first sent."""
         if (batch := self._flying[seq & SEQ_MASK]).users_index is None:
             is_ordered = self._level >= RESENDS  # else the leader would take the batches behind a stale one
             batch.users_index = self._rights.index_for(batch.submitted_at) if is_ordered else UNCHECKED

@@ -268,7 +268,7 @@ class SnapshotKeeper:
         return True
 
     def _state_without_early(self, now: float) -> StateMachine | None:
-        """Early entries (early.py) may be lost, so no snapshot has them. None: ask again at the next tick."""
+        """Early entries (memory_acks.py) may be lost, so no snapshot has them. None: ask again at the next tick."""
         replica = self._replica
         if self._early_since is None:
             self._early_since = now

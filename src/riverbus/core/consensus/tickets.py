@@ -1,4 +1,4 @@
-"""The number under which a batch travels to its leader, and under which the leader answers.
+"""What a batch carries to its leader: a ticket, under which the leader answers, and an index for `RightsCheck`.
 
 A ticket has the low bits of the batch's sequence number, and the number of the gateway's feed at the forwarding node,
 or 0 for that node's own batch. Nodes of release 0.2 and before forward their own batches without a ticket.
@@ -6,12 +6,20 @@ or 0 for that node's own batch. Nodes of release 0.2 and before forward their ow
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+from math import inf
+
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.levels import CHECKED_WRITES
+from riverbus.core.ports.interfaces import Backend
+from riverbus.messages import BusError, NotAccepted
 from riverbus.messages.peer import CheckedForward, Forward
 
 TICKET = 1 << 62
 IS_FIRST = 1 << 61  # the sender waits for no earlier batch
 FEED_NUMBERS, SEQ_MASK = 1 << 28, (1 << 32) - 1
+UNCHECKED = 0
 
 
 def ticket_of(feed: int, seq: int, is_first: bool) -> int:
@@ -26,3 +34,41 @@ def feed_of(ticket: int) -> int:
 def for_level(forward: CheckedForward, level: int) -> Forward | CheckedForward:
     """The frame that a peer at this level can read."""
     return forward if level >= CHECKED_WRITES else Forward(forward.shard, forward.term, forward.seq, forward.batch)
+
+
+class StaleRights(NotAccepted):
+    """From a leader to a sender. No client sees it."""
+
+    code = "STALE"
+
+
+class RightsCheck:
+    """Keeps a node or a gateway that lags from writing with rights that a user has lost.
+
+    A batch carries the sender's index in the log of the users' shard. A leader that has applied a later change of users
+    answers STALE, and takes neither that batch nor those behind it. The sender takes them back, waits for a read index,
+    and judges their writes again. It then knows every change that was acknowledged before these writes came. So they go
+    without an index, and a steady stream of changes can't keep them out.
+
+    The sender's side, for one route. `applied_index` is of the users' shard. `wake` has the route flushed.
+    """
+
+    def __init__(self, backend: Backend, applied_index: Callable[[], int], wake: Callable[[], object]) -> None:
+        self._backend = backend
+        self._applied_index = applied_index
+        self._wake = wake
+        self.is_catching_up = False
+        self.checked_before = -inf  # writes that were submitted before this time need no index
+
+    def index_for(self, submitted_at: float) -> int:
+        return UNCHECKED if submitted_at < self.checked_before else self._applied_index()
+
+    def catch_up(self) -> None:
+        self.is_catching_up = True
+        self._backend.await_read_index((USERS_SHARD,), partial(self._on_read_index, self._backend.time()))
+
+    def _on_read_index(self, asked_at: float, error: BusError | None) -> None:
+        self.is_catching_up = False
+        if error is None:
+            self.checked_before = asked_at
+        self._wake()

@@ -18,7 +18,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.core.journal.notes import CaughtUp, GaveUp, Key
+from riverbus.core.journal.journal import CaughtUp, GaveUp, Key
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import RESTORE_GAP, UNSUBSCRIBED_BEHIND, WINDOW_PASSED, LostHistory
@@ -27,7 +27,7 @@ from riverbus.messages import Kind, MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.ports.history import ReadResult
+    from riverbus.core.ports.interfaces import ReadResult
 
 KINDS = {
     "channel": 1 << Kind.PUBLISH,

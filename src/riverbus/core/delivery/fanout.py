@@ -23,7 +23,7 @@ from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.patterns import PatternTable, specials_cost
 from riverbus.core.delivery.remote import RemoteCounts
 from riverbus.core.delivery.traffic import Traffic
-from riverbus.core.journal.notes import Key
+from riverbus.core.journal.journal import Key
 from riverbus.core.model.counters import EPHEMERAL_UNREAD
 from riverbus.core.model.glob import Glob
 from riverbus.limits import PATTERN_BYTES_PER_TURN, RECEIVERS_CACHE_CHANNELS_MAX

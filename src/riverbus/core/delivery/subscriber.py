@@ -17,8 +17,7 @@ from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.outbox import Outbox
 from riverbus.core.delivery.reports import Reports
 from riverbus.core.delivery.waiting import BlockedReads
-from riverbus.core.journal.journal import Journal
-from riverbus.core.journal.notes import Party, WasSubscribed
+from riverbus.core.journal.journal import Journal, Party, WasSubscribed
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import Task

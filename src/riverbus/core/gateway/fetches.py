@@ -20,7 +20,7 @@ from riverbus.core.loop.cold_reads import ColdReads, DiskStuck
 from riverbus.messages import ErrorReply, NotAccepted
 
 if TYPE_CHECKING:
-    from riverbus.core.consensus.deadline import Deadline
+    from riverbus.core.consensus.reach import Deadline
     from riverbus.core.gateway.home import HomeLink
     from riverbus.core.ports.interfaces import Clock
     from riverbus.messages.feed import Request

@@ -18,7 +18,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.core.gateway.fetches import HomeReads, Leases, Remote
-from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.interfaces import ReadResult
 from riverbus.messages import Message, MessageId
 from riverbus.messages.feed import FedRun, ReadHistory
 

@@ -21,7 +21,7 @@ from riverbus.messages import ErrorReply, MessageId, Repeated, RunIds
 from riverbus.messages.feed import Outcome, Submit
 
 if TYPE_CHECKING:
-    from riverbus.core.consensus.rights_check import RightsCheck
+    from riverbus.core.consensus.tickets import RightsCheck
     from riverbus.core.delivery.subscriber import Delivery
     from riverbus.core.gateway.home import HomeLink
 

@@ -11,7 +11,7 @@ from riverbus.commands import OTHERS
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.local.answers import ANSWERS
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.keys.keyspace import Keyspace

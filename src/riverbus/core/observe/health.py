@@ -1,4 +1,4 @@
-"""Gathers a node's status (model/status.py), with the reasons that /readyz gives."""
+"""Gathers a node's status (model/status.py), its warnings, its readiness, and whether balancers should avoid it."""
 
 from __future__ import annotations
 
@@ -8,9 +8,13 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from riverbus._native import LEADER, Log
+from riverbus.core.cluster.drain import Drain
+from riverbus.core.cluster.interest import CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
+from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.consensus.shard import Settings, Shard
@@ -24,14 +28,15 @@ from riverbus.core.ports.interfaces import Links
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.streams.apart import MIXED
+from riverbus.core.state.streams.apart import MIXED, mixed_warnings
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
+assert LEADER == 2, "the names of roles are in the order of raft-rs' StateRole"
 _LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready
 
 
 class Reporting(Protocol):
-    """The engine, as its status needs it."""
+    """The engine, as its status and its readiness need it."""
 
     settings: Settings
     members: Members
@@ -45,6 +50,15 @@ class Reporting(Protocol):
     bad_messages: int
     last_bad_message: str | None
     disk: DiskWatch
+    drain: Drain
+    regrouping: Regrouping
+    turns: ShardTurns
+    count_watcher: CountWatcher
+    noticed: dict[str, str]
+
+    def time(self) -> float: ...
+
+    def time_ms(self, shard: int) -> int: ...
 
     def unready(self) -> list[str]: ...
 
@@ -249,4 +263,36 @@ def _lag(shard: Shard) -> int:
     return commit - shard.replica.applied_index
 
 
-assert LEADER == 2, "the names of roles above are in the order of raft-rs' StateRole"
+def why_unready(engine: Reporting) -> list[str]:
+    rules, is_fitted = engine.maintenance.agreement.expected_rules, engine.maintenance.agreement.is_budget_fitted
+    reasons = unready_reasons(engine.settings, engine.shards, engine.links, rules, is_fitted)
+    return [*engine.drain.unready(), *engine.regrouping.unready(), *engine.disk.unready(), *reasons]
+
+
+def is_unfit(engine: Reporting) -> bool:
+    """Unlike `why_unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
+    is_cut_off = engine.pusher.reach.is_alone or not engine.turns.has_majority
+    is_broken = engine.disk.unready() or engine.maintenance.repair.is_halted
+    return bool(is_cut_off or engine.drain.unready() or engine.regrouping.unready() or is_broken)
+
+
+def node_warnings(engine: Reporting) -> dict[str, str]:
+    """What an operator should know, though this node serves. Subjects stay the same while words change."""
+    shortage = engine.registry.client_memory.shortage(engine.time())
+    return {
+        **({} if shortage is None else {"clients' memory": shortage}),
+        **engine.registry.front_warnings,
+        **engine.registry.reads.warnings,
+        **engine.maintenance.agreement.warnings(),
+        **engine.maintenance.retention.warnings(),
+        **engine.maintenance.disk_budget.warnings(),
+        **engine.clocks.warnings(),
+        **engine.count_watcher.warnings(),
+        **engine.drain.warnings(),
+        **engine.disk.warnings(),
+        **engine.maintenance.history.warnings(),
+        **engine.maintenance.repair.warnings(),
+        **snapshot_warnings(engine.shards),
+        **mixed_warnings((each.replica.machine.keyspace, engine.time_ms(each.number)) for each in engine.shards),
+        **engine.noticed,
+    }

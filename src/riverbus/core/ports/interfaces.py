@@ -8,15 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, overload
 
-from riverbus.commands import Command
+import msgspec
+
+from riverbus.commands import Command, Eval
 from riverbus.core.model.status import Status
 from riverbus.core.ports.writes import Write
-from riverbus.messages import BusError, MessageId, Reply
+from riverbus.messages import BusError, ErrorReply, Message, MessageId, Reply
 from riverbus.messages.peer import PeerMessage
 
 if TYPE_CHECKING:
     from riverbus.core.access.users import Access
-    from riverbus.core.ports.history import History
     from riverbus.core.ports.queries import Answer, Query
     from riverbus.core.ports.view import ClusterView
 
@@ -252,3 +253,80 @@ class Backend(Clock, Protocol):
     def status(self) -> Status: ...
 
     def access(self) -> Access: ...
+
+
+class ReadResult(NamedTuple):
+    """Messages after the asked id up to `gap_until` were dropped. If there are `more`, read on after `cursor`."""
+
+    gap_until: MessageId | None
+    runs: list[tuple[int, MessageId, list[bytes]]]
+    cursor: MessageId
+    more: bool
+
+    @property
+    def is_at_restore(self) -> bool:
+        """The gap is that of a restore. Only there does a read stop at the end of a gap, though more follows."""
+        return self.more and self.cursor == self.gap_until
+
+
+class History(Protocol):
+    """How delivery and the Pusher protocol read the retained messages of channels, wherever those are stored.
+
+    Any read may need the disk, so call it through loop/cold_reads.py.
+    """
+
+    def read_after(self, channel: bytes, after: MessageId, bytes_max: int, kinds: int) -> ReadResult:
+        """At least one message, if there is one. `kinds` is a mask of 1 << kind."""
+        ...
+
+    def newest(self, channel: bytes, count: int) -> list[Message]:
+        """The last `count` messages, newest first."""
+        ...
+
+    def last_id(self, channel: bytes) -> MessageId: ...
+
+    def end(self, channel: bytes) -> MessageId:
+        """A reader that starts after this id gets all messages from now on, and no gap."""
+        ...
+
+    def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
+        """Is the channel a key too? With `of_xadd`, one that only has consumer groups does not count."""
+        ...
+
+
+class Script(msgspec.Struct, gc=False):
+    text: bytes
+    digest: bytes
+    call: Eval | None  # None: it is only compiled
+    protocol: int = 2  # the client's
+    is_read_only: bool = False
+    is_exclusive: bool = False  # no other script may run meanwhile
+    is_suspect: bool = False  # SCRIPT KILL found it among others, and aborts it unless it now ends quickly
+    calls: int = 0  # answered so far
+
+
+class Caller(Protocol):
+    """Executes the commands that a script calls."""
+
+    def call(self, command: Command, answer: Callable[[Reply], None]) -> None: ...
+
+    def is_allowed(self, command: Command) -> bool:
+        """May the script's user run this command? It is not run."""
+
+    def ended(self, reply: Reply) -> None:
+        """What the script returned, or its error. What it did before an error counts, as in Redis."""
+
+    def stopped(self, error: ErrorReply | None, is_suspect: bool = False) -> None:
+        """The script was aborted, and must have no effect. Without an error it has to run again, exclusively."""
+
+
+class Interpreter(Protocol):
+    """What the engine needs to run Lua. runtime/scripts/ implements it, and sim/interpreter.py imitates it.
+
+    Runs scripts concurrently where they can do no harm, and aborts those that take too long.
+    """
+
+    def run(self, script: Script, caller: Caller) -> None: ...
+
+    def stop(self) -> bool:
+        """Aborts the running scripts. False if there are none."""

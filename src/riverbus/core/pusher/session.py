@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.delivery.subscriber import Subscriber
-from riverbus.core.journal.notes import Party
+from riverbus.core.journal.journal import Party
 from riverbus.core.model.counters import WEB_SILENT
 from riverbus.core.pusher.tally import NOTHING
 from riverbus.messages import Message

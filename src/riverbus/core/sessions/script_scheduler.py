@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 from riverbus import limits
 from riverbus.core.loop.steps import Task
-from riverbus.core.ports.interpreter import Interpreter
+from riverbus.core.ports.interfaces import Interpreter
 
 
 class Schedulable(Protocol):

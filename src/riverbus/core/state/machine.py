@@ -21,7 +21,7 @@ from riverbus.commands import OTHERS, Transaction, plain_name
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.rules import ChannelRule, Rules
-from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.state.admission import execute_whole
 from riverbus.core.state.channels import history

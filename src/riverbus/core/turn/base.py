@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
 
-from riverbus.core.consensus.deadline import Deadline
+from riverbus.core.consensus.reach import Deadline
 from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.sessions.registry import Registry

@@ -78,7 +78,7 @@ def stated_of(config: Config, secret: bytes) -> dict[str, str]:
 
 
 def _budget_of(config: Config) -> int:
-    """Without a setting all nodes state the same, whatever their memory: core/model/budget.py lowers it."""
+    """Without a setting all nodes state the same, whatever their memory: core/model/rules.py lowers it."""
     return config.limits.retained or NODE_RETAINED_BYTES_DEFAULT
 
 

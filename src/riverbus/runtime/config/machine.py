@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.core.model.budget import Capacity
+from riverbus.core.model.rules import Capacity
 from riverbus.limits import MIB
 from riverbus.runtime.config.sections import WORKERS_MAX
 from riverbus.runtime.config.units import format_bytes

@@ -24,7 +24,7 @@ from typing import cast
 
 from msgspec import msgpack
 
-from riverbus.core.ports.interpreter import Caller, Script
+from riverbus.core.ports.interfaces import Caller, Script
 from riverbus.limits import (
     SCRIPT_CALL_CPU_S,
     SCRIPT_CPU_S,

@@ -14,12 +14,12 @@ from zlib import crc32
 
 from riverbus.commands import DurableOffset
 from riverbus.core.delivery.catch_up import CatchUp
-from riverbus.core.journal.notes import Key
+from riverbus.core.journal.journal import Key
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.queries import ChangedChannels, Changes
 from riverbus.limits import DURABLE_SCAN_CHANNELS, DURABLE_SCAN_CURSORS
 from riverbus.messages import MessageId

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 
 from riverbus.commands import DurableCursor, DurableOffset, DurableTarget, whole_ms
 from riverbus.core.delivery.durable.catch_up import DurableCatchUp
-from riverbus.core.journal.notes import Key
+from riverbus.core.journal.journal import Key
 from riverbus.core.model.long_names import weight_of
 from riverbus.core.ports.queries import AppliedTime
 from riverbus.limits import DURABLE_EXACT_MAX, DURABLE_FLIGHTS_MAX, PATTERN_CACHE_CHANNELS_MAX

@@ -9,7 +9,7 @@ from riverbus.commands import Eval, ScriptLoad
 from riverbus.core.delivery import cluster_query
 from riverbus.core.model.known_scripts import KnownScripts
 from riverbus.core.model.refusals import NO_SCRIPT
-from riverbus.core.ports.interpreter import Script
+from riverbus.core.ports.interfaces import Script
 from riverbus.messages import ErrorReply
 
 if TYPE_CHECKING:

@@ -7,11 +7,13 @@ of its gateways (shares.py).
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from riverbus._native import ENTRY_NORMAL, Log, Run
+from riverbus.commands import Publish, PublishOnce, PublishRun, PublishRuns, Transaction, XAdd, keys_of
 from riverbus.core.delivery.reports import Given, as_given, ask_gateways, name_of_text, text_of
 from riverbus.core.journal.journal import ms_of
 from riverbus.core.journal.pages import EntryPage, RunOf
@@ -22,19 +24,17 @@ from riverbus.core.model.membership import name_of
 from riverbus.core.observe.explain import answers
 from riverbus.core.observe.explain.answers import Brief, Followed, Newest, Portion, SeenEntry, Trip
 from riverbus.core.observe.explain.at_gateway import REPORT, Asked, GatewayShare
-from riverbus.core.observe.explain.old_entries import in_log
 from riverbus.core.observe.explain.outcomes import Standing, Subscriptions
 from riverbus.core.observe.explain.shares import Elsewhere, Shares, add_to_followed, add_to_newest, add_to_trip
 from riverbus.core.observe.explain.witness import NEWEST, Witness, id_of
+from riverbus.core.state.entries import ENTRY, decode_entry
 from riverbus.limits import EXPLAINED_MAX
 from riverbus.messages import ID_MAX, Kind, MessageId
 
 if TYPE_CHECKING:
-    from riverbus._native import Log
     from riverbus.core.consensus.clocks import Clocks
     from riverbus.core.consensus.shard import Shard
     from riverbus.core.sessions.registry import Registry
-
 
 _SHOWN_BYTES = 60
 
@@ -84,7 +84,7 @@ class Explain(Witness):
             if not trip.entry.is_older:
                 asked.run, asked.index, asked.applied_ms = run, trip.entry.index, trip.entry.applied_ms
                 trip.forgetful = self._ended_since(moment)
-        elif run is None and id_ <= machine.last_id(log) and (found := in_log(self._log, shard, channel, id_)):
+        elif run is None and id_ <= machine.last_id(log) and (found := _in_log(self._log, shard, channel, id_)):
             trip.entry = SeenEntry(shard, *found, id_.ms, id_.ms, is_older=True)
         add_to_trip(trip, (yield from self._ask(asked)))
         return trip
@@ -180,3 +180,42 @@ class Explain(Witness):
             for each in gateways.ended
             if each.since - 0.001 <= at <= each.until and each.origin not in gateways.linked
         }
+
+
+def _in_log(log: Log, shard: int, channel: bytes, id_: MessageId) -> tuple[int, int] | None:
+    """For a message that is older than the journal, as after a restart, while the log still has it.
+
+    Returns the index and term of the first entry of the id's time that publishes to the channel. Several may have the
+    same millisecond. Then the message is in one of them.
+    """
+    indexes = range(log.first_index(shard), log.commit_index(shard) + 1)
+    for index in indexes[bisect_left(indexes, id_.ms, key=lambda index: _time_ms(log, shard, index)) :]:
+        term, kind, data = log.entry(shard, index)
+        if kind != ENTRY_NORMAL or not data:
+            continue
+        entry = decode_entry(data)
+        if entry.time_ms > id_.ms:
+            break
+        if any(_publishes(op, channel) for batch in entry.batches for op in batch.ops):
+            return index, term
+    return None
+
+
+def _time_ms(log: Log, shard: int, index: int) -> int:
+    """The time of an entry. An entry that Raft itself makes has none, so the time of the next entry is taken."""
+    last = log.commit_index(shard)
+    while index <= last:
+        _, kind, data = log.entry(shard, index)
+        if kind == ENTRY_NORMAL and data:
+            time_ms: int = ENTRY.unpack_from(data)[1]
+            return time_ms
+        index += 1
+    return 1 << 64
+
+
+def _publishes(op: object, channel: bytes) -> bool:
+    if isinstance(op, Transaction):
+        return any(_publishes(each, channel) for each in op.commands)
+    if isinstance(op, Publish | PublishOnce | PublishRun | PublishRuns | XAdd):
+        return channel in keys_of(op)
+    return isinstance(op, Run) and op.channel == channel

@@ -17,7 +17,7 @@ from riverbus._native import Channel, NotYet, Volume
 from riverbus.commands.bounds import I64_MAX
 from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import entries_per_quantum
-from riverbus.core.ports.history import ReadResult
+from riverbus.core.ports.interfaces import ReadResult
 from riverbus.limits import READ_GROUP_BYTES_MAX, READ_GROUP_PENDING_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, Message, MessageId
 

@@ -17,8 +17,7 @@ from riverbus.core.loop.timers import Timers
 from riverbus.core.model.status import HistoryStatus
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.storage.history.cache import Cache
-from riverbus.core.storage.history.compactor import KINDS, Compactor, Kind, trees_of
-from riverbus.core.storage.history.erasure import Erasure
+from riverbus.core.storage.history.compactor import KINDS, Compactor, Erasure, Kind, trees_of
 from riverbus.core.storage.history.repair import Scrub
 
 _PERIOD_S = 1.0
