@@ -13,6 +13,7 @@ and has been ready for READY_S, it takes itself out of `away`, and gets its shar
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.cluster.maintenance import Maintenance
@@ -28,21 +29,16 @@ READY_S = 5.0  # a node that has just started may fail again
 _EVERYWHERE = ("", "0.0.0.0", "::")  # a node can listen on these, but no client can connect to them
 
 
+@dataclass(eq=False)
 class Drain:
-    def __init__(
-        self,
-        members: Members,
-        shards: Sequence[Shard],
-        maintenance: Maintenance,
-        change_members: Callable[[Edit, Changed], None],
-        unready: Callable[[], list[str]],  # gives the reasons why the node is not ready
-    ) -> None:
-        self._members = members
-        self._shards = shards
-        self._maintenance = maintenance
-        self._successors = maintenance.successors
-        self._change_members = change_members
-        self._unready = unready
+    _members: Members
+    _shards: Sequence[Shard]
+    _maintenance: Maintenance
+    _change_members: Callable[[Edit, Changed], None]
+    _unready: Callable[[], list[str]]  # gives the reasons why the node is not ready
+
+    def __post_init__(self) -> None:
+        self._successors = self._maintenance.successors
         self._on_done: Callable[[], None] | None = None
         self._ready_since: float | None = None  # tracked only while this node is `away`
         self._is_changing = False  # a change of the membership is under way

@@ -14,6 +14,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
 from itertools import islice
 
 from riverbus import limits
@@ -42,41 +43,36 @@ _STALLED_S = 5.0  # a node that waits so long for a flush counts as not writable
 _SNAPSHOT_REPORT_S = 5.0  # an install may take longer: the follower ignores the same message while it is busy
 
 
+@dataclass(eq=False)
 class Maintenance:
-    def __init__(
-        self,
-        settings: Settings,
-        shards: Sequence[Shard],
-        links: Links,
-        timers: Timers,
-        clocks: Clocks,
-        disk: DiskWatch,
-        ask: AskNodes,
-        unready: Callable[[], list[str]],  # why this node can't serve now
-    ) -> None:
-        self._settings = settings
-        self._shards = shards
-        self._links = links
-        self._timers = timers
-        self._clocks = clocks
-        self._disk = disk
-        self._ask = ask
-        self._unready = unready
+    _settings: Settings
+    _shards: Sequence[Shard]
+    _links: Links
+    _timers: Timers
+    _clocks: Clocks
+    _disk: DiskWatch
+    _ask: AskNodes
+    _unready: Callable[[], list[str]]  # why this node can't serve now
+
+    def __post_init__(self) -> None:
         self._next_at = self._unstalled_at = 0.0
-        self.history = HistoryMaintenance(shards, settings.storage, timers, disk)
-        self.repair = Repair(shards, settings.members, links, timers)
-        self.cleaning = Cleaning(shards, Reclaiming(shards, disk))
+        self.history = HistoryMaintenance(self._shards, self._settings.storage, self._timers, self._disk)
+        self.repair = Repair(self._shards, self._settings.members, self._links, self._timers)
+        self.cleaning = Cleaning(self._shards, Reclaiming(self._shards, self._disk))
         self.gateway_origins: Callable[[], set[int]] = set  # of the cluster's living gateways
-        self._health = Health(True, Stage.STARTS, settings.origin)  # this node's
-        self.successors = Successors(settings.members, timers, clocks)
+        self._health = Health(True, Stage.STARTS, self._settings.origin)  # this node's
+        self.successors = Successors(self._settings.members, self._timers, self._clocks)
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
         self.agreement = Agreement(
-            settings, ask, self.on_agreement, lambda: any(shard.replica.machine.restore_gap_ms for shard in shards)
+            self._settings,
+            self._ask,
+            self.on_agreement,
+            lambda: any(shard.replica.machine.restore_gap_ms for shard in self._shards),
         )
-        self.retention = Retention(shards, timers, self.agreement)
-        self.disk_budget = DiskBudget(shards, self.agreement)
-        self.sweeper = Sweeper(shards, settings.storage, timers, clocks)
+        self.retention = Retention(self._shards, self._timers, self.agreement)
+        self.disk_budget = DiskBudget(self._shards, self.agreement)
+        self.sweeper = Sweeper(self._shards, self._settings.storage, self._timers, self._clocks)
         self._departed = Departed()
         self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules
         self._clock_entry_at: dict[int, float] = {}  # by shard

@@ -8,6 +8,7 @@ to other nodes. The groups wait until it reports that they are gone, because out
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 from riverbus._native import RaftError
@@ -23,28 +24,24 @@ from riverbus.messages import BusError
 _PERIOD_S = 1.0
 
 
+@dataclass(eq=False)
 class Regrouping:
-    def __init__(
-        self,
-        members: Members,
-        shards: Sequence[Shard],
-        successors: Successors,
-        await_read_index: Callable[[Sequence[int], Done], None],
-        is_caught_up: bool,
-    ) -> None:
-        """`is_caught_up`: this node's identity says that its disk has all shards.
+    """`is_caught_up`: this node's identity says that its disk has all shards.
 
-        From then on the node may vote, and an empty log means damage. A joining node waits until `has_all_shards`,
-        records that on its disk, and sets `is_caught_up`.
-        """
-        self._members = members
-        self._shards = shards
-        self._successors = successors
+    From then on the node may vote, and an empty log means damage. A joining node waits until `has_all_shards`, records
+    that on its disk, and sets `is_caught_up`.
+    """
+
+    _members: Members
+    _shards: Sequence[Shard]
+    _successors: Successors
+    _await_read_index: Callable[[Sequence[int], Done], None]
+    is_caught_up: bool
+
+    def __post_init__(self) -> None:
         self._serving_since: dict[int, float] = {}  # by peer that was removed
-        self._fresh_shards = await_read_index
-        self._ripeness = [Ripeness() for _ in shards]
+        self._ripeness = [Ripeness() for _ in self._shards]
         self._poll_at = 0.0
-        self.is_caught_up = is_caught_up
         self.has_all_shards = False
         self._had_all_shards = False
         self._complete_batch: int | None = None  # with this batch the log on the disk has all shards
@@ -90,7 +87,7 @@ class Regrouping:
                 if self.is_removed:
                     self._take_step(shard, None)
                 elif not has_clients:
-                    self._fresh_shards((MEMBERSHIP_SHARD,), partial(self._take_step, shard))
+                    self._await_read_index((MEMBERSHIP_SHARD,), partial(self._take_step, shard))
 
     def _have_removed_clients(self, now: float) -> bool:
         """Do removed nodes have clients? Only for DRAIN_CLIENTS_S: clients may stay, and older releases don't say."""

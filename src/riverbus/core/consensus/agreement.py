@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 import msgspec
@@ -43,28 +44,23 @@ _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(Statement)
 
 
+@dataclass(eq=False)
 class Agreement:
     """Each node has one. `rules` are those that more than half of the nodes ask for, or None."""
 
-    def __init__(
-        self,
-        settings: Settings,
-        ask: AskNodes,
-        on_change: Callable[[], None],
-        is_restored: Callable[[], bool] = lambda: False,
-    ) -> None:
-        """`on_change` is called when another node has stated something new."""
-        self._settings = settings
-        self._ask = ask
-        self._is_restored = is_restored
-        self._on_change = on_change
+    _settings: Settings
+    _ask: AskNodes
+    _on_change: Callable[[], None]  # another node has stated something new
+    _is_restored: Callable[[], bool] = lambda: False
+
+    def __post_init__(self) -> None:
         self._heard: dict[int, Statement | None] = {}  # by peer: its last statement, None if its version has none
         self._present: set[int] = set()  # they have said it since they have a link
         self.rules: Rules | None = None
         self._most_stated = b""
         self._is_omission = False
         self._capacity: Capacity | None = None  # this node's
-        self._state(settings)
+        self._state(self._settings)
 
     @property
     def own_rules(self) -> Rules:

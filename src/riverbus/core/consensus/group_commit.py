@@ -15,6 +15,7 @@ The timer and the comparison must use one stored deadline: computed twice it may
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
@@ -135,37 +136,28 @@ class GroupCommit:
         return True
 
 
+@dataclass(eq=False)
 class ShardTurns:
     """What the shards do at the end of a turn, and at a tick. Those for which nobody has called `mark` cost nothing."""
 
-    def __init__(
-        self,
-        shards: Sequence[Shard],
-        replicas: Replicas,
-        members: Members,
-        links: Links,
-        clocks: Clocks,
-        timers: Timers,
-        disk: DiskWatch,
-        touch: Callable[[], None],
-    ) -> None:
-        """`touch` asks for another turn."""
-        self.group_commit = GroupCommit(timers, touch)
-        self.contact = Contact(links)
+    _shards: Sequence[Shard]
+    _replicas: Replicas
+    _members: Members
+    _links: Links
+    _clocks: Clocks
+    _timers: Timers
+    _disk: DiskWatch
+    _touch: Callable[[], None]  # asks for another turn
+
+    def __post_init__(self) -> None:
+        self.group_commit = GroupCommit(self._timers, self._touch)
+        self.contact = Contact(self._links)
         self.deadline = Deadline(CUT_OFF_S)
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
-        self._busy = set(range(len(shards)))  # shards that the next tick has to check
+        self._busy = set(range(len(self._shards)))  # shards that the next tick has to check
         self._ticks = 0
         self._proposed_bytes = 0  # reported to `DiskWatch` after all shards have proposed, so that none starves
         self._holds_forwards = False  # writes for other leaders wait for the next turn
-        self._shards = shards
-        self._replicas = replicas
-        self._members = members
-        self._links = links
-        self._clocks = clocks
-        self._timers = timers
-        self._disk = disk
-        self._touch = touch
 
     def mark(self, number: int) -> None:
         """The shard has something to do at the end of the turn."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 
 from riverbus._native import ENTRY_NORMAL, BadMessage, Log
 from riverbus.core.consensus.members import Electorate
@@ -33,25 +34,22 @@ _VOTING = (5, 14, 17)  # eraftpb.MessageType: MsgRequestVote, MsgTimeoutNow, Msg
 _FRESH_TICKS = 3  # a recovering peer says so on every tick, and is counted for so long after the last time
 
 
+@dataclass(eq=False)
 class MemoryAcks:
     """The early acknowledgements of one shard. `is_on`: a rule in force here has durability `memory`."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        route: Route,
-        log: Log,
-        links: Links,
-        batches: Batches,
-    ) -> None:
+    _replica: Replica
+    _route: Route
+    _log: Log
+    _links: Links
+    _batches: Batches
+
+    def __post_init__(self) -> None:
         self.is_on = False
         self.has_turn = False  # `on_turn` has something to do
-        self._replica = replica
-        self._route = route
-        self._log = log
-        self._links = links
-        self._batches = batches
-        self.is_marked = log.get_meta(replica.shard, MARK_KEY) is not None  # at a start: it may have lost entries
+        self.is_marked = (
+            self._log.get_meta(self._replica.shard, MARK_KEY) is not None
+        )  # at a start: it may have lost entries
         self._certain_from = 0  # the log's batch that has the mark and the present term
         self._counted: int | None = None  # up to here this node may have been counted; None: not known yet
         self._term = 0

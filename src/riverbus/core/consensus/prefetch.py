@@ -85,26 +85,20 @@ class _Decoded(NamedTuple):
     uses: list[Use]
 
 
+@dataclass(eq=False)
 class Prefetcher:
     """Serves one state machine. `start` runs a job, and wakes the replica after it."""
 
-    def __init__(
-        self,
-        shard: int,
-        log: Log,
-        start: Callable[[Job], None],
-        is_alone: Callable[[], bool],
-        failures: Failures,
-        machine: StateMachine,
-    ) -> None:
+    _shard: int
+    _log: Log
+    _start: Callable[[Job], None]
+    _is_alone: Callable[[], bool]
+    _failures: Failures
+    _machine: StateMachine
+
+    def __post_init__(self) -> None:
         self.halt = ""  # the damage that the next entry needs
-        self._is_alone = is_alone
-        self._failures = failures
-        self._shard = shard
-        self._log = log
-        self._start = start
-        self._machine = machine
-        self.catalog = machine.catalog
+        self.catalog = self._machine.catalog
         self._decoded: dict[int, _Decoded] = {}  # by index. The log may have replaced them since
         self._step = range(0)  # the entries of the last look ahead
         self._again: list[Use] = []  # their uses: probed for pages once their records are in memory

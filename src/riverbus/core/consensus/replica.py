@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple, Protocol, cast
 
 from riverbus import limits
@@ -116,32 +117,25 @@ class Replicas:
             self._is_acting = False
 
 
+@dataclass(eq=False)
 class Replica:
-    def __init__(
-        self,
-        shard: int,
-        node: int,
-        raft: Raft,
-        machine: StateMachine,
-        links: Links,
-        host: Host,
-        take_restored: Callable[[int], StateMachine],
-        state_at: Callable[[int], StateMachine],
-        new_prefetcher: Callable[[StateMachine], Prefetcher],
-    ) -> None:
-        """`state_at` builds the state after a committed entry from the disk."""
-        self.state_at = state_at
-        self.shard = shard
-        self.node = node
-        self.raft = raft
-        self.machine = machine
-        self.prefetcher = new_prefetcher(machine)
-        self._new_prefetcher = new_prefetcher
+    shard: int
+    node: int
+    raft: Raft
+    machine: StateMachine
+    _links: Links
+    _host: Host
+    _take_restored: Callable[[int], StateMachine]
+    state_at: Callable[[int], StateMachine]  # builds the state after a committed entry from the disk
+    _new_prefetcher: Callable[[StateMachine], Prefetcher]
+
+    def __post_init__(self) -> None:
+        self.prefetcher = self._new_prefetcher(self.machine)
         self.role = 0
         self.is_leader = False
         self.term = 0
         self.leader = 0  # node id, 0 while unknown
-        self.applied_index = machine.applied_index  # of a committed entry; the state may also have `early` ones
+        self.applied_index = self.machine.applied_index  # of a committed entry; the state may also have `early` ones
         self.early: deque[Early] = deque()
         self.is_stalled = self._is_paused = False
         self.is_early_paused = False  # a snapshot waits for a state with nothing early
@@ -151,9 +145,6 @@ class Replica:
         self.has_committed_in_term = False
         self.proposed_index = 0  # the last entry that this replica proposed
         self.proposed_for: dict[int, int] = {}  # by peer, as leader: the last entry with a batch that it forwarded
-        self._links = links
-        self._host = host
-        self._take_restored = take_restored
         self.electorate = self._read_electorate()
         self._former: set[int] = set()  # its peers before the last change of members
         self._changed_in = 0  # the log's batch that has this change

@@ -14,6 +14,7 @@ The new state follows this node's own log until it has reached the old one, and 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import cast
 
@@ -27,25 +28,19 @@ from riverbus.core.state.restore import DamagedSnapshot, Restore
 from riverbus.messages.peer import PeerMessage, SnapshotStatus
 
 
+@dataclass(eq=False)
 class SnapshotInstall:
     """Of one replica. At most one snapshot is under way."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        log: Log,
-        snapshots: Snapshots,
-        volume: Volume,
-        say: Callable[[int, PeerMessage], None],
-        on_new_trees: Callable[[], None],
-    ) -> None:
-        self._replica = replica
-        self._log = log
-        self._on_new_trees = on_new_trees
+    _replica: Replica
+    _log: Log
+    _snapshots: Snapshots
+    _volume: Volume
+    _say: Callable[[int, PeerMessage], None]
+    _on_new_trees: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self._copied_from: int | None = None  # while a copy is under way: the replica's `logged_bytes` at its begin
-        self._snapshots = snapshots
-        self._volume = volume
-        self._say = say
         self._message: bytes | None = None
         self._leader = 0
         self.index = 0  # of the snapshot that is under way, or was last

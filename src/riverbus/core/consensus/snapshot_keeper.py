@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 
 import msgspec
 
@@ -50,34 +51,26 @@ def write_descriptor(log: Log, shard: int, descriptor: Descriptor) -> None:
     log.put_meta(shard, META_KEY, msgspec.msgpack.encode(descriptor))
 
 
+@dataclass(eq=False)
 class SnapshotKeeper:
     """Of one replica. `writer` makes the slices of the snapshot that is being taken."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        log: Log,
-        snapshots: Snapshots,
-        trailing_bytes: int,
-        trailing_s: float,
-        start_flush: Callable[[Job], None],
-        is_up: Callable[[int], bool],
-        install: SnapshotInstall,
-    ) -> None:
-        self._replica = replica
-        self.log = log
-        self._start_flush = start_flush
-        self._is_up = is_up
-        self._install = install
+    _replica: Replica
+    log: Log
+    _snapshots: Snapshots
+    _trailing_bytes: int
+    _trailing_s: float
+    _start_flush: Callable[[Job], None]
+    _is_up: Callable[[int], bool]
+    _install: SnapshotInstall
+
+    def __post_init__(self) -> None:
         self._copy: StateMachine | None = None  # the state of the snapshot that is being taken, if not the replica's
         self._now = self._retry_at = 0.0
         self.archives: dict[int, Archive] = {}  # by index of the snapshot
-        self._snapshots = snapshots
-        self._trailing_bytes = trailing_bytes
-        self._trailing_s = trailing_s
         self._last_at: float | None = None
         self._last_bytes = 0
-        self.last = read_descriptor(log, replica.shard)  # the newest snapshot that is on the disk
+        self.last = read_descriptor(self.log, self._replica.shard)  # the newest snapshot that is on the disk
         self._marks: deque[tuple[int, int]] = deque()  # (bytes logged up to, index), about every _MARK_BYTES
         self.writer: SnapshotWriter | None = None
         self._file: SnapshotFile | None = None
@@ -91,7 +84,7 @@ class SnapshotKeeper:
         self.failed = 0
         self.last_failure: str | None = None  # None again when a later snapshot is there
         if self.last is not None:
-            self.archives[self.last.index] = replica.machine.catalog.archive.frozen()
+            self.archives[self.last.index] = self._replica.machine.catalog.archive.frozen()
             self._offer(self.last)
 
     @property

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Mapping
+from functools import partial
 from itertools import accumulate
 
 import msgspec
+from msgspec import field
 
 from riverbus.limits import ERROR_CODES_MAX
 from riverbus.messages import ErrorReply
@@ -139,61 +141,38 @@ _NUMBERS = (
 )
 _TABLES = ("dropped", "commands", "errors", "api_answers", "failed", "rejected")
 _LATENCY = "latency of "
+_tally = partial(defaultdict[str, int], int)
 
 
-class Counters:
+class Counters(msgspec.Struct, eq=False):
     """All totals since the start. `commands` counts pipelined publishes one by one."""
 
-    __slots__ = (
-        "_measured",
-        "_publishes_before_reset",
-        "api_answers",
-        "before_reset",
-        "bytes_read",
-        "bytes_written",
-        "commands",
-        "commands_per_second",
-        "connections_opened",
-        "delivered_messages",
-        "deliveries",
-        "dropped",
-        "early_answers",
-        "errors",
-        "expired_keys",
-        "failed",
-        "gaps",
-        "last_dropped",
-        "latencies",
-        "other_publish_failures",
-        "other_publishes",
-        "published_messages",
-        "rejected",
-    )
+    dropped: dict[str, int] = field(default_factory=lambda: dict.fromkeys(REASONS, 0))
+    last_dropped: dict[str, str] = {}  # by reason: the client that it happened to last
+    gaps: deque[LostHistory] = field(default_factory=lambda: deque(maxlen=GAPS_KEPT))
+    commands: defaultdict[str, int] = field(default_factory=_tally)
+    commands_per_second: float = 0.0
+    _measured: tuple[float, int] = (0.0, 0)  # when the rate was measured, and how many commands there were then
+    published_messages: int = 0
+    delivered_messages: int = 0
+    errors: defaultdict[str, int] = field(default_factory=_tally)  # replies by their code: the first word, as `ERR`
+    early_answers: int = 0  # publishes of durability memory, before they were committed
+    api_answers: defaultdict[str, int] = field(default_factory=_tally)  # the answers of the HTTP API, by status
+    connections_opened: int = 0
+    expired_keys: int = 0
+    deliveries: Latency = field(default_factory=Latency)  # a sample each turn: the first message that subscribers got
+    other_publishes: Latency = field(default_factory=Latency)  # see `count_publishes`
+    other_publish_failures: int = 0
+    # Connections, keys, errors and commands.
+    before_reset: tuple[int, int, dict[str, int], dict[str, int]] = field(default_factory=lambda: (0, 0, {}, {}))
+    _publishes_before_reset: Latency = field(default_factory=Latency)
 
-    def __init__(self) -> None:
-        self.dropped: dict[str, int] = dict.fromkeys(REASONS, 0)
-        self.last_dropped: dict[str, str] = {}  # by reason: the client that it happened to last
-        self.gaps: deque[LostHistory] = deque(maxlen=GAPS_KEPT)
-        self.commands: defaultdict[str, int] = defaultdict(int)
-        self.commands_per_second = 0.0
-        self._measured = 0.0, 0  # when the rate was measured, and how many commands there were then
-        self.published_messages = 0
-        self.delivered_messages = 0
-        self.errors: defaultdict[str, int] = defaultdict(int)  # replies by their code: the first word, as in `ERR ...`
-        self.early_answers = 0  # publishes of durability memory, before they were committed
-        self.api_answers: defaultdict[str, int] = defaultdict(int)  # the answers of the HTTP API, by status
-        self.connections_opened = 0
-        self.expired_keys = 0
-        self.bytes_read = self.bytes_written = 0  # the traffic of clients and web clients, since the reset
-        self.latencies: defaultdict[str, Latency] = defaultdict(Latency)  # by command, since the reset
-        self.deliveries = Latency()  # a sample each turn: the first message that subscribers here got in it
-        self.other_publishes = Latency()  # see `count_publishes`
-        self.other_publish_failures = 0
-        self.failed: defaultdict[str, int] = defaultdict(int)  # failed commands that were carried out, since the reset
-        # Commands that were refused before they ran, since the reset.
-        self.rejected: defaultdict[str, int] = defaultdict(int)
-        self.before_reset = (0, 0, dict[str, int](), dict[str, int]())  # connections, keys, errors, commands
-        self._publishes_before_reset = Latency()
+    # Since the reset:
+    bytes_read: int = 0  # the traffic of clients and web clients
+    bytes_written: int = 0
+    latencies: defaultdict[str, Latency] = field(default_factory=lambda: defaultdict(Latency))  # by command
+    failed: defaultdict[str, int] = field(default_factory=_tally)  # failed commands that were carried out
+    rejected: defaultdict[str, int] = field(default_factory=_tally)  # commands that were refused before they ran
 
     def measure_rate(self, now: float) -> None:
         """Measures the commands per second since the last measurement, if that was at least a second ago."""
