@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from riverbus import limits
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.members import Members
@@ -27,16 +28,6 @@ from riverbus.core.consensus.tickets import for_level, ticket_of
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.ports.interfaces import Links
-from riverbus.limits import (
-    COMMIT_BYTES,
-    COMMIT_WAIT_S,
-    CUT_OFF_S,
-    EARLY_COMMITS_MAX,
-    LINGER_S,
-    LONG_LINGER_BACKOFF_S,
-    LONG_LINGER_S,
-    LONG_LINGER_WRITES_MIN,
-)
 from riverbus.messages.peer import CheckedForward
 
 _IDLE_TICKS = 10  # an idle shard is checked once in this many ticks
@@ -76,7 +67,7 @@ class GroupCommit:
 
     def on_begun(self, now: float, is_in_memory: bool = False) -> None:
         """`is_in_memory`: the commit is of a shard with channels of durability `memory`."""
-        self._overdue_at = now + COMMIT_WAIT_S
+        self._overdue_at = now + limits.COMMIT_WAIT_S
         self._is_in_memory = is_in_memory
 
     @property
@@ -92,7 +83,7 @@ class GroupCommit:
         has_arrivals, self._has_arrivals = self._has_arrivals, False
         if not self._arrivals:
             return False
-        if queued_bytes + self._forwarded_bytes < COMMIT_BYTES:
+        if queued_bytes + self._forwarded_bytes < limits.COMMIT_BYTES:
             if not is_settled and now < self._overdue_at:
                 if self._batched == self._arrivals and not self._is_in_memory:
                     self._overlapping = self._batched
@@ -105,14 +96,14 @@ class GroupCommit:
             if self._linger_until is None:
                 self._expected, self._overlapping = self._expected + self._overlapping, 0
                 self._is_long = self._is_quiet and self._are_clients_returning(now)
-                self._linger_until = now + (LONG_LINGER_S if self._is_long else LINGER_S)
+                self._linger_until = now + (limits.LONG_LINGER_S if self._is_long else limits.LINGER_S)
             if now < self._linger_until and self._arrivals < self._expected:
                 return self._wait_until(self._linger_until)
             if now < self._linger_until and has_arrivals:
                 self._touch()
                 return True
             if self._is_long and self._arrivals < self._expected:
-                self._backoff_until = now + LONG_LINGER_BACKOFF_S
+                self._backoff_until = now + limits.LONG_LINGER_BACKOFF_S
         self._linger_until, self._is_quiet = None, True
         self._expected, self._arrivals, self._forwarded_bytes = self._arrivals, 0, 0
         self._batched = self._overlapping = 0
@@ -123,8 +114,8 @@ class GroupCommit:
 
     def _are_clients_returning(self, now: float) -> bool:
         """Some clients of a recent large commit are missing. Or one client varies the size of its pipelines."""
-        is_recent = self._backoff_until <= now < self._overdue_at + COMMIT_WAIT_S
-        return is_recent and self._arrivals < self._expected and self._expected >= LONG_LINGER_WRITES_MIN
+        is_recent = self._backoff_until <= now < self._overdue_at + limits.COMMIT_WAIT_S
+        return is_recent and self._arrivals < self._expected and self._expected >= limits.LONG_LINGER_WRITES_MIN
 
     def _wait_until(self, at: float) -> bool:
         """One timer at a time, and none behind the wait: each would wake the node for nothing."""
@@ -152,7 +143,7 @@ class ShardTurns:
     def __post_init__(self) -> None:
         self.group_commit = GroupCommit(self._timers, self._touch)
         self.contact = Contact(self._links)
-        self.deadline = Deadline(CUT_OFF_S)
+        self.deadline = Deadline(limits.CUT_OFF_S)
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
         self._busy = set(range(len(self._shards)))  # shards that the next tick has to check
         self._ticks = 0
@@ -210,7 +201,7 @@ class ShardTurns:
             shard = self._shards[number]
             replica, route = shard.replica, shard.route
             if (open_entries := replica.proposed_index - replica.applied_index) > 0:
-                is_settled = is_settled and open_entries <= len(replica.early) <= EARLY_COMMITS_MAX
+                is_settled = is_settled and open_entries <= len(replica.early) <= limits.EARLY_COMMITS_MAX
             if replica.is_leader:
                 queued_bytes += route.pending_bytes - route.flying_bytes
             elif route.is_waiting:

@@ -2,19 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.limits import (
-    DURABLE_TARGETS_MAX,
-    HELLO_SUBSCRIPTIONS_MAX,
-    READ_GROUP_BYTES_MAX,
-    SCRIPT_COMMANDS_BYTES_MAX,
-    SCRIPT_WORK_MAX,
-    SUBSCRIPTIONS_PER_SESSION_MAX,
-    TRANSACTION_BYTES_MAX,
-    TRANSACTION_COMMANDS_MAX,
-    TRANSACTION_WORK_MAX,
-    WATCHED_BYTES_MAX,
-    WATCHED_MAX,
-)
+from riverbus import limits
 from riverbus.messages import ErrorReply
 
 NO_AUTH = ErrorReply("NOAUTH Authentication required.")
@@ -29,7 +17,7 @@ HELLO_NO_AUTH = ErrorReply(
     "option can be used to authenticate the client and select the RESP protocol version at the same time"
 )
 HELLO_MANY_SUBSCRIPTIONS = ErrorReply(
-    f"ERR HELLO can't change the protocol of a connection with more than {HELLO_SUBSCRIPTIONS_MAX} subscriptions"
+    f"ERR HELLO can't change the protocol of a connection with more than {limits.HELLO_SUBSCRIPTIONS_MAX} subscriptions"
 )
 NO_DATABASES_YET = ErrorReply("ERR DB index is out of range until the upgrade of the cluster is finished")
 NO_TRACKING = ErrorReply(
@@ -55,10 +43,12 @@ SCRIPT_CONFLICT = ErrorReply(
     "BUSY other clients changed the script's keys each time that it ran. Nothing was carried out: a retry is safe"
 )
 SCRIPT_TOO_LONG = ErrorReply(
-    f"ERR a script can do as much work as {SCRIPT_WORK_MAX} small writes. Each key, id and entry that its "
+    f"ERR a script can do as much work as {limits.SCRIPT_WORK_MAX} small writes. Each key, id and entry that its "
     "commands name or read counts"
 )
-SCRIPT_TOO_LARGE = ErrorReply(f"ERR the commands of a script can have {SCRIPT_COMMANDS_BYTES_MAX >> 20} MiB together")
+SCRIPT_TOO_LARGE = ErrorReply(
+    f"ERR the commands of a script can have {limits.SCRIPT_COMMANDS_BYTES_MAX >> 20} MiB together"
+)
 NO_INTERPRETER = ErrorReply("ERR this node can't run scripts: they need the Python package lupa")
 
 MULTI_NESTED = ErrorReply("ERR MULTI calls can not be nested")
@@ -69,12 +59,12 @@ EXEC_WITHOUT_MULTI = ErrorReply("ERR EXEC without MULTI")
 DISCARD_WITHOUT_MULTI = ErrorReply("ERR DISCARD without MULTI")
 EXEC_ABORTED = ErrorReply("EXECABORT Transaction discarded because of previous errors.")
 TRANSACTION_TOO_LARGE = ErrorReply(
-    f"ERR transaction is too large: it can have {TRANSACTION_COMMANDS_MAX} commands, and if it changes keys "
-    f"{TRANSACTION_BYTES_MAX >> 20} MiB"
+    f"ERR transaction is too large: it can have {limits.TRANSACTION_COMMANDS_MAX} commands, and if it changes keys "
+    f"{limits.TRANSACTION_BYTES_MAX >> 20} MiB"
 )
 
 TRANSACTION_TOO_LONG = ErrorReply(
-    f"ERR a transaction that changes or watches keys can do as much work as {TRANSACTION_WORK_MAX} small writes. Each "
+    f"ERR a transaction that changes or watches keys can do as much work as {limits.TRANSACTION_WORK_MAX} small writes. Each "
     "key, id and entry of its commands counts. Send it in parts, or without MULTI"
 )
 
@@ -83,17 +73,19 @@ CLIENTS_MEMORY_FULL = ErrorReply(
     "disconnected, and its unfinished commands are dropped"
 )
 
-TOO_MANY_TARGETS = ErrorReply(f"ERR a durable name has at most {DURABLE_TARGETS_MAX} subscriptions")
+TOO_MANY_TARGETS = ErrorReply(f"ERR a durable name has at most {limits.DURABLE_TARGETS_MAX} subscriptions")
 SUBSCRIPTIONS_FULL = ErrorReply(
     "OOM the subscriptions of this node's clients take as much memory as they may (limits.client_memory)"
 )
 TOO_MANY_WATCHED = ErrorReply(
-    f"ERR a connection can WATCH at most {WATCHED_MAX} keys, of {WATCHED_BYTES_MAX} bytes in all"
+    f"ERR a connection can WATCH at most {limits.WATCHED_MAX} keys, of {limits.WATCHED_BYTES_MAX} bytes in all"
 )
-TOO_MANY_SUBSCRIPTIONS = ErrorReply(f"ERR a connection can have at most {SUBSCRIPTIONS_PER_SESSION_MAX} subscriptions")
+TOO_MANY_SUBSCRIPTIONS = ErrorReply(
+    f"ERR a connection can have at most {limits.SUBSCRIPTIONS_PER_SESSION_MAX} subscriptions"
+)
 REPLY_TOO_LARGE = ErrorReply("ERR the reply would be too large: ask for less, as with COUNT")
 CLAIM_TOO_LARGE = ErrorReply(
-    f"ERR the entries of one XCLAIM can have {READ_GROUP_BYTES_MAX >> 20} MiB together: name fewer ids, or use JUSTID"
+    f"ERR the entries of one XCLAIM can have {limits.READ_GROUP_BYTES_MAX >> 20} MiB together: name fewer ids, or use JUSTID"
 )
 ANSWER_TOO_LARGE = ErrorReply("ERR a node has too many names to list: ask with a pattern")
 

@@ -16,18 +16,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from riverbus import limits
 from riverbus.core.model.levels import ON_DISK, STREAMS_APART
-from riverbus.limits import (
-    HISTORY_AGE_MS_DEFAULT,
-    HISTORY_BYTES_DEFAULT,
-    HISTORY_COUNT_DEFAULT,
-    MESSAGE_BYTES_MAX,
-    NODE_RETAINED_BYTES_DEFAULT,
-    PUBLISH_KEYS_MS,
-    PUBLISH_WINDOW_MS_MAX,
-    PUBLISH_WINDOW_MS_MIN,
-    RULES_MAX,
-)
 
 UNLIMITED = 2**62
 RULES_SHARD = 0  # where BUS.RULE changes the commanded rules
@@ -49,12 +39,12 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     match: str = "*"
-    count: int = HISTORY_COUNT_DEFAULT
-    age_ms: int = HISTORY_AGE_MS_DEFAULT
-    bytes: int = HISTORY_BYTES_DEFAULT
+    count: int = limits.HISTORY_COUNT_DEFAULT
+    age_ms: int = limits.HISTORY_AGE_MS_DEFAULT
+    bytes: int = limits.HISTORY_BYTES_DEFAULT
     durability: str = QUORUM
-    window_ms: int = PUBLISH_KEYS_MS
-    payload: int = MESSAGE_BYTES_MAX
+    window_ms: int = limits.PUBLISH_KEYS_MS
+    payload: int = limits.MESSAGE_BYTES_MAX
     streams: str | msgspec.UnsetType = msgspec.UNSET
     storage: str | msgspec.UnsetType = msgspec.UNSET
 
@@ -65,10 +55,12 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(f"streams of {self.match!r} must be {SHARED} or {APART}")
         if self.storage not in (MEMORY, DISK, msgspec.UNSET):
             raise ValueError(f"storage of {self.match!r} must be {MEMORY} or {DISK}")
-        if not PUBLISH_WINDOW_MS_MIN <= self.window_ms <= PUBLISH_WINDOW_MS_MAX:
-            raise ValueError(f"window of {self.match!r} must be {PUBLISH_WINDOW_MS_MIN} to {PUBLISH_WINDOW_MS_MAX} ms")
-        if not 0 <= self.payload <= MESSAGE_BYTES_MAX:
-            raise ValueError(f"payload of {self.match!r} must be 0 to {MESSAGE_BYTES_MAX} bytes")
+        if not limits.PUBLISH_WINDOW_MS_MIN <= self.window_ms <= limits.PUBLISH_WINDOW_MS_MAX:
+            raise ValueError(
+                f"window of {self.match!r} must be {limits.PUBLISH_WINDOW_MS_MIN} to {limits.PUBLISH_WINDOW_MS_MAX} ms"
+            )
+        if not 0 <= self.payload <= limits.MESSAGE_BYTES_MAX:
+            raise ValueError(f"payload of {self.match!r} must be 0 to {limits.MESSAGE_BYTES_MAX} bytes")
         if not all(0 <= limit <= UNLIMITED for limit in (self.count, self.age_ms, self.bytes)):
             raise ValueError(f"limits of {self.match!r} must be from 0 to {UNLIMITED}")
 
@@ -81,15 +73,15 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     channels: tuple[ChannelRule, ...] = ()
     default: ChannelRule = ChannelRule()
-    shard_bytes_max: int = NODE_RETAINED_BYTES_DEFAULT // 8  # until the configuration's rules are in the log
+    shard_bytes_max: int = limits.NODE_RETAINED_BYTES_DEFAULT // 8  # until the configuration's rules are in the log
     commanded: tuple[ChannelRule, ...] = ()
     version: int = 0
 
     def __post_init__(self) -> None:
         if not 0 < self.shard_bytes_max <= UNLIMITED:
             raise ValueError("shard_bytes_max must be above 0")
-        if len(self.commanded) > RULES_MAX or not 0 <= self.version <= UNLIMITED:
-            raise ValueError(f"there may be {RULES_MAX} commanded rules")
+        if len(self.commanded) > limits.RULES_MAX or not 0 <= self.version <= UNLIMITED:
+            raise ValueError(f"there may be {limits.RULES_MAX} commanded rules")
 
     @property
     def in_order(self) -> tuple[ChannelRule, ...]:
