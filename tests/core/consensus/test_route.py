@@ -79,7 +79,7 @@ def new_route(pending_bytes_max: int = MIB) -> Route:
     machine = StateMachine(Rules())
     rights = RightsCheck(Mock(), lambda: 5, Mock())
     with patch.multiple("riverbus.limits", NODE_INFLIGHT_BYTES_MAX=pending_bytes_max, UNDER_WAY_BYTES_MIN=256 * KIB):
-        return Route(ORIGIN, 1, Mock(machine=machine), audience, Counters(), Journal(), rights)
+        return Route(ORIGIN, 1, Counters(), Journal(), rights, Mock(machine=machine), audience)
 
 
 def submit(route: Route, channel: bytes = b"c", payloads: tuple[bytes, ...] = (b"x",), now: float = 0.0) -> Waiter:

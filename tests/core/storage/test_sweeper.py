@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import patch
 
 import pytest
 
+from riverbus.commands import Sweep
+from riverbus.core.consensus.shard import Shard
 from riverbus.core.model.levels import ON_DISK
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.storage.sweeper import Ages
@@ -86,9 +89,17 @@ def test_a_lowered_rule_reaches_cold_channels_though_a_proposal_is_lost():
     node.do(*[f"PUBLISH {name} x" for name in "ab" * 10])
     node.after(5).make_cold()
     node.do("BUS.RULE SET a COUNT 9", "BUS.RULE SET b AGE 1s", "BUS.RULE DEL b")
-    sweeper = node.maintenance.sweeper
-    propose, sweeper.propose = sweeper.propose, lambda *_: setattr(sweeper, "propose", propose)
-    assert not node.after(5).store.past_cuts.changes
+    propose, lost = Shard.propose, []
+
+    def lose_first_sweep(shard, command):
+        if type(command) is Sweep and not lost:
+            lost.append(command)
+        else:
+            propose(shard, command)
+
+    with patch.object(Shard, "propose", lose_first_sweep):
+        assert not node.after(5).store.past_cuts.changes
+    assert lost
     assert (node.do("XLEN a"), node.do("XLEN b"), node.store.messages) == (9, 0, 9)
 
 

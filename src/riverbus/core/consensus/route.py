@@ -14,6 +14,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
@@ -87,22 +88,24 @@ class _Batch(msgspec.Struct, eq=False):
         return [write for write in self.writes if not write.is_final]
 
 
+@dataclass(eq=False)
 class BaseRoute(ABC):
     """Subclasses learn the outcomes: from a replica, or from a feed.
 
     Where a method takes a batch's `seq`, only its low bits count, so a ticket will do (tickets.py).
     """
 
+    _origin: int
+    _shards: int  # each has an equal part of what a process may have pending, and under way
+    _counters: Counters
+    _journal: Journal
+    _rights: RightsCheck
+
     _last_seq = 0  # of the batch that was made last, without IN_MEMORY. Numbers have no holes
 
-    def __init__(self, origin: int, shards: int, counters: Counters, journal: Journal, rights: RightsCheck) -> None:
-        """Each of the `shards` has an equal part of what a process may have pending, and under way."""
-        self._journal = journal
-        self._rights = rights
+    def __post_init__(self) -> None:
         self.why = FOR_ROUND  # what has not left yet waits; see `WAITS`
-        self._origin = origin
-        self._counters = counters
-        self._pending_bytes_max = limits.NODE_INFLIGHT_BYTES_MAX // shards
+        self._pending_bytes_max = limits.NODE_INFLIGHT_BYTES_MAX // self._shards
         self._queue: deque[Write] = deque()
         self._target: Target = (0, 0)  # all that is flying was sent to this one
         self._flying: dict[int, _Batch] = {}  # by the low bits of seq, in order
@@ -114,7 +117,7 @@ class BaseRoute(ABC):
         self._has_hole = False  # batches were taken back. The leader takes a later one only as the first in flight
         self._estimate: Estimate | None = None  # knows what the writes under way add to their keys
         self._estimate_until: Write | None = None  # it is dropped with this write, to forget what is applied
-        self._pace = Pace(limits.UNDER_WAY_BYTES_MIN // shards)
+        self._pace = Pace(limits.UNDER_WAY_BYTES_MIN // self._shards)
         self.pending_bytes = 0
         self.room_bytes: float = self._pending_bytes_max  # for what is pending; see `is_full`
         self.unknown_outcomes = 0
@@ -429,22 +432,12 @@ class BaseRoute(ABC):
         assert seqs == sorted(seqs)
 
 
+@dataclass(eq=False)
 class Route(BaseRoute):
     """A node's route. It learns the outcomes from its own replica."""
 
-    def __init__(
-        self,
-        origin: int,
-        shards: int,
-        replica: Replica,
-        audience: Audience,
-        counters: Counters,
-        journal: Journal,
-        rights: RightsCheck,
-    ) -> None:
-        super().__init__(origin, shards, counters, journal, rights)
-        self._replica = replica
-        self._audience = audience
+    _replica: Replica
+    _audience: Audience
 
     @property
     def _level(self) -> int:

@@ -257,7 +257,7 @@ def open_shard(
     trailing = settings.snapshot_log_bytes, settings.snapshot_log_s
     keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
-    route = Route(settings.origin, settings.shards, replica, audience, counters, journal, rights)
+    route = Route(settings.origin, settings.shards, counters, journal, rights, replica, audience)
     early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host)
     recovery = Recovery(replica, log, links, memory_acks.is_marked)

@@ -91,18 +91,15 @@ class LostHistory(msgspec.Struct, frozen=True):
     client: str
 
 
-class Latency:
+class Latency(msgspec.Struct, eq=False):
     """How long commands of one name took until they were answered, waiting for disks included.
 
     `counts[n]` counts those that took less than 2**n microseconds, and not less than half of that. The clock is read
     once a turn, so a command that is answered in its own turn took no time.
     """
 
-    __slots__ = ("counts", "usec")
-
-    def __init__(self) -> None:
-        self.usec = 0.0
-        self.counts = [0] * 64
+    usec: float = 0.0
+    counts: list[int] = field(default_factory=([0] * 64).copy)
 
     def observe(self, usec: float, times: int = 1) -> None:
         self.usec += usec * times

@@ -64,8 +64,8 @@ TRANSACTION_TOO_LARGE = ErrorReply(
 )
 
 TRANSACTION_TOO_LONG = ErrorReply(
-    f"ERR a transaction that changes or watches keys can do as much work as {limits.TRANSACTION_WORK_MAX} small writes. Each "
-    "key, id and entry of its commands counts. Send it in parts, or without MULTI"
+    f"ERR a transaction that changes or watches keys can do as much work as {limits.TRANSACTION_WORK_MAX} small "
+    "writes. Each key, id and entry of its commands counts. Send it in parts, or without MULTI"
 )
 
 CLIENTS_MEMORY_FULL = ErrorReply(
@@ -85,7 +85,8 @@ TOO_MANY_SUBSCRIPTIONS = ErrorReply(
 )
 REPLY_TOO_LARGE = ErrorReply("ERR the reply would be too large: ask for less, as with COUNT")
 CLAIM_TOO_LARGE = ErrorReply(
-    f"ERR the entries of one XCLAIM can have {limits.READ_GROUP_BYTES_MAX >> 20} MiB together: name fewer ids, or use JUSTID"
+    f"ERR the entries of one XCLAIM can have {limits.READ_GROUP_BYTES_MAX >> 20} MiB together: name fewer ids, or use "
+    "JUSTID"
 )
 ANSWER_TOO_LARGE = ErrorReply("ERR a node has too many names to list: ask with a pattern")
 

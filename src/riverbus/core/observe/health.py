@@ -217,39 +217,30 @@ def unready_reasons(
 ) -> list[str]:
     """Why this node cannot serve writes now; empty when it can. `rules`: those that shards should have, if any."""
     reasons: list[str] = []
-    if missing := missing_majority([s.replica for s in shards], settings.members, links):
+
+    def add(text: str, numbers: list[int]) -> None:
+        if numbers:
+            reasons.append(text.format(numbers))
+
+    replicas = {shard.number: shard.replica for shard in shards}
+    if missing := missing_majority(replicas.values(), settings.members, links):
         reasons.append(f"no majority: nodes {_names(missing)} are out of reach")
-    leaderless = [s.number for s in shards if not s.replica.leader]
-    if leaderless:
-        reasons.append(f"no leader in contact for shards {leaderless}")
-    uncommitted = [s.number for s in shards if s.replica.leader and not s.replica.has_committed_in_term]
-    if uncommitted:
-        reasons.append(f"nothing committed yet in the current term of shards {uncommitted}")
-    unlinked = sorted(
-        {
-            s.replica.leader
-            for s in shards
-            if s.replica.leader not in (0, settings.node) and not links.is_up(s.replica.leader)
-        }
-    )
-    if unlinked:
+    add("no leader in contact for shards {}", [n for n, it in replicas.items() if not it.leader])
+    uncommitted = [n for n, it in replicas.items() if it.leader and not it.has_committed_in_term]
+    add("nothing committed yet in the current term of shards {}", uncommitted)
+    leaders = {it.leader for it in replicas.values()} - {0, settings.node}
+    if unlinked := sorted(leader for leader in leaders if not links.is_up(leader)):
         reasons.append(f"no link to leading nodes {_names(unlinked)}")
-    leading = {shard.number: shard.replica.machine.rules for shard in shards if shard.replica.is_leader}
+    leading = {n: it.machine.rules for n, it in replicas.items() if it.is_leader}
     if rules is not None and is_budget_fitted:  # it may move at any time
         leading = {number: held.with_memory(rules.shard_bytes_max) for number, held in leading.items()}
     ruleless = [number for number, held in leading.items() if rules is not None and not held.is_configured_as(rules)]
-    if ruleless:
-        reasons.append(f"the channel rules of shards {ruleless} are not agreed yet")
-    installing = [s.number for s in shards if s.install.is_behind]
-    if installing:
-        reasons.append(f"receiving a snapshot of shards {installing}")
+    add("the channel rules of shards {} are not agreed yet", ruleless)
+    add("receiving a snapshot of shards {}", [s.number for s in shards if s.install.is_behind])
     reasons += [f"shard {s.number} waits for a repair: {halt}" for s in shards if (halt := s.replica.prefetcher.halt)]
     returning = [s.number for s in shards if s.recovery.is_under_way]
-    if returning:
-        reasons.append(f"may have forgotten what it had in memory, and asks the leaders of shards {returning}")
-    lagging = [s.number for s in shards if _lag(s) > _LAG_ENTRIES_MAX]
-    if lagging:
-        reasons.append(f"catching up in shards {lagging}")
+    add("may have forgotten what it had in memory, and asks the leaders of shards {}", returning)
+    add("catching up in shards {}", [s.number for s in shards if _lag(s) > _LAG_ENTRIES_MAX])
     return reasons
 
 
