@@ -269,7 +269,7 @@ class Runs:
     ) -> list[tuple[bytes, int, MessageId, list[bytes]]]:
         """Likewise channel, kind, first id and payloads. `kinds` is a mask of 1 << kind."""
     def records(self) -> bytes:
-        """The journal's records (`RUN` in core/journal/pages.py)."""
+        """The journal's records (`RUN` in core/journal/journal.py)."""
 
 _Id: TypeAlias = tuple[int, int]
 

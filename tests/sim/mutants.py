@@ -18,8 +18,7 @@ from riverbus._native import Log, Raft
 from riverbus.commands import Publish
 from riverbus.core.consensus.agreement import Agreement
 from riverbus.core.consensus.clocks import Clocks
-from riverbus.core.consensus.group_commit import GroupCommit, ShardTurns
-from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.group_commit import GroupCommit, Intake, ShardTurns
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.route import Route, Target
 from riverbus.core.consensus.tickets import SEQ_MASK

@@ -26,8 +26,7 @@ from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
-from riverbus.core.consensus.group_commit import ShardTurns
-from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.group_commit import Intake, ShardTurns
 from riverbus.core.consensus.memory_acks import FlushDelay
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations

@@ -11,8 +11,7 @@ from hypothesis import strategies as st
 from riverbus._native import Run, Runs
 from riverbus.commands import PublishOnce, SetString
 from riverbus.commands.fields import encode_fields
-from riverbus.core.journal.journal import FOR_ROOM, Journal, Party, WasSubscribed, ms_of
-from riverbus.core.journal.pages import RUN, SentBatch
+from riverbus.core.journal.journal import FOR_ROOM, RUN, Journal, Party, SentBatch, WasSubscribed, ms_of
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.state.entries import encode_entry

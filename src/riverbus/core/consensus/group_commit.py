@@ -14,21 +14,26 @@ The timer and the comparison must use one stored deadline: computed twice it may
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from riverbus import limits
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import Contact, Deadline, leader_fault, missing_majority
 from riverbus.core.consensus.replica import Replicas
+from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.consensus.tickets import for_level, ticket_of
+from riverbus.core.consensus.tickets import IS_FIRST, TICKET, UNCHECKED, StaleRights, feed_of, for_level, ticket_of
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.ports.interfaces import Links
-from riverbus.messages.peer import CheckedForward
+from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry
+from riverbus.messages import BusError, NotAccepted
+from riverbus.messages.peer import CheckedForward, Forward
 
 _IDLE_TICKS = 10  # an idle shard is checked once in this many ticks
 
@@ -265,3 +270,61 @@ class ShardTurns:
                 self._links.send(replica.leader, for_level(forward, self._members.membership.level))
         else:
             route.why = FOR_LEADER
+
+
+def header_of(batch: bytes) -> tuple[int, int]:
+    """Its origin and number. Raises DamagedEntry."""
+    if len(batch) < BATCH.size:
+        raise DamagedEntry(f"a batch of {len(batch)} bytes")
+    return BATCH.unpack_from(batch)[:2]
+
+
+class Intake:
+    """Takes the batches of other nodes and of gateways into the log of a shard that this node leads.
+
+    A sender numbers its batches for each shard, and sends them again when a link may have lost some. The leader takes
+    each number once in its term, and none before its predecessor. That needs no replicated state: a sender moves a
+    batch to another term only when the log shows that it was lost (route.py).
+    """
+
+    def __init__(self, shards: Sequence[Shard], turns: ShardTurns, disk: DiskWatch) -> None:
+        self._shards = shards
+        self._turns = turns
+        self._disk = disk
+        self._taken = OrderedDict[tuple[int, int], tuple[int, int]]()  # by shard and origin: the last term and number
+        self.users_changed = shards[USERS_SHARD].replica.applied_index  # no later entry has changed a user
+
+    def take(self, peer: int | None, forward: Forward | CheckedForward) -> BusError | None:
+        """Returns a refusal that the sender can rely on: the batch is in no log. Raises DamagedEntry."""
+        replica = self._shards[forward.shard].replica
+        if not replica.is_leader or replica.term != forward.term:
+            is_only_copy = not forward.seq & TICKET
+            return NotAccepted("the leader changed before the command was proposed") if is_only_copy else None
+        if forward.seq & TICKET:
+            origin, seq = header_of(forward.batch)
+            key, number = (forward.shard, origin), (forward.term, seq & ~IN_MEMORY)
+            if not self._is_next(key, number, bool(forward.seq & IS_FIRST)):
+                return None
+            if type(forward) is CheckedForward and UNCHECKED != forward.users_index < self.users_changed:
+                return StaleRights("users have changed")  # its number stays free, so the next batches are not taken
+            self._taken[key] = number
+            self._taken.move_to_end(key)
+            if len(self._taken) > limits.SENDERS_MAX:
+                self._taken.popitem(last=False)
+        if isinstance(count := writes_in(forward.batch), BusError):
+            return count
+        if (refusal := self._disk.refusal(forward.batch)) is not None:
+            return refusal
+        replica.submit(peer, forward.seq, forward.batch)
+        group_commit = self._turns.group_commit
+        (group_commit.on_batch if feed_of(forward.seq) else group_commit.on_arrival)(
+            count, len(forward.batch) + count * limits.WRITE_BYTES
+        )
+        self._turns.mark(forward.shard)
+        return None
+
+    def _is_next(self, key: tuple[int, int], number: tuple[int, int], is_first: bool) -> bool:
+        term, seq = number
+        last_term, last = self._taken.get(key, (0, 0))
+        last = last if last_term == term else 0
+        return seq == last + 1 or (seq > last and is_first)

@@ -4,7 +4,7 @@ They wait in a queue until the shard has a leader. Those of one turn then travel
 seq). The sender learns the outcome from the entry that has this batch.
 
 If a link may have lost batches, they are sent again under their numbers: a leader takes each once, and in order
-(intake.py). It takes only batches of its own term. So once an entry of a later term is applied, what has not appeared
+(`Intake`). It takes only batches of its own term. So once an entry of a later term is applied, what has not appeared
 in the log is lost for certain, and goes to the new leader. Until then the new leader is sent nothing: later writes
 would overtake earlier ones. Clients notice only a pause. If it is too long (`Deadline`), the outcome is unknown.
 """
@@ -26,8 +26,7 @@ from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.tickets import SEQ_MASK, UNCHECKED, RightsCheck, StaleRights
-from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal
-from riverbus.core.journal.pages import SentBatch
+from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, SentBatch
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.levels import LEVEL, RESENDS
 from riverbus.core.model.rules import MEMORY

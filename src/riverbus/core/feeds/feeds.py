@@ -16,7 +16,7 @@ import msgspec
 from riverbus import limits
 from riverbus._native import BadMessage, Runs
 from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
-from riverbus.core.consensus.intake import Intake, header_of
+from riverbus.core.consensus.group_commit import Intake, header_of
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, for_level, ticket_of
 from riverbus.core.delivery.questions import Answered, OpenQuestions, Questions

@@ -13,7 +13,7 @@ import msgspec
 
 from riverbus.commands import Command, Publish, WebClientOpen
 from riverbus.core.consensus.route import BaseRoute, refusal_of
-from riverbus.core.journal.pages import RUN
+from riverbus.core.journal.journal import RUN
 from riverbus.core.model.presence import WebOffset
 from riverbus.core.ports.writes import Result, Write, payloads_of
 from riverbus.core.state.entries import OF_GATEWAY

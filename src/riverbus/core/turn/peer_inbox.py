@@ -14,8 +14,7 @@ from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.clocks import CLOCK_ASK, Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
-from riverbus.core.consensus.group_commit import ShardTurns
-from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.group_commit import Intake, ShardTurns
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import feed_of

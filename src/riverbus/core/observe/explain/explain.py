@@ -2,7 +2,7 @@
 
 `riverbus explain` asks for it. A `channel` alone is answered by `Newest`, an `id` by `Trip`, and a `subscriber` by
 `Followed`: see answers.py. timeline.py and following.py join the answers of all nodes. A node's answer includes those
-of its gateways (shares.py).
+of its gateways (at_gateway.py).
 """
 
 from __future__ import annotations
@@ -15,17 +15,24 @@ from typing import TYPE_CHECKING
 from riverbus._native import ENTRY_NORMAL, Log, Run
 from riverbus.commands import Publish, PublishOnce, PublishRun, PublishRuns, Transaction, XAdd, keys_of
 from riverbus.core.delivery.reports import Given, as_given, ask_gateways, name_of_text, text_of
-from riverbus.core.journal.journal import ms_of
-from riverbus.core.journal.pages import EntryPage, RunOf
+from riverbus.core.journal.journal import EntryPage, RunOf, ms_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.membership import name_of
 from riverbus.core.observe.explain import answers
 from riverbus.core.observe.explain.answers import Brief, Followed, Newest, Portion, SeenEntry, Trip
-from riverbus.core.observe.explain.at_gateway import REPORT, Asked, GatewayShare
+from riverbus.core.observe.explain.at_gateway import (
+    REPORT,
+    Asked,
+    Elsewhere,
+    GatewayShare,
+    Shares,
+    add_to_followed,
+    add_to_newest,
+    add_to_trip,
+)
 from riverbus.core.observe.explain.outcomes import Standing, Subscriptions
-from riverbus.core.observe.explain.shares import Elsewhere, Shares, add_to_followed, add_to_newest, add_to_trip
 from riverbus.core.observe.explain.witness import NEWEST, Witness, id_of
 from riverbus.core.state.entries import ENTRY, decode_entry
 from riverbus.limits import EXPLAINED_MAX

@@ -10,8 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from riverbus.core.journal.journal import CaughtUp, GaveUp, Key, Party, WasSubscribed
-from riverbus.core.journal.pages import EntryOf, RunOf
+from riverbus.core.journal.journal import CaughtUp, EntryOf, GaveUp, Key, Party, RunOf, WasSubscribed
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.glob import Glob
 from riverbus.core.observe.explain import answers

@@ -8,8 +8,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from riverbus.core.delivery.reports import shown, text_of
-from riverbus.core.journal.journal import WAITS, Party, WasRefused
-from riverbus.core.journal.pages import EntryPage, RunOf
+from riverbus.core.journal.journal import WAITS, EntryPage, Party, RunOf, WasRefused
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.membership import name_of
