@@ -64,12 +64,7 @@ class Maintenance:
         self.successors = Successors(self._settings.members, self._timers, self._clocks)
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
-        self.agreement = Agreement(
-            self._settings,
-            self._ask,
-            self.on_agreement,
-            lambda: any(shard.replica.machine.restore_gap_ms for shard in self._shards),
-        )
+        self.agreement = Agreement(self._settings, self._ask, self.on_agreement, self._is_restored)
         self.retention = Retention(self._shards, self._timers, self.agreement)
         self.disk_budget = DiskBudget(self._shards, self.agreement)
         self.sweeper = Sweeper(self._shards, self._settings.storage, self._timers, self._clocks)
@@ -78,6 +73,9 @@ class Maintenance:
         self._clock_entry_at: dict[int, float] = {}  # by shard
         self._resting: dict[int, int] = {}  # by shard: an applied index at which nothing expires in this period
         self._snapshot_since: dict[tuple[int, int], tuple[int, float]] = {}  # by shard and peer: index, first seen
+
+    def _is_restored(self) -> bool:
+        return any(shard.replica.machine.restore_gap_ms for shard in self._shards)
 
     def on_peer_up(self, peer: int) -> None:
         self.agreement.on_peer_up(peer)

@@ -47,9 +47,8 @@ class MemoryAcks:
     def __post_init__(self) -> None:
         self.is_on = False
         self.has_turn = False  # `on_turn` has something to do
-        self.is_marked = (
-            self._log.get_meta(self._replica.shard, MARK_KEY) is not None
-        )  # at a start: it may have lost entries
+        # If so at a start, this node may have been counted with entries that it has lost since.
+        self.is_marked = self._log.get_meta(self._replica.shard, MARK_KEY) is not None
         self._certain_from = 0  # the log's batch that has the mark and the present term
         self._counted: int | None = None  # up to here this node may have been counted; None: not known yet
         self._term = 0
@@ -262,7 +261,7 @@ class Recovery:
     - at once, when a majority of the nodes is recovering: what only they had in memory may be lost whoever leads;
     - after COMEBACK_TICKS in any case. That is twice what the other nodes need to elect a leader, if they can.
 
-    The recovery of one shard. `is_needed`: this node may have been counted before it restarted.
+    Each shard has one. `is_needed`: this node may have been counted before it restarted.
     """
 
     def __init__(self, replica: Replica, log: Log, links: Links, is_needed: bool) -> None:
