@@ -13,7 +13,6 @@ from functools import partial
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
-from riverbus.commands import Command
 from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import EarlyApplier, MemoryAcks, Recovery
@@ -34,6 +33,7 @@ from riverbus.core.state.backup import Section
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.entries import encode_batch
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.quarantine import Failures, note_failure, replay
 from riverbus.core.state.restore import DamagedSnapshot, fed_with
 from riverbus.messages import BusError
@@ -95,7 +95,7 @@ class Shard:
         """This node leads it, and may decide by its state."""
         return self.replica.is_leader and self.replica.has_committed_in_term
 
-    def propose(self, command: Command) -> None:
+    def propose(self, command: AnyCommand) -> None:
         """For the leader's own bookkeeping. Nobody waits for the outcome: no batch of clients has the number 0."""
         self.replica.submit(None, 0, encode_batch(self.origin, 0, [command]))
         self.mark()

@@ -50,7 +50,7 @@ class RightsCheck:
     and judges their writes again. It then knows every change that was acknowledged before these writes came. So they go
     without an index, and a steady stream of changes can't keep them out.
 
-    The sender's side, for one route. `applied_index` is of the users' shard. `wake` has the route flushed.
+    This is the sender's side, for one route. `applied_index` is of the users' shard. `wake` has the route flushed.
     """
 
     def __init__(self, backend: Backend, applied_index: Callable[[], int], wake: Callable[[], object]) -> None:

@@ -162,13 +162,12 @@ class DiskCapacity(NamedTuple):
 
 
 def fitted_budget(current: int, stored: int | None, capacities: Sequence[int | None]) -> int:
-    """Without `limits.retained` or `limits.stored`, the budget of memory or of disk is what the smallest voter can
-    hold.
+    """Without `limits.retained` or `limits.stored`, a budget is what the smallest voter's memory or disk can hold.
 
     The budget is replicated state, so it outlasts restarts and changes of leader. Nobody chose it, so it never falls
     below what is stored: after an upgrade, a restore, or a move to smaller machines, it follows the data down.
 
-    The next budget. None stands for what is not known yet: the stored bytes, or the capacity of a voter.
+    Returns the next budget. None stands for what is not known yet: the stored bytes, or the capacity of a voter.
     """
     fitting = min(current if each is None else each for each in capacities)
     if fitting >= current or (stored is not None and stored <= fitting):

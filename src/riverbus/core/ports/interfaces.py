@@ -323,7 +323,7 @@ class Caller(Protocol):
 class Interpreter(Protocol):
     """What the engine needs to run Lua. runtime/scripts/ implements it, and sim/interpreter.py imitates it.
 
-    Runs scripts concurrently where they can do no harm, and aborts those that take too long.
+    It runs scripts concurrently where they can do no harm, and aborts those that take too long.
     """
 
     def run(self, script: Script, caller: Caller) -> None: ...
