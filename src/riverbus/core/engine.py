@@ -1,7 +1,7 @@
 """One node without its sockets, its clock and its disk: everything between a command and its reply.
 
 `runtime/` runs it in the real world, and `sim/` in the simulator, in turns (turn/base.py). turn/peer_inbox.py hands
-other nodes' messages to its parts, and observe/readiness.py judges its health.
+other nodes' messages to its parts, and observe/health.py judges its health.
 
 `do_work` has this order: writes go to their shards' leaders; the shards that this node leads propose what has come;
 the other nodes get their messages; the log is flushed once; and clients get what was applied.
@@ -17,25 +17,21 @@ from riverbus import limits
 from riverbus._native import Log
 from riverbus.commands import MembershipSet, Transaction
 from riverbus.core.access.users import USERS_SHARD, Access
-from riverbus.core.cluster.addresses import ClientAddresses
-from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit
-from riverbus.core.cluster.drain import Drain
+from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit, MemberFacts
+from riverbus.core.cluster.drain import ClientAddresses, Drain
 from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
-from riverbus.core.cluster.member_facts import MemberFacts
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
-from riverbus.core.consensus.early import FlushDelay
-from riverbus.core.consensus.group_commit import ShardTurns
-from riverbus.core.consensus.intake import Intake
+from riverbus.core.consensus.group_commit import Intake, ShardTurns
+from riverbus.core.consensus.memory_acks import FlushDelay
 from riverbus.core.consensus.replica import Replica, Replicas
 from riverbus.core.consensus.reservations import Reservations
-from riverbus.core.consensus.rights_check import RightsCheck
 from riverbus.core.consensus.shard import Settings, Shard, bootstrap, open_shard
-from riverbus.core.consensus.tickets import feed_of
+from riverbus.core.consensus.tickets import RightsCheck, feed_of
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.questions import Questions
 from riverbus.core.feeds.feeds import Feeds
@@ -43,14 +39,12 @@ from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
 from riverbus.core.local.warming import Warmer
-from riverbus.core.model.budget import Capacity
 from riverbus.core.model.membership import Membership
-from riverbus.core.model.rules import NONE, Rules
+from riverbus.core.model.rules import NONE, Capacity, Rules
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
-from riverbus.core.observe import readiness
+from riverbus.core.observe import health
 from riverbus.core.observe.explain.explain import Explain
-from riverbus.core.observe.health import node_status
 from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.ports.writes import Write, split_by_shard
@@ -92,11 +86,7 @@ class Engine(CoreBase):
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal
         self.flushed_batch, self.completed_batch = bootstrap(settings, log)
-        counters = self.registry.counters
-        self.shards: list[Shard] = [
-            open_shard(number, settings, log, links, snapshots, self, self.fanout, counters, self._journal)
-            for number in range(settings.shards)
-        ]
+        self.shards: list[Shard] = [self._open_shard(number, snapshots) for number in range(settings.shards)]
         self.replicas = Replicas([shard.replica for shard in self.shards], links)
         self.relayer = Relayer(links, self.members, self.registry)
         self._has_relayed = False  # `relayer` has something to send
@@ -113,10 +103,9 @@ class Engine(CoreBase):
         self.mark: Callable[[int], None] = self.turns.mark
         self.deadline = self.turns.deadline
         self.maintenance = Maintenance(
-            settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
+            settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.unready
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
-        self._check_rights()
         self.feeds = Feeds(self, self._reservations, touch)
         self.maintenance.gateway_origins = self.feeds.liveness.origins
         self._cache = self.maintenance.history.cache
@@ -138,10 +127,10 @@ class Engine(CoreBase):
         self._addresses = ClientAddresses(self.settings, shards, maintenance, self.drain)
         self._member_facts = MemberFacts(members, shards[MEMBERSHIP_SHARD], maintenance.agreement, self.change_members)
 
-    def _check_rights(self) -> None:
-        users = self.shards[USERS_SHARD].replica
-        for shard in self.shards:
-            shard.route.rights = RightsCheck(self, lambda: users.applied_index, partial(self.mark, shard.number))
+    def _open_shard(self, number: int, snapshots: Snapshots) -> Shard:
+        rights = RightsCheck(self, lambda: self.shards[USERS_SHARD].replica.applied_index, lambda: self.mark(number))
+        for_route = self.fanout, self.registry.counters, self._journal, rights
+        return open_shard(number, self.settings, self.log, self.links, snapshots, self, *for_route)
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 
@@ -423,7 +412,7 @@ class Engine(CoreBase):
         return self._access
 
     def status(self) -> Status:
-        return node_status(self)
+        return health.node_status(self)
 
     # --- calls from the runtime and the simulator ---------------------------------------------------------------------
 
@@ -436,13 +425,13 @@ class Engine(CoreBase):
 
     def unready(self) -> list[str]:
         """Why this node cannot serve writes now; empty when it can."""
-        return readiness.unready(self)
+        return health.why_unready(self)
 
     def is_unfit(self) -> bool:
-        return readiness.is_unfit(self)
+        return health.is_unfit(self)
 
     def warnings(self) -> dict[str, str]:
-        return readiness.warnings(self)
+        return health.node_warnings(self)
 
     def invariants(self) -> None:
         for shard in self.shards:

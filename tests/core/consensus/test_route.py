@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from riverbus.commands import Append, Command, Del, Publish, SetString, Transaction, XReadGroup
-from riverbus.core.consensus.rights_check import RightsCheck
 from riverbus.core.consensus.route import Route, writes_in
+from riverbus.core.consensus.tickets import RightsCheck
 from riverbus.core.journal.journal import Journal
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.levels import RESENDS
@@ -77,9 +77,9 @@ class Log:
 def new_route(pending_bytes_max: int = MIB) -> Route:
     audience = Mock(receivers=lambda *_: 3, receivers_of=lambda runs: [3] * len(runs))
     machine = StateMachine(Rules())
-    route = Route(ORIGIN, Mock(machine=machine), audience, Counters(), pending_bytes_max, 256 * KIB, Journal())
-    route.rights = RightsCheck(Mock(), lambda: 5, Mock())
-    return route
+    rights = RightsCheck(Mock(), lambda: 5, Mock())
+    with patch.multiple("riverbus.limits", NODE_INFLIGHT_BYTES_MAX=pending_bytes_max, UNDER_WAY_BYTES_MIN=256 * KIB):
+        return Route(ORIGIN, 1, Counters(), Journal(), rights, Mock(machine=machine), audience)
 
 
 def submit(route: Route, channel: bytes = b"c", payloads: tuple[bytes, ...] = (b"x",), now: float = 0.0) -> Waiter:

@@ -7,26 +7,18 @@
 - Channel rules are replicated state, so all replicas trim alike. A leader proposes the rules that most configurations
   ask for (consensus/agreement.py). It also copies rules that a command has set in shard 0 to the other shards.
 - Messages and keys expire when an entry brings a later time. A shard without traffic gets an empty entry for that.
-- A dead node's presence entries are removed after some seconds (departed.py).
+- A dead node's presence entries are removed after some seconds (`Departed`).
 - A follower may never report what became of a snapshot, and Raft would wait for ever. So it is sent the snapshot again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from itertools import islice
 
 from riverbus import limits
-from riverbus.commands import (
-    LevelSet,
-    MarkRestore,
-    MemoryShare,
-    PresenceUpdate,
-    RulesCopy,
-    StoredShare,
-    Sweep,
-    WebClientsLost,
-)
-from riverbus.core.cluster.departed import Departed
+from riverbus.commands import LevelSet, MarkRestore, PresenceUpdate, RulesCopy, WebClientsLost
 from riverbus.core.cluster.successors import SETTLED_S, Successors
 from riverbus.core.consensus.agreement import Agreement, AskNodes
 from riverbus.core.consensus.clocks import Clocks
@@ -35,15 +27,15 @@ from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.levels import LINKS, MEMBERSHIP
-from riverbus.core.model.rules import RULES_SHARD, Rules, commanded_to_bytes
+from riverbus.core.model.presence import notified_count
+from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
-from riverbus.core.state.entries import encode_batch
 from riverbus.core.storage.history.maintenance import HistoryMaintenance
 from riverbus.core.storage.history.repair import Repair, damage_of
 from riverbus.core.storage.reclaiming import Cleaning, Reclaiming
-from riverbus.core.storage.retention import Retention
-from riverbus.core.storage.shares import DiskBudget
+from riverbus.core.storage.retention import DiskBudget, Retention
 from riverbus.core.storage.sweeper import Sweeper
+from riverbus.limits import DEPARTED_S, PRESENCE_NOTIFIED_MAX, PRESENCE_UPDATE_MAX
 from riverbus.messages.peer import Health, Stage
 
 _PERIOD_S = 1.0
@@ -51,48 +43,39 @@ _STALLED_S = 5.0  # a node that waits so long for a flush counts as not writable
 _SNAPSHOT_REPORT_S = 5.0  # an install may take longer: the follower ignores the same message while it is busy
 
 
+@dataclass(eq=False)
 class Maintenance:
-    def __init__(
-        self,
-        settings: Settings,
-        shards: Sequence[Shard],
-        links: Links,
-        timers: Timers,
-        clocks: Clocks,
-        disk: DiskWatch,
-        ask: AskNodes,
-        mark: Callable[[int], None],
-        unready: Callable[[], list[str]],
-    ) -> None:
-        """`mark`: the end of the turn has something to do for this shard. `unready`: why this node can't serve now."""
-        self._settings = settings
-        self._shards = shards
-        self._links = links
-        self._timers = timers
-        self._clocks = clocks
-        self._disk = disk
-        self._mark = mark
-        self._unready = unready
+    _settings: Settings
+    _shards: Sequence[Shard]
+    _links: Links
+    _timers: Timers
+    _clocks: Clocks
+    _disk: DiskWatch
+    _ask: AskNodes
+    _unready: Callable[[], list[str]]  # why this node can't serve now
+
+    def __post_init__(self) -> None:
         self._next_at = self._unstalled_at = 0.0
-        self.history = HistoryMaintenance(shards, settings.storage, timers, disk, mark)
-        self.repair = Repair(shards, settings.members, links, timers, mark)
-        self.cleaning = Cleaning(shards, Reclaiming(shards, disk, mark))
+        self.history = HistoryMaintenance(self._shards, self._settings.storage, self._timers, self._disk)
+        self.repair = Repair(self._shards, self._settings.members, self._links, self._timers)
+        self.cleaning = Cleaning(self._shards, Reclaiming(self._shards, self._disk))
         self.gateway_origins: Callable[[], set[int]] = set  # of the cluster's living gateways
-        self._health = Health(True, Stage.STARTS, settings.origin)  # this node's
-        self.successors = Successors(settings.members, timers, clocks)
+        self._health = Health(True, Stage.STARTS, self._settings.origin)  # this node's
+        self.successors = Successors(self._settings.members, self._timers, self._clocks)
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
-        self.agreement = Agreement(
-            settings, ask, self.on_agreement, lambda: any(shard.replica.machine.restore_gap_ms for shard in shards)
-        )
-        self.retention = Retention(shards, timers, self.agreement, self._write)
-        self.disk_budget = DiskBudget(shards, self.agreement, self._write)
-        self.sweeper = Sweeper(shards, settings.storage, timers, clocks, self._write)
-        self._departed = Departed(self._write)
+        self.agreement = Agreement(self._settings, self._ask, self.on_agreement, self._is_restored)
+        self.retention = Retention(self._shards, self._timers, self.agreement)
+        self.disk_budget = DiskBudget(self._shards, self.agreement)
+        self.sweeper = Sweeper(self._shards, self._settings.storage, self._timers, self._clocks)
+        self._departed = Departed()
         self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules
         self._clock_entry_at: dict[int, float] = {}  # by shard
         self._resting: dict[int, int] = {}  # by shard: an applied index at which nothing expires in this period
         self._snapshot_since: dict[tuple[int, int], tuple[int, float]] = {}  # by shard and peer: index, first seen
+
+    def _is_restored(self) -> bool:
+        return any(shard.replica.machine.restore_gap_ms for shard in self._shards)
 
     def on_peer_up(self, peer: int) -> None:
         self.agreement.on_peer_up(peer)
@@ -161,7 +144,7 @@ class Maintenance:
         if rules is not None and not replica.machine.rules.is_configured_as(rules):
             if rules.at_level(replica.machine.level) != rules:
                 self._maybe_raise_level(shard)
-            self._write(shard, rules)
+            shard.propose(rules)
 
     def _follow_budget(self) -> None:
         for shard in self._shards:
@@ -170,29 +153,12 @@ class Maintenance:
 
     def _maybe_raise_level(self, shard: Shard) -> None:
         if shard.replica.machine.level < (level := self._settings.members.membership.level):
-            self._write(shard, LevelSet(level))
+            shard.propose(LevelSet(level))
         self.disk_budget.maybe_begin(shard)
 
     def _maybe_mark_restore(self, shard: Shard) -> None:
         if shard.replica.machine.awaits_restore_gap:
-            self._write(shard, MarkRestore())
-
-    def _write(
-        self,
-        shard: Shard,
-        command: PresenceUpdate
-        | LevelSet
-        | MemoryShare
-        | WebClientsLost
-        | Rules
-        | RulesCopy
-        | StoredShare
-        | Sweep
-        | MarkRestore,
-    ) -> None:
-        """Nobody waits for the outcome: no batch of clients has the number 0."""
-        shard.replica.submit(None, 0, encode_batch(self._settings.origin, 0, [command]))
-        self._mark(shard.number)
+            shard.propose(MarkRestore())
 
     def on_rules(self, shard: Shard) -> None:
         """Other rules hold in a shard. Those that a command has set in shard 0 must hold in all."""
@@ -204,7 +170,7 @@ class Maintenance:
         replica, source = shard.replica, self._shards[RULES_SHARD].replica.machine.rules
         if not replica.is_leader or replica.machine.rules.version >= source.version:
             return
-        self._write(shard, RulesCopy(source.version, commanded_to_bytes(source)))
+        shard.propose(RulesCopy(source.version, commanded_to_bytes(source)))
 
     def on_tick(self, is_well: bool) -> None:
         now = self._timers.now
@@ -313,3 +279,64 @@ class Maintenance:
                 del self._snapshot_since[key]
                 replica.raft.report(peer, "snapshot_failed")
                 replica.advance()
+
+
+class Departed:
+    """Removes the presence entries of a dead node, and releases the offsets of its web clients.
+
+    Both are stored under the node's boot id (`origin`). Once a second the shard's leader checks which of these ids are
+    in reach (`Health`). If one has been missing for DEPARTED_S, the leader removes its entries, a bounded number in
+    each tick. Until then its web clients can reconnect to another node, and nobody sees them leave.
+
+    Only the leader's monotonic clock counts, and only since it began to lead, so a wrong clock cannot remove anybody. A
+    node that was only cut off finds the removal in the log when it is back, and announces its presence members again.
+    """
+
+    def __init__(self) -> None:
+        self._missing_since: dict[tuple[int, int], float] = {}  # by shard and origin
+        self._ending: dict[int, int] = {}  # by shard: the origin that is being ended
+
+    @property
+    def has_work(self) -> bool:
+        """`go_on` has something to do in some shard."""
+        return bool(self._ending)
+
+    def poll(self, shard: Shard, living: Collection[int], now: float) -> None:
+        """Call it once a second for each shard that this node leads. `living` are the origins of nodes in reach."""
+        self._ending.pop(shard.number, None)
+        keyspace = shard.replica.machine.keyspace
+        held = {*keyspace.presence.origins, *keyspace.web_clients.held}
+        for number, origin in [key for key in self._missing_since if key[0] == shard.number]:
+            if origin in living or origin not in held:
+                del self._missing_since[number, origin]
+        for origin in sorted(held):
+            if origin in living:
+                continue
+            since = self._missing_since.setdefault((shard.number, origin), now)
+            if now - since >= DEPARTED_S:
+                self._ending[shard.number] = origin
+                return
+
+    def go_on(self, shard: Shard) -> None:
+        """Call it every tick, where nothing that this leader proposed is under way."""
+        if (origin := self._ending.get(shard.number)) is None:
+            return
+        presence, web_clients = shard.replica.machine.keyspace.presence, shard.replica.machine.keyspace.web_clients
+        gone, notified = [], 0
+        for pair in islice(presence.origins.get(origin, ()), PRESENCE_UPDATE_MAX):
+            gone.append(pair)
+            notified += notified_count(presence.members(pair[0]), pair[1], origin)
+            if notified > PRESENCE_NOTIFIED_MAX:
+                break
+        if gone:
+            shard.propose(PresenceUpdate(origin, gone=tuple(gone)))
+        elif origin in web_clients.held:
+            shard.propose(WebClientsLost(origin, tuple(islice(web_clients.held[origin], PRESENCE_UPDATE_MAX))))
+        else:
+            del self._ending[shard.number]
+
+    def forget(self, shard: Shard) -> None:
+        """Another node leads the shard."""
+        self._ending.pop(shard.number, None)
+        for key in [key for key in self._missing_since if key[0] == shard.number]:
+            del self._missing_since[key]

@@ -14,30 +14,26 @@ The timer and the comparison must use one stored deadline: computed twice it may
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
+from riverbus import limits
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.clocks import Clocks
-from riverbus.core.consensus.deadline import Deadline
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.members import Members
-from riverbus.core.consensus.reach import Contact, leader_fault, missing_majority
+from riverbus.core.consensus.reach import Contact, Deadline, leader_fault, missing_majority
 from riverbus.core.consensus.replica import Replicas
+from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.shard import Shard
-from riverbus.core.consensus.tickets import for_level, ticket_of
+from riverbus.core.consensus.tickets import IS_FIRST, TICKET, UNCHECKED, StaleRights, feed_of, for_level, ticket_of
 from riverbus.core.journal.journal import FOR_LEADER
 from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.ports.interfaces import Links
-from riverbus.limits import (
-    COMMIT_BYTES,
-    COMMIT_WAIT_S,
-    CUT_OFF_S,
-    EARLY_COMMITS_MAX,
-    LINGER_S,
-    LONG_LINGER_BACKOFF_S,
-    LONG_LINGER_S,
-    LONG_LINGER_WRITES_MIN,
-)
-from riverbus.messages.peer import CheckedForward
+from riverbus.core.state.entries import BATCH, IN_MEMORY, DamagedEntry
+from riverbus.messages import BusError, NotAccepted
+from riverbus.messages.peer import CheckedForward, Forward
 
 _IDLE_TICKS = 10  # an idle shard is checked once in this many ticks
 
@@ -76,7 +72,7 @@ class GroupCommit:
 
     def on_begun(self, now: float, is_in_memory: bool = False) -> None:
         """`is_in_memory`: the commit is of a shard with channels of durability `memory`."""
-        self._overdue_at = now + COMMIT_WAIT_S
+        self._overdue_at = now + limits.COMMIT_WAIT_S
         self._is_in_memory = is_in_memory
 
     @property
@@ -92,7 +88,7 @@ class GroupCommit:
         has_arrivals, self._has_arrivals = self._has_arrivals, False
         if not self._arrivals:
             return False
-        if queued_bytes + self._forwarded_bytes < COMMIT_BYTES:
+        if queued_bytes + self._forwarded_bytes < limits.COMMIT_BYTES:
             if not is_settled and now < self._overdue_at:
                 if self._batched == self._arrivals and not self._is_in_memory:
                     self._overlapping = self._batched
@@ -105,14 +101,14 @@ class GroupCommit:
             if self._linger_until is None:
                 self._expected, self._overlapping = self._expected + self._overlapping, 0
                 self._is_long = self._is_quiet and self._are_clients_returning(now)
-                self._linger_until = now + (LONG_LINGER_S if self._is_long else LINGER_S)
+                self._linger_until = now + (limits.LONG_LINGER_S if self._is_long else limits.LINGER_S)
             if now < self._linger_until and self._arrivals < self._expected:
                 return self._wait_until(self._linger_until)
             if now < self._linger_until and has_arrivals:
                 self._touch()
                 return True
             if self._is_long and self._arrivals < self._expected:
-                self._backoff_until = now + LONG_LINGER_BACKOFF_S
+                self._backoff_until = now + limits.LONG_LINGER_BACKOFF_S
         self._linger_until, self._is_quiet = None, True
         self._expected, self._arrivals, self._forwarded_bytes = self._arrivals, 0, 0
         self._batched = self._overlapping = 0
@@ -123,8 +119,8 @@ class GroupCommit:
 
     def _are_clients_returning(self, now: float) -> bool:
         """Some clients of a recent large commit are missing. Or one client varies the size of its pipelines."""
-        is_recent = self._backoff_until <= now < self._overdue_at + COMMIT_WAIT_S
-        return is_recent and self._arrivals < self._expected and self._expected >= LONG_LINGER_WRITES_MIN
+        is_recent = self._backoff_until <= now < self._overdue_at + limits.COMMIT_WAIT_S
+        return is_recent and self._arrivals < self._expected and self._expected >= limits.LONG_LINGER_WRITES_MIN
 
     def _wait_until(self, at: float) -> bool:
         """One timer at a time, and none behind the wait: each would wake the node for nothing."""
@@ -136,37 +132,28 @@ class GroupCommit:
         return True
 
 
+@dataclass(eq=False)
 class ShardTurns:
     """What the shards do at the end of a turn, and at a tick. Those for which nobody has called `mark` cost nothing."""
 
-    def __init__(
-        self,
-        shards: Sequence[Shard],
-        replicas: Replicas,
-        members: Members,
-        links: Links,
-        clocks: Clocks,
-        timers: Timers,
-        disk: DiskWatch,
-        touch: Callable[[], None],
-    ) -> None:
-        """`touch` asks for another turn."""
-        self.group_commit = GroupCommit(timers, touch)
-        self.contact = Contact(links)
-        self.deadline = Deadline(CUT_OFF_S)
+    _shards: Sequence[Shard]
+    _replicas: Replicas
+    _members: Members
+    _links: Links
+    _clocks: Clocks
+    _timers: Timers
+    _disk: DiskWatch
+    _touch: Callable[[], None]  # asks for another turn
+
+    def __post_init__(self) -> None:
+        self.group_commit = GroupCommit(self._timers, self._touch)
+        self.contact = Contact(self._links)
+        self.deadline = Deadline(limits.CUT_OFF_S)
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
-        self._busy = set(range(len(shards)))  # shards that the next tick has to check
+        self._busy = set(range(len(self._shards)))  # shards that the next tick has to check
         self._ticks = 0
         self._proposed_bytes = 0  # reported to `DiskWatch` after all shards have proposed, so that none starves
         self._holds_forwards = False  # writes for other leaders wait for the next turn
-        self._shards = shards
-        self._replicas = replicas
-        self._members = members
-        self._links = links
-        self._clocks = clocks
-        self._timers = timers
-        self._disk = disk
-        self._touch = touch
 
     def mark(self, number: int) -> None:
         """The shard has something to do at the end of the turn."""
@@ -219,7 +206,7 @@ class ShardTurns:
             shard = self._shards[number]
             replica, route = shard.replica, shard.route
             if (open_entries := replica.proposed_index - replica.applied_index) > 0:
-                is_settled = is_settled and open_entries <= len(replica.early) <= EARLY_COMMITS_MAX
+                is_settled = is_settled and open_entries <= len(replica.early) <= limits.EARLY_COMMITS_MAX
             if replica.is_leader:
                 queued_bytes += route.pending_bytes - route.flying_bytes
             elif route.is_waiting:
@@ -283,3 +270,61 @@ class ShardTurns:
                 self._links.send(replica.leader, for_level(forward, self._members.membership.level))
         else:
             route.why = FOR_LEADER
+
+
+def header_of(batch: bytes) -> tuple[int, int]:
+    """Its origin and number. Raises DamagedEntry."""
+    if len(batch) < BATCH.size:
+        raise DamagedEntry(f"a batch of {len(batch)} bytes")
+    return BATCH.unpack_from(batch)[:2]
+
+
+class Intake:
+    """Takes the batches of other nodes and of gateways into the log of a shard that this node leads.
+
+    A sender numbers its batches for each shard, and sends them again when a link may have lost some. The leader takes
+    each number once in its term, and none before its predecessor. That needs no replicated state: a sender moves a
+    batch to another term only when the log shows that it was lost (route.py).
+    """
+
+    def __init__(self, shards: Sequence[Shard], turns: ShardTurns, disk: DiskWatch) -> None:
+        self._shards = shards
+        self._turns = turns
+        self._disk = disk
+        self._taken = OrderedDict[tuple[int, int], tuple[int, int]]()  # by shard and origin: the last term and number
+        self.users_changed = shards[USERS_SHARD].replica.applied_index  # no later entry has changed a user
+
+    def take(self, peer: int | None, forward: Forward | CheckedForward) -> BusError | None:
+        """Returns a refusal that the sender can rely on: the batch is in no log. Raises DamagedEntry."""
+        replica = self._shards[forward.shard].replica
+        if not replica.is_leader or replica.term != forward.term:
+            is_only_copy = not forward.seq & TICKET
+            return NotAccepted("the leader changed before the command was proposed") if is_only_copy else None
+        if forward.seq & TICKET:
+            origin, seq = header_of(forward.batch)
+            key, number = (forward.shard, origin), (forward.term, seq & ~IN_MEMORY)
+            if not self._is_next(key, number, bool(forward.seq & IS_FIRST)):
+                return None
+            if type(forward) is CheckedForward and UNCHECKED != forward.users_index < self.users_changed:
+                return StaleRights("users have changed")  # its number stays free, so the next batches are not taken
+            self._taken[key] = number
+            self._taken.move_to_end(key)
+            if len(self._taken) > limits.SENDERS_MAX:
+                self._taken.popitem(last=False)
+        if isinstance(count := writes_in(forward.batch), BusError):
+            return count
+        if (refusal := self._disk.refusal(forward.batch)) is not None:
+            return refusal
+        replica.submit(peer, forward.seq, forward.batch)
+        group_commit = self._turns.group_commit
+        (group_commit.on_batch if feed_of(forward.seq) else group_commit.on_arrival)(
+            count, len(forward.batch) + count * limits.WRITE_BYTES
+        )
+        self._turns.mark(forward.shard)
+        return None
+
+    def _is_next(self, key: tuple[int, int], number: tuple[int, int], is_first: bool) -> bool:
+        term, seq = number
+        last_term, last = self._taken.get(key, (0, 0))
+        last = last if last_term == term else 0
+        return seq == last + 1 or (seq > last and is_first)

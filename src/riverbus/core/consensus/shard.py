@@ -7,23 +7,22 @@ not keep a shard from opening.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
 from riverbus.core.consensus.barriers import Barriers
-from riverbus.core.consensus.early import EarlyApplier
 from riverbus.core.consensus.members import Members
-from riverbus.core.consensus.memory_acks import MemoryAcks
+from riverbus.core.consensus.memory_acks import EarlyApplier, MemoryAcks, Recovery
 from riverbus.core.consensus.prefetch import Prefetcher
-from riverbus.core.consensus.recovery import Recovery
 from riverbus.core.consensus.replica import Host, Replica
 from riverbus.core.consensus.route import Audience, Route
 from riverbus.core.consensus.screen import Screen
 from riverbus.core.consensus.snapshot_install import SnapshotInstall
 from riverbus.core.consensus.snapshot_keeper import Descriptor, SnapshotKeeper, read_descriptor, write_descriptor
+from riverbus.core.consensus.tickets import RightsCheck
 from riverbus.core.journal.journal import Journal
 from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.model.counters import Counters
@@ -32,7 +31,9 @@ from riverbus.core.model.rules import Rules
 from riverbus.core.ports.interfaces import Links, Snapshots
 from riverbus.core.state.backup import Section
 from riverbus.core.state.channels.store import Store
+from riverbus.core.state.entries import encode_batch
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.quarantine import Failures, note_failure, replay
 from riverbus.core.state.restore import DamagedSnapshot, fed_with
 from riverbus.messages import BusError
@@ -77,6 +78,8 @@ class Shard:
     early: EarlyApplier
     recovery: Recovery
     screen: Screen
+    origin: int
+    mark: Callable[[], None]  # the end of the turn has something to do here
 
     @property
     def store(self) -> Store:
@@ -91,6 +94,11 @@ class Shard:
     def is_in_charge(self) -> bool:
         """This node leads it, and may decide by its state."""
         return self.replica.is_leader and self.replica.has_committed_in_term
+
+    def propose(self, command: AnyCommand) -> None:
+        """For the leader's own bookkeeping. Nobody waits for the outcome: no batch of clients has the number 0."""
+        self.replica.submit(None, 0, encode_batch(self.origin, 0, [command]))
+        self.mark()
 
     def on_rare_raft(self, peer: int, data: bytes) -> bool:
         """A snapshot, or a call for an election. True if the end of the turn has work for it."""
@@ -212,7 +220,11 @@ def open_shard(
     audience: Audience,
     counters: Counters,
     journal: Journal,
+    rights: RightsCheck,
 ) -> Shard:
+    def mark() -> None:
+        host.mark(number)
+
     machine = _restored(number, log, snapshots, volume := settings.storage.volume)
     raft = Raft(
         log,
@@ -241,15 +253,16 @@ def open_shard(
         partial(Prefetcher, number, log, prefetch, lambda: replica.is_alone, failures),
     )
     install = SnapshotInstall(replica, log, snapshots, volume, links.send, failures.clear)
-    flush = partial(settings.storage.run, lane="flush", done=lambda: host.mark(number))
+    flush = partial(settings.storage.run, lane="flush", done=mark)
     trailing = settings.snapshot_log_bytes, settings.snapshot_log_s
     keeper = SnapshotKeeper(replica, log, snapshots, *trailing, flush, links.is_up, install)
     barriers = Barriers(raft.read_index, lambda: replica.applied_index, settings.origin)
-    shares = (limits.NODE_INFLIGHT_BYTES_MAX // settings.shards, limits.UNDER_WAY_BYTES_MIN // settings.shards)
-    route = Route(settings.origin, replica, audience, counters, *shares, journal)
+    route = Route(settings.origin, settings.shards, counters, journal, rights, replica, audience)
     early = EarlyApplier(replica, log)
     memory_acks = MemoryAcks(replica, route, log, links, host)
-    recovery = Recovery(replica, log, links, memory_acks.was_counted)
+    recovery = Recovery(replica, log, links, memory_acks.is_marked)
     memory_acks.on_rules()
-    screen = Screen(replica, partial(settings.storage.run, lane="apply", done=lambda: host.mark(number)))
-    return Shard(number, replica, route, barriers, keeper, install, memory_acks, early, recovery, screen)
+    screen = Screen(replica, partial(settings.storage.run, lane="apply", done=mark))
+    return Shard(
+        number, replica, route, barriers, keeper, install, memory_acks, early, recovery, screen, settings.origin, mark
+    )

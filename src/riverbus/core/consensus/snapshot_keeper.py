@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 
 import msgspec
 
@@ -50,34 +51,26 @@ def write_descriptor(log: Log, shard: int, descriptor: Descriptor) -> None:
     log.put_meta(shard, META_KEY, msgspec.msgpack.encode(descriptor))
 
 
+@dataclass(eq=False)
 class SnapshotKeeper:
     """Of one replica. `writer` makes the slices of the snapshot that is being taken."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        log: Log,
-        snapshots: Snapshots,
-        trailing_bytes: int,
-        trailing_s: float,
-        start_flush: Callable[[Job], None],
-        is_up: Callable[[int], bool],
-        install: SnapshotInstall,
-    ) -> None:
-        self._replica = replica
-        self.log = log
-        self._start_flush = start_flush
-        self._is_up = is_up
-        self._install = install
+    _replica: Replica
+    log: Log
+    _snapshots: Snapshots
+    _trailing_bytes: int
+    _trailing_s: float
+    _start_flush: Callable[[Job], None]
+    _is_up: Callable[[int], bool]
+    _install: SnapshotInstall
+
+    def __post_init__(self) -> None:
         self._copy: StateMachine | None = None  # the state of the snapshot that is being taken, if not the replica's
         self._now = self._retry_at = 0.0
         self.archives: dict[int, Archive] = {}  # by index of the snapshot
-        self._snapshots = snapshots
-        self._trailing_bytes = trailing_bytes
-        self._trailing_s = trailing_s
         self._last_at: float | None = None
         self._last_bytes = 0
-        self._last = read_descriptor(log, replica.shard)
+        self.last = read_descriptor(self.log, self._replica.shard)  # the newest snapshot that is on the disk
         self._marks: deque[tuple[int, int]] = deque()  # (bytes logged up to, index), about every _MARK_BYTES
         self.writer: SnapshotWriter | None = None
         self._file: SnapshotFile | None = None
@@ -90,9 +83,9 @@ class SnapshotKeeper:
         self.taken = 0
         self.failed = 0
         self.last_failure: str | None = None  # None again when a later snapshot is there
-        if self._last is not None:
-            self.archives[self._last.index] = replica.machine.catalog.archive.frozen()
-            self._offer(self._last)
+        if self.last is not None:
+            self.archives[self.last.index] = self._replica.machine.catalog.archive.frozen()
+            self._offer(self.last)
 
     @property
     def is_busy(self) -> bool:
@@ -125,13 +118,8 @@ class SnapshotKeeper:
         return self._taking is not None or bool(self._obsolete)
 
     @property
-    def last(self) -> Descriptor | None:
-        """The newest snapshot that is on the disk."""
-        return self._last
-
-    @property
     def last_index(self) -> int:
-        return 0 if self._last is None else self._last.index
+        return 0 if self.last is None else self.last.index
 
     def take(self, done: Callable[[str | None], None]) -> None:
         """Asks for a snapshot of all that is applied. `done` gets None once it is on disk, or else the failure."""
@@ -273,7 +261,7 @@ class SnapshotKeeper:
         return True
 
     def _state_without_early(self, now: float) -> StateMachine | None:
-        """Early entries (early.py) may be lost, so no snapshot has them. None: ask again at the next tick."""
+        """Early entries (memory_acks.py) may be lost, so no snapshot has them. None: ask again at the next tick."""
         replica = self._replica
         if self._early_since is None:
             self._early_since = now
@@ -311,7 +299,7 @@ class SnapshotKeeper:
         self._compact(taken)
 
     def _record(self, taken: Descriptor) -> None:
-        self._last = taken
+        self.last = taken
         self.last_failure = None
         write_descriptor(self.log, self._replica.shard, taken)
         self._offer(taken)
@@ -324,8 +312,8 @@ class SnapshotKeeper:
         if self._obsolete_after is None:
             # The record may be in this turn's batch, which has the next number.
             self._obsolete_after = flushed + 1
-        elif flushed < self._obsolete_after and self._last is not None:
-            write_descriptor(self.log, self._replica.shard, self._last)  # an idle log would never write that batch
+        elif flushed < self._obsolete_after and self.last is not None:
+            write_descriptor(self.log, self._replica.shard, self.last)  # an idle log would never write that batch
         if completed >= self._obsolete_after:
             for index in self._obsolete:
                 self._snapshots.delete(self._replica.shard, index)

@@ -11,20 +11,13 @@ comparisons need no special case.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import NamedTuple
+
 import msgspec
 
+from riverbus import limits
 from riverbus.core.model.levels import ON_DISK, STREAMS_APART
-from riverbus.limits import (
-    HISTORY_AGE_MS_DEFAULT,
-    HISTORY_BYTES_DEFAULT,
-    HISTORY_COUNT_DEFAULT,
-    MESSAGE_BYTES_MAX,
-    NODE_RETAINED_BYTES_DEFAULT,
-    PUBLISH_KEYS_MS,
-    PUBLISH_WINDOW_MS_MAX,
-    PUBLISH_WINDOW_MS_MIN,
-    RULES_MAX,
-)
 
 UNLIMITED = 2**62
 RULES_SHARD = 0  # where BUS.RULE changes the commanded rules
@@ -34,6 +27,7 @@ SHARED, APART = "shared", "apart"
 DISK = "disk"
 COMMANDED, CONFIGURED, DEFAULT = "command", "configuration", "default"  # where a rule comes from
 _FIELD_LEVELS = {"streams": STREAMS_APART, "storage": ON_DISK}
+_HEADROOM_PARTS = 8  # a budget that stored data holds up is an eighth above it, so that the next write drops nothing
 
 
 class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -45,12 +39,12 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     match: str = "*"
-    count: int = HISTORY_COUNT_DEFAULT
-    age_ms: int = HISTORY_AGE_MS_DEFAULT
-    bytes: int = HISTORY_BYTES_DEFAULT
+    count: int = limits.HISTORY_COUNT_DEFAULT
+    age_ms: int = limits.HISTORY_AGE_MS_DEFAULT
+    bytes: int = limits.HISTORY_BYTES_DEFAULT
     durability: str = QUORUM
-    window_ms: int = PUBLISH_KEYS_MS
-    payload: int = MESSAGE_BYTES_MAX
+    window_ms: int = limits.PUBLISH_KEYS_MS
+    payload: int = limits.MESSAGE_BYTES_MAX
     streams: str | msgspec.UnsetType = msgspec.UNSET
     storage: str | msgspec.UnsetType = msgspec.UNSET
 
@@ -61,10 +55,12 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(f"streams of {self.match!r} must be {SHARED} or {APART}")
         if self.storage not in (MEMORY, DISK, msgspec.UNSET):
             raise ValueError(f"storage of {self.match!r} must be {MEMORY} or {DISK}")
-        if not PUBLISH_WINDOW_MS_MIN <= self.window_ms <= PUBLISH_WINDOW_MS_MAX:
-            raise ValueError(f"window of {self.match!r} must be {PUBLISH_WINDOW_MS_MIN} to {PUBLISH_WINDOW_MS_MAX} ms")
-        if not 0 <= self.payload <= MESSAGE_BYTES_MAX:
-            raise ValueError(f"payload of {self.match!r} must be 0 to {MESSAGE_BYTES_MAX} bytes")
+        if not limits.PUBLISH_WINDOW_MS_MIN <= self.window_ms <= limits.PUBLISH_WINDOW_MS_MAX:
+            raise ValueError(
+                f"window of {self.match!r} must be {limits.PUBLISH_WINDOW_MS_MIN} to {limits.PUBLISH_WINDOW_MS_MAX} ms"
+            )
+        if not 0 <= self.payload <= limits.MESSAGE_BYTES_MAX:
+            raise ValueError(f"payload of {self.match!r} must be 0 to {limits.MESSAGE_BYTES_MAX} bytes")
         if not all(0 <= limit <= UNLIMITED for limit in (self.count, self.age_ms, self.bytes)):
             raise ValueError(f"limits of {self.match!r} must be from 0 to {UNLIMITED}")
 
@@ -77,15 +73,15 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     channels: tuple[ChannelRule, ...] = ()
     default: ChannelRule = ChannelRule()
-    shard_bytes_max: int = NODE_RETAINED_BYTES_DEFAULT // 8  # until the configuration's rules are in the log
+    shard_bytes_max: int = limits.NODE_RETAINED_BYTES_DEFAULT // 8  # until the configuration's rules are in the log
     commanded: tuple[ChannelRule, ...] = ()
     version: int = 0
 
     def __post_init__(self) -> None:
         if not 0 < self.shard_bytes_max <= UNLIMITED:
             raise ValueError("shard_bytes_max must be above 0")
-        if len(self.commanded) > RULES_MAX or not 0 <= self.version <= UNLIMITED:
-            raise ValueError(f"there may be {RULES_MAX} commanded rules")
+        if len(self.commanded) > limits.RULES_MAX or not 0 <= self.version <= UNLIMITED:
+            raise ValueError(f"there may be {limits.RULES_MAX} commanded rules")
 
     @property
     def in_order(self) -> tuple[ChannelRule, ...]:
@@ -149,3 +145,34 @@ def commanded_from_bytes(data: bytes) -> tuple[ChannelRule, ...]:
 def rules_from_bytes(data: bytes) -> Rules:
     """Raises ValueError."""
     return _decoder.decode(data)
+
+
+class Capacity(NamedTuple):
+    """What a node says about its memory."""
+
+    retained: int  # the bytes that it can retain
+    is_followed: bool  # its configuration sets no budget
+
+
+class DiskCapacity(NamedTuple):
+    """What a node says about its disk."""
+
+    fitting: int  # the bytes that it can store
+    setting: int  # its `limits.stored`
+
+
+def fitted_budget(current: int, stored: int | None, capacities: Sequence[int | None]) -> int:
+    """Without `limits.retained` or `limits.stored`, a budget is what the smallest voter's memory or disk can hold.
+
+    The budget is replicated state, so it outlasts restarts and changes of leader. Nobody chose it, so it never falls
+    below what is stored: after an upgrade, a restore, or a move to smaller machines, it follows the data down.
+
+    Returns the next budget. None stands for what is not known yet: the stored bytes, or the capacity of a voter.
+    """
+    fitting = min(current if each is None else each for each in capacities)
+    if fitting >= current or (stored is not None and stored <= fitting):
+        return fitting
+    if stored is None:
+        return current
+    needed = stored + stored // _HEADROOM_PARTS
+    return needed if needed < current - current // _HEADROOM_PARTS else current  # new rules cost work: few steps

@@ -1,4 +1,4 @@
-"""Gathers a node's status (model/status.py), with the reasons that /readyz gives."""
+"""Gathers a node's status (model/status.py), its warnings, its readiness, and whether balancers should avoid it."""
 
 from __future__ import annotations
 
@@ -8,9 +8,13 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from riverbus._native import LEADER, Log
+from riverbus.core.cluster.drain import Drain
+from riverbus.core.cluster.interest import CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
+from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.consensus.shard import Settings, Shard
@@ -24,14 +28,15 @@ from riverbus.core.ports.interfaces import Links
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.streams.apart import MIXED
+from riverbus.core.state.streams.apart import MIXED, mixed_warnings
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
+assert LEADER == 2, "the names of roles are in the order of raft-rs' StateRole"
 _LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready
 
 
 class Reporting(Protocol):
-    """The engine, as its status needs it."""
+    """The engine, as its status and its readiness need it."""
 
     settings: Settings
     members: Members
@@ -45,6 +50,15 @@ class Reporting(Protocol):
     bad_messages: int
     last_bad_message: str | None
     disk: DiskWatch
+    drain: Drain
+    regrouping: Regrouping
+    turns: ShardTurns
+    count_watcher: CountWatcher
+    noticed: dict[str, str]
+
+    def time(self) -> float: ...
+
+    def time_ms(self, shard: int) -> int: ...
 
     def unready(self) -> list[str]: ...
 
@@ -203,39 +217,30 @@ def unready_reasons(
 ) -> list[str]:
     """Why this node cannot serve writes now; empty when it can. `rules`: those that shards should have, if any."""
     reasons: list[str] = []
-    if missing := missing_majority([s.replica for s in shards], settings.members, links):
+
+    def add(text: str, numbers: list[int]) -> None:
+        if numbers:
+            reasons.append(text.format(numbers))
+
+    replicas = {shard.number: shard.replica for shard in shards}
+    if missing := missing_majority(replicas.values(), settings.members, links):
         reasons.append(f"no majority: nodes {_names(missing)} are out of reach")
-    leaderless = [s.number for s in shards if not s.replica.leader]
-    if leaderless:
-        reasons.append(f"no leader in contact for shards {leaderless}")
-    uncommitted = [s.number for s in shards if s.replica.leader and not s.replica.has_committed_in_term]
-    if uncommitted:
-        reasons.append(f"nothing committed yet in the current term of shards {uncommitted}")
-    unlinked = sorted(
-        {
-            s.replica.leader
-            for s in shards
-            if s.replica.leader not in (0, settings.node) and not links.is_up(s.replica.leader)
-        }
-    )
-    if unlinked:
+    add("no leader in contact for shards {}", [n for n, it in replicas.items() if not it.leader])
+    uncommitted = [n for n, it in replicas.items() if it.leader and not it.has_committed_in_term]
+    add("nothing committed yet in the current term of shards {}", uncommitted)
+    leaders = {it.leader for it in replicas.values()} - {0, settings.node}
+    if unlinked := sorted(leader for leader in leaders if not links.is_up(leader)):
         reasons.append(f"no link to leading nodes {_names(unlinked)}")
-    leading = {shard.number: shard.replica.machine.rules for shard in shards if shard.replica.is_leader}
+    leading = {n: it.machine.rules for n, it in replicas.items() if it.is_leader}
     if rules is not None and is_budget_fitted:  # it may move at any time
         leading = {number: held.with_memory(rules.shard_bytes_max) for number, held in leading.items()}
     ruleless = [number for number, held in leading.items() if rules is not None and not held.is_configured_as(rules)]
-    if ruleless:
-        reasons.append(f"the channel rules of shards {ruleless} are not agreed yet")
-    installing = [s.number for s in shards if s.install.is_behind]
-    if installing:
-        reasons.append(f"receiving a snapshot of shards {installing}")
+    add("the channel rules of shards {} are not agreed yet", ruleless)
+    add("receiving a snapshot of shards {}", [s.number for s in shards if s.install.is_behind])
     reasons += [f"shard {s.number} waits for a repair: {halt}" for s in shards if (halt := s.replica.prefetcher.halt)]
     returning = [s.number for s in shards if s.recovery.is_under_way]
-    if returning:
-        reasons.append(f"may have forgotten what it had in memory, and asks the leaders of shards {returning}")
-    lagging = [s.number for s in shards if _lag(s) > _LAG_ENTRIES_MAX]
-    if lagging:
-        reasons.append(f"catching up in shards {lagging}")
+    add("may have forgotten what it had in memory, and asks the leaders of shards {}", returning)
+    add("catching up in shards {}", [s.number for s in shards if _lag(s) > _LAG_ENTRIES_MAX])
     return reasons
 
 
@@ -249,4 +254,36 @@ def _lag(shard: Shard) -> int:
     return commit - shard.replica.applied_index
 
 
-assert LEADER == 2, "the names of roles above are in the order of raft-rs' StateRole"
+def why_unready(engine: Reporting) -> list[str]:
+    rules, is_fitted = engine.maintenance.agreement.expected_rules, engine.maintenance.agreement.is_budget_fitted
+    reasons = unready_reasons(engine.settings, engine.shards, engine.links, rules, is_fitted)
+    return [*engine.drain.unready(), *engine.regrouping.unready(), *engine.disk.unready(), *reasons]
+
+
+def is_unfit(engine: Reporting) -> bool:
+    """Unlike `why_unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
+    is_cut_off = engine.pusher.reach.is_alone or not engine.turns.has_majority
+    is_broken = engine.disk.unready() or engine.maintenance.repair.is_halted
+    return bool(is_cut_off or engine.drain.unready() or engine.regrouping.unready() or is_broken)
+
+
+def node_warnings(engine: Reporting) -> dict[str, str]:
+    """What an operator should know, though this node serves. Subjects stay the same while words change."""
+    shortage = engine.registry.client_memory.shortage(engine.time())
+    return {
+        **({} if shortage is None else {"clients' memory": shortage}),
+        **engine.registry.front_warnings,
+        **engine.registry.reads.warnings,
+        **engine.maintenance.agreement.warnings(),
+        **engine.maintenance.retention.warnings(),
+        **engine.maintenance.disk_budget.warnings(),
+        **engine.clocks.warnings(),
+        **engine.count_watcher.warnings(),
+        **engine.drain.warnings(),
+        **engine.disk.warnings(),
+        **engine.maintenance.history.warnings(),
+        **engine.maintenance.repair.warnings(),
+        **snapshot_warnings(engine.shards),
+        **mixed_warnings((each.replica.machine.keyspace, engine.time_ms(each.number)) for each in engine.shards),
+        **engine.noticed,
+    }
