@@ -14,7 +14,7 @@ from typing import Any
 import riverbus
 
 MODULES = (
-    "wire/redis/inline.py", "wire/redis/protocol.py", "wire/redis/table.py", "wire/redis/pubsub.py",
+    "wire/redis/protocol.py", "wire/redis/table.py", "wire/redis/pubsub.py",
     "wire/redis/connection.py", "wire/redis/parsing.py", "wire/peers/frames.py", "runtime/peers/handshake.py",
     "runtime/peers/connection.py", "runtime/admin/server.py", "core/state/entries.py", "core/state/restore.py",
     "core/sessions/session.py", "core/sessions/pipeline.py", "runtime/pusher/api.py", "runtime/pusher/server.py",

@@ -68,7 +68,7 @@ class Auth(NamedTuple):
 
 @command("ping", is_for_subscribers=True)
 class Ping(NamedTuple):
-    text: bytes | None
+    text: bytes | None = None
 
 
 @command("quit", needs_no_auth=True, is_for_subscribers=True, is_immediate=True)

@@ -124,8 +124,8 @@ class BusUnsubscribe(NamedTuple):
 
 @command(lambda it: "pubsub|shardchannels" if it.shard else "pubsub|channels", cost_us=30)
 class PubsubChannels(NamedTuple):
-    pattern: bytes | None
-    shard: bool
+    pattern: bytes | None = None
+    shard: bool = False
 
 
 @command(lambda it: "pubsub|shardnumsub" if it.shard else "pubsub|numsub", subjects=nothing, cost_us=30)

@@ -46,7 +46,7 @@ class ConfigResetStat(NamedTuple): ...
 class SlowlogGet(NamedTuple):
     """The newest ones. `limit` -1: all."""
 
-    limit: int
+    limit: int = 10
 
 
 @command("slowlog|len")

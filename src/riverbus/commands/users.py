@@ -57,12 +57,12 @@ class AclGetUser(NamedTuple):
 
 @command("acl|genpass")
 class AclGenPass(NamedTuple):
-    digits: int  # hexadecimal
+    digits: int = 64  # hexadecimal
 
 
 @command("acl|log", cost_us=500)
 class AclLog(NamedTuple):
-    limit: int | None  # None: RESET
+    limit: int | None = 10  # None: RESET
 
 
 @command("acl|dryrun", cost_us=500)

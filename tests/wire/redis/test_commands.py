@@ -15,12 +15,11 @@ from riverbus.limits import (
     PUBLISH_RUN_MESSAGES_MAX,
 )
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, ErrorReply, Kind, MessageId, Status, Verbatim
-from riverbus.wire.redis.figures import HEALTH
 from riverbus.wire.redis.groups import GROUPS
-from riverbus.wire.redis.keys import KEYS
+from riverbus.wire.redis.keys import KEYS, STRINGS
 from riverbus.wire.redis.protocol import RedisProtocol
+from riverbus.wire.redis.server import HEALTH
 from riverbus.wire.redis.streams import STREAMS
-from riverbus.wire.redis.strings import STRINGS
 from riverbus.wire.redis.table import ROWS, command_in_script, command_of
 from tests.wire.redis.answers import answer_of
 from tests.wire.redis.slow_reader import encode

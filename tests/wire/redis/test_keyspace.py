@@ -13,11 +13,10 @@ from riverbus.core.state.operations import CODES, ONLY_IN_TRANSACTIONS
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, ErrorReply, Kind, MessageId
 from riverbus.wire.redis.groups import GROUPS
-from riverbus.wire.redis.keys import KEYS, SWAPDB_REFUSED
+from riverbus.wire.redis.keys import KEYS, STRINGS, SWAPDB_REFUSED
 from riverbus.wire.redis.parsing import CommandError, stream_id, stream_ids
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.streams import STREAMS
-from riverbus.wire.redis.strings import STRINGS
 from riverbus.wire.redis.table import command_of
 from tests.core.state.batches import decode_command, encode_command
 from tests.wire.redis.slow_reader import encode

@@ -20,8 +20,7 @@ from riverbus.limits import (
     MIB,
 )
 from riverbus.messages import ErrorReply
-from riverbus.wire.redis.inline import ProtocolError, split_line
-from riverbus.wire.redis.protocol import RedisProtocol
+from riverbus.wire.redis.protocol import ProtocolError, RedisProtocol, split_line
 from tests.wire.redis import fuzz_reader as fuzz_resp
 from tests.wire.redis import slow_reader as resp_reference
 from tests.wire.redis.slow_reader import encode

@@ -5,17 +5,11 @@ from __future__ import annotations
 from functools import partial
 
 from riverbus import commands
-from riverbus.commands import CHANNEL_ORDERS, Command
+from riverbus.commands import CHANNEL_ORDERS
 from riverbus.limits import CHANNELS_LISTED_MAX, WRITE_ITEMS_MAX
 from riverbus.wire.redis.grammar import Arguments, Option, Options, at_least, one_of
-from riverbus.wire.redis.makers import always, row, row_of
-from riverbus.wire.redis.parsing import (
-    LimitError,
-    checked_channel,
-    checked_pattern,
-    stream_ids,
-)
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.parsing import LimitError, checked_channel, checked_pattern, stream_ids
+from riverbus.wire.redis.row import CommandRow, row
 
 _LIST = Options(
     Option("MATCH <pattern>", "pattern", checked_pattern),
@@ -24,7 +18,7 @@ _LIST = Options(
 )
 
 
-def parse_erase(args: list[bytes]) -> Command:
+def parse_erase(args: list[bytes]) -> commands.Erase:
     """BUS.ERASE channel [id ...]"""
     if len(args) - 2 > WRITE_ITEMS_MAX:
         raise LimitError(f"ERR {len(args) - 2} ids, the limit is {WRITE_ITEMS_MAX}")
@@ -37,15 +31,15 @@ def parse_erase(args: list[bytes]) -> Command:
 _bus = partial(row, group="bus")
 
 CHANNELS: list[CommandRow] = [
-    _bus("bus.channels", "readonly",
-         Arguments(commands.BusChannels, options=_LIST, pattern=None, order="name", limit=100), "0.1.0",
+    _bus(Arguments(commands.BusChannels, options=_LIST, pattern=None, order="name", limit=100), "readonly", "0.1.0",
          "O(N) over all channels", "Channels with their messages, bytes, messages a second and subscribers.",
          _LIST.usage, categories="dangerous"),
-    row_of(partial(_bus, categories="stream"), commands.BusLen, "fast", "0.2.0", "O(1)",
-           "How many messages a channel keeps, also if a stream of its name is apart.", key_flags="RO"),
-    _bus("bus.erase", "write", parse_erase, "0.1.0", "O(N) over the ids",
+    _bus(commands.BusLen, "fast", "0.2.0", "O(1)",
+         "How many messages a channel keeps, also if a stream of its name is apart.", categories="stream",
+         key_flags="RO"),
+    _bus(parse_erase, "", "0.1.0", "O(N) over the ids",
          "Erase messages of a channel, or all of them: nobody gets them any more, and all disks are cleaned.",
          "<channel> [<id> ...]", categories="dangerous", key_flags="RW delete"),
-    _bus("bus.erased", "readonly", always(commands.BusErased()), "0.1.0", "O(N) over the nodes",
+    _bus(commands.BusErased(), "readonly", "0.1.0", "O(N) over the nodes",
          "On how many nodes' disks there may still be erased messages."),
 ]

@@ -11,7 +11,6 @@ from riverbus.commands.bounds import I64_MAX
 from riverbus.limits import REPEATED_PICKS_MAX
 from riverbus.wire.redis.grammar import Arguments, at_least
 from riverbus.wire.redis.keys import SCAN_OPTIONS, scan_cursor
-from riverbus.wire.redis.makers import row, row_of
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -22,7 +21,7 @@ from riverbus.wire.redis.parsing import (
     writable_key,
     wrong_arity,
 )
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.row import CommandRow, row
 
 SCAN_USAGE = f"<key> <cursor> {SCAN_OPTIONS.usage}"
 pop_count = at_least(0, "ERR value is out of range, must be positive")
@@ -49,7 +48,7 @@ def parse_picks(args: list[bytes], option: bytes | None = None) -> tuple[bytes, 
     return checked_channel(args[1]), count, has_option
 
 
-def parse_hset(args: list[bytes]) -> Command:
+def parse_hset(args: list[bytes]) -> commands.HSet:
     """HSET | HMSET key field value [field value ...]"""
     name = args[0].lower().decode()
     if len(args) % 2:
@@ -57,18 +56,11 @@ def parse_hset(args: list[bytes]) -> Command:
     return commands.HSet(writable_key(args[1]), tuple(map(checked_body, args[2:])), name)
 
 
-def parse_hrandfield(args: list[bytes]) -> Command:
+def parse_hrandfield(args: list[bytes]) -> commands.HRandField:
     return commands.HRandField(*parse_picks(args, b"WITHVALUES"))
 
 
-def parse_spop(args: list[bytes]) -> Command:
-    if len(args) > 3:
-        raise CommandError(SYNTAX_ERROR)
-    count = pop_count(args[2]) if len(args) > 2 else None
-    return commands.SPop(checked_channel(args[1]), count)
-
-
-def parse_srandmember(args: list[bytes]) -> Command:
+def parse_srandmember(args: list[bytes]) -> commands.SRandMember:
     return commands.SRandMember(*parse_picks(args)[:2])
 
 
@@ -80,52 +72,51 @@ _PER_FIELD = "O(log N) for each field"
 
 HASHES: list[CommandRow] = [
     *[
-        _hash(name, "write denyoom fast", parse_hset, "2.0.0", _PER_FIELD, summary,
-              "<key> <field> <value> [<field> <value> ...]", key_flags="RW update", layout="key pairs")
+        _hash(parse_hset, "denyoom fast", "2.0.0", _PER_FIELD, summary, "<key> <field> <value> [<field> <value> ...]",
+              name=name, key_flags="RW update", layout="key pairs")
         for name, summary in (("hset", "Set fields of a hash."), ("hmset", "HSET that answers OK."))
     ],
-    row_of(_hash, commands.HSetNx, "denyoom fast", "2.0.0", "O(log N)", "Set a field unless it exists.",
-           key_flags="RW insert"),
-    row_of(_hash, commands.HDel, "fast", "2.0.0", _PER_FIELD, "Delete fields.", key_flags="RW delete"),
-    row_of(_hash, commands.HIncrBy, "denyoom fast", "2.0.0", "O(log N)", "Add an integer to a field.",
-           key_flags="RW access update"),
-    row_of(_hash, commands.HIncrByFloat, "denyoom fast", "2.6.0", "O(log N)", "Add a decimal number to a field.",
-           key_flags="RW access update"),
-    row_of(_hash, commands.HGet, "fast", "2.0.0", "O(log N)", "A field's value.", key_flags="RO access"),
-    row_of(_hash, commands.HMGet, "fast", "2.0.0", _PER_FIELD, "The values of several fields.", key_flags="RO access"),
+    _hash(commands.HSetNx, "denyoom fast", "2.0.0", "O(log N)", "Set a field unless it exists.", key_flags="RW insert"),
+    _hash(commands.HDel, "fast", "2.0.0", _PER_FIELD, "Delete fields.", key_flags="RW delete"),
+    _hash(commands.HIncrBy, "denyoom fast", "2.0.0", "O(log N)", "Add an integer to a field.",
+          key_flags="RW access update"),
+    _hash(commands.HIncrByFloat, "denyoom fast", "2.6.0", "O(log N)", "Add a decimal number to a field.",
+          key_flags="RW access update"),
+    _hash(commands.HGet, "fast", "2.0.0", "O(log N)", "A field's value.", key_flags="RO access"),
+    _hash(commands.HMGet, "fast", "2.0.0", _PER_FIELD, "The values of several fields.", key_flags="RO access"),
     *[
-        row_of(_hash, commands.HGetAll, "", "2.0.0", "O(N)", f"All {what} of a hash.", fixed={"command": name},
-               key_flags="RO access", tips="nondeterministic_output_order")
+        _hash(commands.HGetAll, "", "2.0.0", "O(N)", f"All {what} of a hash.", name=name, key_flags="RO access",
+              tips="nondeterministic_output_order")
         for name, what in (("hgetall", "fields and values"), ("hkeys", "fields"), ("hvals", "values"))
     ],
-    row_of(_hash, commands.HLen, "fast", "2.0.0", "O(1)", "The number of fields.", key_flags="RO"),
-    row_of(_hash, commands.HExists, "fast", "2.0.0", "O(log N)", "Whether a field exists.", key_flags="RO"),
-    row_of(_hash, commands.HStrLen, "fast", "3.2.0", "O(log N)", "The length of a field's value.", key_flags="RO"),
-    _hash("hrandfield", "readonly", parse_hrandfield, "6.2.0", _PER_FIELD, "Random fields.",
-          "<key> [<count> [WITHVALUES]]", key_flags="RO access", tips="nondeterministic_output"),
-    _hash("hscan", "readonly", parse_scan_of(commands.HScan), "2.8.0", "O(log N + count)", "Iterate over a hash.",
-          SCAN_USAGE, key_flags="RO access", tips="nondeterministic_output"),
+    _hash(commands.HLen, "fast", "2.0.0", "O(1)", "The number of fields.", key_flags="RO"),
+    _hash(commands.HExists, "fast", "2.0.0", "O(log N)", "Whether a field exists.", key_flags="RO"),
+    _hash(commands.HStrLen, "fast", "3.2.0", "O(log N)", "The length of a field's value.", key_flags="RO"),
+    _hash(parse_hrandfield, "", "6.2.0", _PER_FIELD, "Random fields.", "<key> [<count> [WITHVALUES]]",
+          key_flags="RO access", tips="nondeterministic_output"),
+    _hash(parse_scan_of(commands.HScan), "", "2.8.0", "O(log N + count)", "Iterate over a hash.", SCAN_USAGE,
+          key_flags="RO access", tips="nondeterministic_output"),
 ]
 
 _set = partial(row, group="set", categories="set")
 _PER_MEMBER = "O(log N) for each member"
 
 SETS: list[CommandRow] = [
-    row_of(_set, commands.SAdd, "denyoom fast", "1.0.0", _PER_MEMBER, "Add members to a set.", key_flags="RW insert"),
-    row_of(_set, commands.SRem, "fast", "1.0.0", _PER_MEMBER, "Remove members.", key_flags="RW delete"),
-    _set("spop", "write fast", parse_spop, "1.0.0", _PER_MEMBER, "Remove and return random members.",
-         "<key> [<count>]", key_flags="RW access delete", tips="nondeterministic_output"),
-    _set("smove", "write fast", Arguments(commands.SMove, checked_channel, writable_key, checked_body), "1.0.0",
-         "O(log N)", "Move a member to a set of the same shard.", "<source> <destination> <member>", keys=(1, 2, 1),
-         key_flags="RW access delete", layout="key key value", destination_flags="RW insert"),
-    row_of(_set, commands.SMembers, "", "1.0.0", "O(N)", "All members of a set.", key_flags="RO access",
-           tips="nondeterministic_output_order"),
-    row_of(_set, commands.SCard, "fast", "1.0.0", "O(1)", "The number of members.", key_flags="RO"),
-    row_of(_set, commands.SIsMember, "fast", "1.0.0", "O(log N)", "Whether a set has a member.", key_flags="RO"),
-    row_of(_set, commands.SMIsMember, "fast", "6.2.0", _PER_MEMBER, "SISMEMBER for several members.",
-           key_flags="RO access"),
-    _set("srandmember", "readonly", parse_srandmember, "1.0.0", _PER_MEMBER, "Random members.", "<key> [<count>]",
+    _set(commands.SAdd, "denyoom fast", "1.0.0", _PER_MEMBER, "Add members to a set.", key_flags="RW insert"),
+    _set(commands.SRem, "fast", "1.0.0", _PER_MEMBER, "Remove members.", key_flags="RW delete"),
+    _set(Arguments(commands.SPop, checked_channel, optional=pop_count), "fast", "1.0.0", _PER_MEMBER,
+         "Remove and return random members.", "<key> [<count>]", key_flags="RW access delete",
+         tips="nondeterministic_output"),
+    _set(Arguments(commands.SMove, checked_channel, writable_key, checked_body), "fast", "1.0.0", "O(log N)",
+         "Move a member to a set of the same shard.", "<source> <destination> <member>", key_flags="RW access delete",
+         layout="key key value", destination_flags="RW insert"),
+    _set(commands.SMembers, "", "1.0.0", "O(N)", "All members of a set.", key_flags="RO access",
+         tips="nondeterministic_output_order"),
+    _set(commands.SCard, "fast", "1.0.0", "O(1)", "The number of members.", key_flags="RO"),
+    _set(commands.SIsMember, "fast", "1.0.0", "O(log N)", "Whether a set has a member.", key_flags="RO"),
+    _set(commands.SMIsMember, "fast", "6.2.0", _PER_MEMBER, "SISMEMBER for several members.", key_flags="RO access"),
+    _set(parse_srandmember, "", "1.0.0", _PER_MEMBER, "Random members.", "<key> [<count>]", key_flags="RO access",
+         tips="nondeterministic_output"),
+    _set(parse_scan_of(commands.SScan), "", "2.8.0", "O(log N + count)", "Iterate over a set.", SCAN_USAGE,
          key_flags="RO access", tips="nondeterministic_output"),
-    _set("sscan", "readonly", parse_scan_of(commands.SScan), "2.8.0", "O(log N + count)", "Iterate over a set.",
-         SCAN_USAGE, key_flags="RO access", tips="nondeterministic_output"),
 ]

@@ -5,10 +5,9 @@ from __future__ import annotations
 from functools import partial
 
 from riverbus import commands
-from riverbus.commands import Answered, Command
+from riverbus.commands import Answered
 from riverbus.limits import CLIENT_NAME_BYTES_MAX, CLIENT_PAUSE_S_MAX
-from riverbus.wire.redis.grammar import Arguments, Option, Options, at_least, one_of, quoting
-from riverbus.wire.redis.makers import always, container, row
+from riverbus.wire.redis.grammar import Arguments, Option, Options, at_least, one_of, quoting, wrong_count
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -16,16 +15,15 @@ from riverbus.wire.redis.parsing import (
     integer,
     text_of,
     timeout_ms,
-    wrong_arity,
     wrong_subcommand_use,
 )
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.row import ADMIN, ALL_NODES, ALL_SHARDS, ANY_TIME, CommandRow, container, row
 
 _ENDPOINTS = frozenset({"internal-ip", "external-ip", "internal-fqdn", "external-fqdn", "none"})
 _CLIENT_TYPES = {"normal": "normal", "pubsub": "pubsub", "master": "master", "replica": "replica", "slave": "replica"}
 
 
-def parse_hello(args: list[bytes]) -> Command:
+def parse_hello(args: list[bytes]) -> commands.Hello:
     """HELLO [protover [AUTH user password] [SETNAME name]]"""
     version = None
     if len(args) > 1:
@@ -37,23 +35,17 @@ def parse_hello(args: list[bytes]) -> Command:
     return commands.Hello(version, user, password, given.get("name"))
 
 
-def parse_auth(args: list[bytes]) -> Command:
+def parse_auth(args: list[bytes]) -> commands.Auth:
     """AUTH [user] password"""
     if len(args) > 3:
         raise CommandError(SYNTAX_ERROR)
     return commands.Auth(None if len(args) == 2 else args[1], args[-1])
 
 
-def parse_ping(args: list[bytes]) -> Command:
-    if len(args) > 2:
-        raise wrong_arity("ping")
-    return commands.Ping(args[1] if len(args) == 2 else None)
-
-
 # --- CLIENT -----------------------------------------------------------------------------------------------------------
 
 
-def parse_client_setinfo(args: list[bytes]) -> Command:
+def parse_client_setinfo(args: list[bytes]) -> commands.ClientSetInfo:
     """CLIENT SETINFO LIB-NAME | LIB-VER value"""
     attribute = args[2].lower()
     if attribute not in (b"lib-name", b"lib-ver"):
@@ -64,7 +56,7 @@ def parse_client_setinfo(args: list[bytes]) -> Command:
     return commands.ClientSetInfo(attribute.decode(), args[3])
 
 
-def parse_client_list(args: list[bytes]) -> Command:
+def parse_client_list(args: list[bytes]) -> commands.ClientList:
     """CLIENT LIST [TYPE type] [ID id ...]: one of them"""
     option = args[2].upper() if len(args) > 2 else b""
     if option == b"TYPE" and len(args) == 4:
@@ -76,17 +68,17 @@ def parse_client_list(args: list[bytes]) -> Command:
     return commands.ClientList(None, None)
 
 
-def parse_client_kill(args: list[bytes]) -> Command:
+def parse_client_kill(args: list[bytes]) -> commands.ClientKill:
     """CLIENT KILL address | option value [option value ...]"""
     if len(args) == 3:
         return commands.ClientKill(address=args[2], skip_me=False, old_form=True)
     return commands.ClientKill(**_KILL.read(args, 2))
 
 
-def parse_client_pause(args: list[bytes]) -> Command:
+def parse_client_pause(args: list[bytes]) -> commands.ClientPause:
     """CLIENT PAUSE timeout [WRITE | ALL]"""
     if len(args) > 4:
-        raise wrong_subcommand_use("client", args[1])
+        raise wrong_subcommand_use(args)
     mode = args[3].upper() if len(args) == 4 else b"ALL"
     if mode not in (b"WRITE", b"ALL"):
         raise CommandError("ERR CLIENT PAUSE mode must be WRITE or ALL")
@@ -96,17 +88,17 @@ def parse_client_pause(args: list[bytes]) -> Command:
     return commands.ClientPause(ms, mode == b"WRITE")
 
 
-def parse_client_unblock(args: list[bytes]) -> Command:
+def parse_client_unblock(args: list[bytes]) -> commands.ClientUnblock:
     """CLIENT UNBLOCK id [TIMEOUT | ERROR]"""
     if len(args) > 4:
-        raise wrong_subcommand_use("client", args[1])
+        raise wrong_subcommand_use(args)
     reason = args[3].upper() if len(args) == 4 else b"TIMEOUT"
     if reason not in (b"TIMEOUT", b"ERROR"):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     return commands.ClientUnblock(integer(args[2]), reason == b"ERROR")
 
 
-def parse_client_tracking(args: list[bytes]) -> Command:
+def parse_client_tracking(args: list[bytes]) -> commands.ClientTracking:
     """CLIENT TRACKING ON [OPTIN | OPTOUT] [NOLOOP] | OFF [...]
 
     With BCAST and REDIRECT, a client would need notices about keys that it has not read.
@@ -121,12 +113,12 @@ def parse_client_tracking(args: list[bytes]) -> Command:
     return commands.ClientTracking(True, options.pop().decode().lower() if options else "")
 
 
-def parse_client_caching(args: list[bytes]) -> Command:
+def parse_client_caching(args: list[bytes]) -> commands.ClientCaching:
     """CLIENT CACHING YES | NO"""
     return commands.ClientCaching({b"YES": True, b"NO": False}.get(args[2].upper()))
 
 
-def parse_client_maint_notifications(args: list[bytes]) -> Command:
+def parse_client_maint_notifications(args: list[bytes]) -> commands.ClientMaintNotifications:
     """CLIENT MAINT_NOTIFICATIONS ON [moving-endpoint-type type] | OFF"""
     if not _on_or_off(args[2]):
         if len(args) > 3:
@@ -195,62 +187,55 @@ _KILL = Options(
 # fmt: off
 
 _connection = partial(row, group="connection", categories="connection")
-_HANDSHAKE = "noscript loading stale fast no_auth allow_busy"
-_CLIENT = "noscript loading stale"
+_HANDSHAKE = f"{ANY_TIME} fast allow_busy"
 
 CONNECTION: list[CommandRow] = [
-    _connection("hello", _HANDSHAKE, parse_hello, "6.0.0", "O(1)",
+    _connection(parse_hello, _HANDSHAKE, "6.0.0", "O(1)",
                 "Choose the protocol's version; log in and name the connection on the way.",
                 f"[<version> {_HELLO.usage}]"),
-    _connection("auth", _HANDSHAKE, parse_auth, "1.0.0", "O(1)", "Log in.", "[<user>] <password>"),
-    _connection("ping", "fast", parse_ping, "1.0.0", "O(1)", "Answer, or say the argument back.", "[<message>]",
-                tips="request_policy:all_shards response_policy:all_succeeded", layout=""),
-    _connection("echo", "loading stale fast", Arguments(partial(Answered, command="echo"), bytes), "1.0.0", "O(1)",
+    _connection(parse_auth, _HANDSHAKE, "1.0.0", "O(1)", "Log in.", "[<user>] <password>"),
+    _connection(Arguments(commands.Ping, optional=bytes, too_many=wrong_count), "fast", "1.0.0", "O(1)",
+                "Answer, or say the argument back.", "[<message>]", tips=ALL_SHARDS, layout=""),
+    _connection(Arguments(partial(Answered, command="echo"), bytes), "loading stale fast", "1.0.0", "O(1)",
                 "Say the argument back.", "<message>"),
-    _connection("quit", _HANDSHAKE, always(commands.Quit()), "1.0.0", "O(1)", "Close the connection.", arity=-1),
-    _connection("reset", _HANDSHAKE, always(commands.Reset()), "6.2.0", "O(1)",
-                "Put the connection into the state of a new one."),
-    _connection("select", "loading stale fast", Arguments(commands.Select, database_index), "1.0.0", "O(1)",
+    _connection(commands.Quit(), _HANDSHAKE, "1.0.0", "O(1)", "Close the connection.", arity=-1),
+    _connection(commands.Reset(), _HANDSHAKE, "6.2.0", "O(1)", "Put the connection into the state of a new one."),
+    _connection(Arguments(commands.Select, database_index), "loading stale fast", "1.0.0", "O(1)",
                 "Choose the database, from 0 to 15. Channels are shared by all.", "<index>"),
     container(_connection, "client", "2.4.0", "About client connections.", [
-        _connection("client|getname", _CLIENT, always(commands.ClientGetName()), "2.6.9", "O(1)",
-                    "The connection's name."),
-        _connection("client|caching", _CLIENT, parse_client_caching, "6.0.0", "O(1)",
-                    "YES or NO: may the next command be cached?", "(YES|NO)"),
-        _connection("client|getredir", _CLIENT, always(Answered(-1, "client|getredir")), "6.0.0", "O(1)",
-                    "Nothing is redirected: -1."),
-        _connection("client|id", _CLIENT, always(commands.ClientId()), "5.0.0", "O(1)", "The connection's number."),
-        _connection("client|info", _CLIENT, always(commands.ClientInfo()), "6.2.0", "O(1)",
-                    "This connection's line of CLIENT LIST.", tips="nondeterministic_output"),
-        _connection("client|kill", "admin " + _CLIENT, parse_client_kill, "2.4.0", "O(N) over the node's connections",
+        _connection(commands.ClientGetName(), ANY_TIME, "2.6.9", "O(1)", "The connection's name."),
+        _connection(parse_client_caching, ANY_TIME, "6.0.0", "O(1)", "YES or NO: may the next command be cached?",
+                    "(YES|NO)"),
+        _connection(Answered(-1, "client|getredir"), ANY_TIME, "6.0.0", "O(1)", "Nothing is redirected: -1."),
+        _connection(commands.ClientId(), ANY_TIME, "5.0.0", "O(1)", "The connection's number."),
+        _connection(commands.ClientInfo(), ANY_TIME, "6.2.0", "O(1)", "This connection's line of CLIENT LIST.",
+                    tips="nondeterministic_output"),
+        _connection(parse_client_kill, ADMIN, "2.4.0", "O(N) over the node's connections",
                     "Close connections that match.", f"<ip:port> | {_KILL.usage}", arity=-3),
-        _connection("client|list", "admin " + _CLIENT, parse_client_list, "2.4.0", "O(N) over the node's connections",
+        _connection(parse_client_list, ADMIN, "2.4.0", "O(N) over the node's connections",
                     "One line for each connection of this node.",
                     "[TYPE (NORMAL|MASTER|REPLICA|PUBSUB) | ID <id> [<id> ...]]", tips="nondeterministic_output"),
-        _connection("client|maint_notifications", _CLIENT, parse_client_maint_notifications, "8.0.0", "O(1)",
+        _connection(parse_client_maint_notifications, ANY_TIME, "8.0.0", "O(1)",
                     "Be told before this node stops, as by Redis Cloud.", "(ON [MOVING-ENDPOINT-TYPE <type>] | OFF)",
                     arity=-3),
-        _connection("client|no-evict", "admin " + _CLIENT, Arguments(commands.ClientNoEvict, _on_or_off), "7.0.0",
-                    "O(1)", "Accepted; nothing is evicted by connection.", "(ON|OFF)"),
-        _connection("client|no-touch", _CLIENT, Arguments(commands.ClientNoTouch, _on_or_off), "7.2.0", "O(1)",
+        _connection(Arguments(commands.ClientNoEvict, _on_or_off), ADMIN, "7.0.0", "O(1)",
+                    "Accepted; nothing is evicted by connection.", "(ON|OFF)"),
+        _connection(Arguments(commands.ClientNoTouch, _on_or_off), ANY_TIME, "7.2.0", "O(1)",
                     "Accepted; no access times are kept.", "(ON|OFF)"),
-        _connection("client|pause", "admin " + _CLIENT, parse_client_pause, "3.0.0", "O(1)",
-                    "Let this node's clients wait for a while.", "<timeout> [WRITE|ALL]"),
-        _connection("client|reply", _CLIENT, Arguments(commands.ClientReply, one_of("on", "off", "skip")), "3.2.0",
-                    "O(1)", "Answer this connection's commands, or don't.", "(ON|OFF|SKIP)"),
-        _connection("client|setinfo", _CLIENT, parse_client_setinfo, "7.2.0", "O(1)",
-                    "Tell the client library's name or version.", "(LIB-NAME <name> | LIB-VER <version>)", arity=4,
-                    tips="request_policy:all_nodes response_policy:all_succeeded"),
-        _connection("client|tracking", _CLIENT, parse_client_tracking, "6.0.0", "O(1)",
+        _connection(parse_client_pause, ADMIN, "3.0.0", "O(1)", "Let this node's clients wait for a while.",
+                    "<timeout> [WRITE|ALL]"),
+        _connection(Arguments(commands.ClientReply, one_of("on", "off", "skip")), ANY_TIME, "3.2.0", "O(1)",
+                    "Answer this connection's commands, or don't.", "(ON|OFF|SKIP)"),
+        _connection(parse_client_setinfo, ANY_TIME, "7.2.0", "O(1)", "Tell the client library's name or version.",
+                    "(LIB-NAME <name> | LIB-VER <version>)", arity=4, tips=ALL_NODES),
+        _connection(parse_client_tracking, ANY_TIME, "6.0.0", "O(1)",
                     "Tell this client when a key that it has read changes.", "(ON [OPTIN | OPTOUT] [NOLOOP] | OFF)",
                     arity=-3),
-        _connection("client|trackinginfo", _CLIENT, always(commands.ClientTrackingInfo()), "6.2.0", "O(1)",
-                    "Whether CLIENT TRACKING is on."),
-        _connection("client|unblock", "admin " + _CLIENT, parse_client_unblock, "5.0.0", "O(1)",
-                    "End the wait of a connection that is blocked.", "<client-id> [TIMEOUT|ERROR]"),
-        _connection("client|unpause", "admin " + _CLIENT, always(commands.ClientUnpause()), "6.2.0", "O(1)",
-                    "End a CLIENT PAUSE."),
-        _connection("client|setname", _CLIENT, Arguments(commands.ClientSetName, _checked_name), "2.6.9", "O(1)",
-                    "Name the connection.", "<name>", tips="request_policy:all_nodes response_policy:all_succeeded"),
+        _connection(commands.ClientTrackingInfo(), ANY_TIME, "6.2.0", "O(1)", "Whether CLIENT TRACKING is on."),
+        _connection(parse_client_unblock, ADMIN, "5.0.0", "O(1)", "End the wait of a connection that is blocked.",
+                    "<client-id> [TIMEOUT|ERROR]"),
+        _connection(commands.ClientUnpause(), ADMIN, "6.2.0", "O(1)", "End a CLIENT PAUSE."),
+        _connection(Arguments(commands.ClientSetName, _checked_name), ANY_TIME, "2.6.9", "O(1)", "Name the connection.",
+                    "<name>", tips=ALL_NODES),
     ]),
 ]

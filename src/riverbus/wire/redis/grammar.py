@@ -15,9 +15,9 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any, TypeAlias
 
 from riverbus.commands import Command
-from riverbus.wire.redis.parsing import SYNTAX_ERROR, CommandError, integer, text_of
-from riverbus.wire.redis.row import Parse
+from riverbus.wire.redis.parsing import SYNTAX_ERROR, CommandError, integer, text_of, wrong_arity, wrong_subcommand_use
 
+Parse: TypeAlias = Callable[[list[bytes]], Command]
 Reader: TypeAlias = Callable[[Any], object]  # makes a field's value of an argument, or raises CommandError
 Size: TypeAlias = Callable[[list[bytes], int], int]  # how many values an option has, if they begin at this index
 Unknown: TypeAlias = Callable[[list[bytes], int], CommandError]  # the error for the argument at this index
@@ -82,32 +82,52 @@ class Options:
         return given
 
 
+def wrong_use(args: list[bytes], at: int) -> CommandError:
+    return wrong_subcommand_use(args)
+
+
+def wrong_count(args: list[bytes], at: int) -> CommandError:
+    return wrong_arity(args[0].lower().decode())
+
+
 class Arguments:
     """A command that needs no parser of its own: each reader makes one of its first fields from one argument.
 
-    The arguments behind these are `options`, or `rest` makes a tuple of them. `fixed` gives further fields.
+    The arguments behind these are `options`, or they make one more field: `rest` reads each of them into a tuple,
+    `tail` reads their list, or `optional` reads the only one. `fixed` gives further fields.
+
+    As in Redis, an optional argument is checked first. `too_many` is the error for another one, by default of syntax.
     """
 
     def __init__(
         self,
-        command: Callable[..., Command],
+        kind: Callable[..., Command],
         *readers: Reader,
         rest: Reader | None = None,
+        tail: Reader | None = None,
+        optional: Reader | None = None,
+        too_many: Unknown | None = None,
         options: Options | None = None,
         **fixed: object,
     ) -> None:
-        self._command, self._readers, self._rest, self._options, self._fixed = command, readers, rest, options, fixed
+        self._kind, self._readers, self._options, self._fixed = kind, readers, options, fixed
+        self._tail = tail if rest is None else lambda arguments: tuple(map(rest, arguments))
+        self._optional, self._too_many = optional, too_many
+        self.sample = kind(*[b""] * (len(readers) + (self._tail is not None)), **fixed)  # shows its type and name
 
     def parser(self, first: int) -> Parse:
         """`first` is the index of the first argument behind the command's name."""
         end = first + len(self._readers)
 
         def parse(args: list[bytes]) -> Command:
+            if self._optional is not None and len(args) > end + 1:
+                raise CommandError(SYNTAX_ERROR) if self._too_many is None else self._too_many(args, end + 1)
+            last = () if self._optional is None or len(args) == end else (self._optional(args[end]),)
             values = [read(arg) for read, arg in zip(self._readers, args[first:end], strict=True)]
-            if self._rest is not None:
-                values.append(tuple(map(self._rest, args[end:])))
+            if self._tail is not None:
+                values.append(self._tail(args[end:]))
             given = {} if self._options is None else self._options.read(args, end)
-            return self._command(*values, **self._fixed | given)
+            return self._kind(*values, *last, **self._fixed | given)
 
         return parse
 

@@ -6,11 +6,9 @@ from collections.abc import Hashable, Sequence
 from functools import partial
 
 from riverbus import commands
-from riverbus.commands import Command
 from riverbus.limits import REPEATS_MAX
 from riverbus.messages import MessageId
-from riverbus.wire.redis.grammar import Option, Options, counted, quoting
-from riverbus.wire.redis.makers import PER_ID, RETURNED, container, row, row_of
+from riverbus.wire.redis.grammar import Arguments, Option, Options, counted, quoting, wrong_use
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -28,7 +26,7 @@ from riverbus.wire.redis.parsing import (
     writable_key,
     wrong_subcommand_use,
 )
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.row import PER_ID, RETURNED, CommandRow, container, row
 
 _UNBALANCED = "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
 _DOLLAR = (
@@ -44,35 +42,27 @@ def _entries_read(argument: bytes) -> int | None:
     return None if count == -1 else count
 
 
-def _wrong_xgroup(args: list[bytes], at: int) -> CommandError:
-    return wrong_subcommand_use("xgroup", args[1])
-
-
 _ENTRIES_READ = Option("ENTRIESREAD <count>", "entries_read", _entries_read)
-_CREATE = Options(Option("MKSTREAM"), _ENTRIES_READ, unknown=_wrong_xgroup)
-_SETID = Options(_ENTRIES_READ, unknown=_wrong_xgroup)
+_CREATE = Options(Option("MKSTREAM"), _ENTRIES_READ, unknown=wrong_use)
+_SETID = Options(_ENTRIES_READ, unknown=wrong_use)
 
 
-def parse_xgroup_create(args: list[bytes]) -> Command:
+def parse_xgroup_create(args: list[bytes]) -> commands.XGroupCreate | commands.ChannelGroupCreate:
     is_of_channel = len(args) > 5 and args[-1].upper() == b"CHANNEL"
     kind, args = (commands.ChannelGroupCreate, args[:-1]) if is_of_channel else (commands.XGroupCreate, args)
     given = _CREATE.read(args, 5)
     if len(args) > 8:
-        raise wrong_subcommand_use("xgroup", args[1])
+        raise wrong_subcommand_use(args)
     after = None if args[4] == b"$" else stream_id(args[4])
     return kind(writable_key(args[2]), checked_channel(args[3]), after, **given)
 
 
-def parse_xgroup_setid(args: list[bytes]) -> Command:
+def parse_xgroup_setid(args: list[bytes]) -> commands.XGroupSetId:
     given = _SETID.read(args, 5)
     if len(args) > 7:
-        raise wrong_subcommand_use("xgroup", args[1])
+        raise wrong_subcommand_use(args)
     after = None if args[4] == b"$" else range_start(args[4]) if args[4] in (b"-", b"+") else stream_id(args[4])
     return commands.XGroupSetId(checked_channel(args[2]), checked_channel(args[3]), after, **given)
-
-
-def parse_xgroup_createconsumer(args: list[bytes]) -> Command:
-    return commands.XGroupCreateConsumer(*map(checked_channel, args[2:5]))
 
 
 # --- reading and acknowledging ----------------------------------------------------------------------------------------
@@ -107,7 +97,7 @@ def keys_and_ids(names: list[bytes] | None, unbalanced: str) -> tuple[list[bytes
     return names[:half], names[half:]
 
 
-def parse_xreadgroup(args: list[bytes]) -> Command:
+def parse_xreadgroup(args: list[bytes]) -> commands.XReadGroup:
     given = _XREADGROUP.read(args, 1)
     names, ids = keys_and_ids(given.pop("streams", None), _UNBALANCED)
     if "group" not in given:
@@ -132,16 +122,6 @@ def _group_position(argument: bytes) -> MessageId | None:
     return stream_id(argument)
 
 
-def parse_xack(args: list[bytes]) -> Command:
-    """XACK key group id [id ...]"""
-    return commands.XAck(checked_channel(args[1]), checked_channel(args[2]), acknowledged_ids(args[3:]))
-
-
-def parse_ack(args: list[bytes]) -> Command:
-    """BUS.ACK channel group [id ...]"""
-    return commands.BusAck(checked_channel(args[1]), checked_channel(args[2]), acknowledged_ids(args[3:]))
-
-
 REFERENCES = Option("KEEPREF|DELREF|ACKED", "references", is_once=True)
 _NUMIDS = counted(
     "ERR Number of IDs must be a positive integer", "ERR The `numids` parameter must match the number of arguments"
@@ -157,7 +137,7 @@ def reference_ids(args: list[bytes], at: int) -> tuple[str, tuple[MessageId, ...
     return given.get("references", "keepref"), stream_ids(given["ids"][1:])
 
 
-def parse_xackdel(args: list[bytes]) -> Command:
+def parse_xackdel(args: list[bytes]) -> commands.XAckDel:
     """XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"""
     references, ids = reference_ids(args, 3)
     return commands.XAckDel(checked_channel(args[1]), checked_channel(args[2]), references, ids)
@@ -180,7 +160,7 @@ _XNACK = Options(
 )
 
 
-def parse_xnack(args: list[bytes]) -> Command:
+def parse_xnack(args: list[bytes]) -> commands.XNack:
     mode = text_of(args[3]).lower()
     if mode not in ("silent", "fail", "fatal"):
         raise CommandError("ERR mode must be SILENT, FAIL, or FATAL")
@@ -194,7 +174,7 @@ def parse_xnack(args: list[bytes]) -> Command:
 # --- who has what -----------------------------------------------------------------------------------------------------
 
 
-def parse_xpending(args: list[bytes]) -> Command:
+def parse_xpending(args: list[bytes]) -> commands.XPending:
     """XPENDING key group [[IDLE min-idle] start end count [consumer]]"""
     key, group = checked_channel(args[1]), checked_channel(args[2])
     if len(args) == 3:
@@ -228,7 +208,7 @@ _XCLAIM = Options(
 )
 
 
-def parse_xclaim(args: list[bytes]) -> Command:
+def parse_xclaim(args: list[bytes]) -> commands.XClaim:
     min_idle_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XCLAIM"))
     ids: list[MessageId] = []
     at = 5
@@ -254,7 +234,7 @@ def _autoclaim_count(argument: bytes) -> int:
 _XAUTOCLAIM = Options(Option("COUNT <count>", "limit", _autoclaim_count), Option("JUSTID", "just_id"))
 
 
-def parse_xautoclaim(args: list[bytes]) -> Command:
+def parse_xautoclaim(args: list[bytes]) -> commands.XAutoClaim:
     min_idle_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM"))
     start = range_start(args[5])
     given = _XAUTOCLAIM.read(args, 6)
@@ -269,48 +249,48 @@ _stream = partial(row, group="stream", categories="stream")
 
 GROUPS: list[CommandRow] = [
     container(_stream, "xgroup", "5.0.0", "Groups of consumers.", [
-        _stream("xgroup|create", "write denyoom", parse_xgroup_create, "5.0.0", "O(1)",
-                "Make a group, which reads on from an id.", f"<key> <group> <id|$> {_CREATE.usage} [CHANNEL]",
-                key_flags="RW insert"),
-        _stream("xgroup|createconsumer", "write denyoom", parse_xgroup_createconsumer, "6.2.0", "O(1)",
+        _stream(parse_xgroup_create, "denyoom", "5.0.0", "O(1)", "Make a group, which reads on from an id.",
+                f"<key> <group> <id|$> {_CREATE.usage} [CHANNEL]", key_flags="RW insert"),
+        _stream(Arguments(commands.XGroupCreateConsumer, *[checked_channel] * 3), "denyoom", "6.2.0", "O(1)",
                 "Make a consumer.", "<key> <group> <consumer>", key_flags="RW insert"),
-        row_of(_stream, commands.XGroupDelConsumer, "", "5.0.0", "O(N) over what it has pending",
-               "Delete a consumer and what it has pending.", key_flags="RW delete"),
-        row_of(_stream, commands.XGroupDestroy, "", "5.0.0", "O(N) over what is pending", "Delete a group.",
-               key_flags="RW delete"),
-        _stream("xgroup|setid", "write", parse_xgroup_setid, "5.0.0", "O(1)", "Set where a group reads on.",
+        _stream(commands.XGroupDelConsumer, "", "5.0.0", "O(N) over what it has pending",
+                "Delete a consumer and what it has pending.", key_flags="RW delete"),
+        _stream(commands.XGroupDestroy, "", "5.0.0", "O(N) over what is pending", "Delete a group.",
+                key_flags="RW delete"),
+        _stream(parse_xgroup_setid, "", "5.0.0", "O(1)", "Set where a group reads on.",
                 f"<key> <group> <id|$> {_SETID.usage}", key_flags="RW update"),
     ]),
-    _stream("xreadgroup", "write blocking movablekeys", parse_xreadgroup, "5.0.0", RETURNED,
+    _stream(parse_xreadgroup, "blocking", "5.0.0", RETURNED,
             "Entries for a consumer of a group: new ones, which become pending, or its own pending ones.",
             "GROUP <group> <consumer> [COUNT <count>] [BLOCK <milliseconds>] [NOACK] [CLAIM <min-idle>] "
             "STREAMS <key> [<key> ...] <id|>> [<id|>> ...]", key_flags="RO access", key_keyword="STREAMS",
             key_keyword_from=4, layout="_ key key ..STREAMS streams offsets"),
-    _stream("xack", "write fast", parse_xack, "5.0.0", PER_ID, "Entries are done: they are pending no more.",
-            "<key> <group> <id> [<id> ...]", key_flags="RW update", layout="key key ids"),
-    row("bus.ack", "write fast", parse_ack, "0.1.0", PER_ID,
+    _stream(Arguments(commands.XAck, checked_channel, checked_channel, tail=acknowledged_ids), "fast", "5.0.0", PER_ID,
+            "Entries are done: they are pending no more.", "<key> <group> <id> [<id> ...]", key_flags="RW update",
+            layout="key key ids"),
+    row(Arguments(commands.BusAck, checked_channel, checked_channel, tail=acknowledged_ids), "fast", "0.1.0", PER_ID,
         "XACK that also drops old messages, if no group needs them and the channel's rule no longer keeps them.",
         "<channel> <group> [<id> ...]", group="bus", categories="stream", key_flags="RW delete", layout="key key ids"),
-    _stream("xackdel", "write fast", parse_xackdel, "8.2.0", PER_ID, "Acknowledge entries and delete them.",
+    _stream(parse_xackdel, "fast", "8.2.0", PER_ID, "Acknowledge entries and delete them.",
             "<key> <group> [KEEPREF|DELREF|ACKED] IDS <numids> <id> [<id> ...]", key_flags="RW delete"),
-    _stream("xnack", "write fast", parse_xnack, "8.8.0", PER_ID,
+    _stream(parse_xnack, "fast", "8.8.0", PER_ID,
             "Give pending entries back: they stay pending, and any consumer may claim them at once.",
             "<key> <group> (SILENT|FAIL|FATAL) IDS <numids> <id> [<id> ...] [RETRYCOUNT <count>] [FORCE]",
             key_flags="RW update"),
-    _stream("xpending", "readonly", parse_xpending, "5.0.0", "O(N) over what is returned", "What a group has pending.",
+    _stream(parse_xpending, "", "5.0.0", "O(N) over what is returned", "What a group has pending.",
             "<key> <group> [[IDLE <min-idle>] <start> <end> <count> [<consumer>]]", key_flags="RO access",
             tips="nondeterministic_output"),
-    _stream("xclaim", "write fast", parse_xclaim, "5.0.0", PER_ID, "Make pending entries another consumer's.",
+    _stream(parse_xclaim, "fast", "5.0.0", PER_ID, "Make pending entries another consumer's.",
             f"<key> <group> <consumer> <min-idle> <id> [<id> ...] {_XCLAIM.usage}", key_flags="RW update",
             tips="nondeterministic_output"),
-    _stream("xautoclaim", "write fast", parse_xautoclaim, "6.2.0", "O(1) for a small COUNT",
+    _stream(parse_xautoclaim, "fast", "6.2.0", "O(1) for a small COUNT",
             "Make entries that are pending for long another consumer's.",
             f"<key> <group> <consumer> <min-idle> <start> {_XAUTOCLAIM.usage}", key_flags="RW delete",
             tips="nondeterministic_output"),
 ]
 
 XINFO = [
-    row_of(_stream, commands.XInfoConsumers, "", "5.0.0", "O(1)", "A group's consumers.", key_flags="RO access",
-           tips="nondeterministic_output"),
-    row_of(_stream, commands.XInfoGroups, "", "5.0.0", "O(1)", "A stream's groups.", key_flags="RO access"),
+    _stream(commands.XInfoConsumers, "", "5.0.0", "O(1)", "A group's consumers.", key_flags="RO access",
+            tips="nondeterministic_output"),
+    _stream(commands.XInfoGroups, "", "5.0.0", "O(1)", "A stream's groups.", key_flags="RO access"),
 ]

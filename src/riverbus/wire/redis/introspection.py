@@ -1,4 +1,4 @@
-"""COMMAND and the HELP subcommands. Their replies follow from the table and have the shapes of Redis 7.2.
+"""COMMAND and its subcommands. Their replies follow from the table and have the shapes of Redis 7.2.
 
 COMMAND DOCS is a thousand times as long as its question, and any client may repeat it. So a reply is made only when its
 command is carried out (`Described`), and replies that depend on nothing but the table are made once (`constant`).
@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
-from riverbus.commands import ACL_CATEGORIES, Answered, Command, Described
+from riverbus.commands import ACL_CATEGORIES, Answered, Described
 from riverbus.messages import Constant, Members, Reply, Status
 from riverbus.wire.redis.parsing import SYNTAX_ERROR, CommandError
 from riverbus.wire.redis.row import CommandRow
@@ -50,15 +50,15 @@ def constant(kind: str, name: str, make: Callable[[], Reply]) -> Constant:
 # --- COMMAND ----------------------------------------------------------------------------------------------------------
 
 
-def parse_command(rows: Rows, args: list[bytes]) -> Command:
+def parse_command(rows: Rows, args: list[bytes]) -> Described:
     return Described(infos, (rows,), "command")
 
 
-def parse_count(rows: Rows, args: list[bytes]) -> Command:
+def parse_count(rows: Rows, args: list[bytes]) -> Answered:
     return Answered(len(rows), "command|count")
 
 
-def parse_info(rows: Rows, args: list[bytes]) -> Command:
+def parse_info(rows: Rows, args: list[bytes]) -> Described:
     """COMMAND INFO [name ...]"""
     return Described(infos, (rows, *_bounded(args[2:])), "command|info")
 
@@ -70,7 +70,7 @@ def infos(rows: Rows, *names: bytes) -> Reply:
     return [None if row is None else info_of(row) for row in (find(rows, name) for name in names)]
 
 
-def parse_docs(rows: Rows, args: list[bytes]) -> Command:
+def parse_docs(rows: Rows, args: list[bytes]) -> Described:
     """COMMAND DOCS [name ...]"""
     return Described(docs, (rows, *_bounded(args[2:])), "command|docs")
 
@@ -82,7 +82,7 @@ def docs(rows: Rows, *names: bytes) -> Reply:
     return {row.name: docs_of(row) for name in names if (row := find(rows, name)) is not None}
 
 
-def parse_list(rows: Rows, args: list[bytes]) -> Command:
+def parse_list(rows: Rows, args: list[bytes]) -> Described | Answered:
     """COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]"""
     if len(args) not in (2, 5) or (len(args) == 5 and args[2].upper() != b"FILTERBY"):
         raise CommandError(SYNTAX_ERROR)
@@ -101,7 +101,7 @@ def parse_list(rows: Rows, args: list[bytes]) -> Command:
 
 
 def names_like(rows: Rows, pattern: str) -> Reply:
-    return [row.name for row in _with_subcommands(rows) if fnmatchcase(row.name, pattern)]
+    return [row.name for row in all_rows(rows) if fnmatchcase(row.name, pattern)]
 
 
 def names_in(rows: Rows, category: str) -> Reply:
@@ -110,21 +110,21 @@ def names_in(rows: Rows, category: str) -> Reply:
     return constant(
         "category",
         category,
-        lambda: [row.name for row in _with_subcommands(rows) if f"@{category}" in row.acl_categories],
+        lambda: [row.name for row in all_rows(rows) if f"@{category}" in row.acl_categories],
     )
 
 
-def _with_subcommands(rows: Rows) -> list[CommandRow]:
+def all_rows(rows: Rows) -> list[CommandRow]:
     return [one for row in rows.values() for one in (row, *row.subcommands.values())]
 
 
-def parse_getkeys(rows: Rows, args: list[bytes]) -> Command:
+def parse_getkeys(rows: Rows, args: list[bytes]) -> Answered:
     """COMMAND GETKEYS command [arg ...]"""
     _, keys = _keys_asked(rows, args[2:])
     return Answered(keys, "command|getkeys")
 
 
-def parse_getkeysandflags(rows: Rows, args: list[bytes]) -> Command:
+def parse_getkeysandflags(rows: Rows, args: list[bytes]) -> Answered:
     row, keys = _keys_asked(rows, args[2:])
     first, others = _statuses(row.key_flags), _statuses(row.destination_flags or row.key_flags)
     return Answered([[key, others if at else first] for at, key in enumerate(keys)], "command|getkeysandflags")
@@ -207,15 +207,3 @@ def _key_specifications(row: CommandRow) -> Members:
         return Members(())
     flags = _statuses(row.key_flags)
     return Members(({"flags": flags, "begin_search": search, "find_keys": {"type": kind, "spec": spec}},))
-
-
-# --- HELP -------------------------------------------------------------------------------------------------------------
-
-
-def help_of(container: str, subcommands: Mapping[bytes, CommandRow]) -> Constant:
-    """The lines of `<container> HELP`."""
-    lines = [f"{container.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
-    for name, row in subcommands.items():
-        lines.append(f"{name.decode().upper()} {row.usage}".rstrip())
-        lines.append(f"    {row.summary}")
-    return Constant([Status(line) for line in lines])

@@ -7,30 +7,15 @@ from functools import partial
 from riverbus import commands
 from riverbus.commands.bounds import I64_MAX
 from riverbus.wire.redis.collections import pop_count
-from riverbus.wire.redis.grammar import Option, Options, at_least, one_of
-from riverbus.wire.redis.makers import row, row_of
-from riverbus.wire.redis.parsing import (
-    CommandError,
-    checked_body,
-    checked_channel,
-    in_range,
-    wrong_arity,
-)
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.grammar import Arguments, Option, Options, at_least, one_of, wrong_count
+from riverbus.wire.redis.parsing import CommandError, checked_body, checked_channel, in_range
+from riverbus.wire.redis.row import CommandRow, row
 
 _RANK_RANGE = f"ERR value is out of range, value must between {-I64_MAX} and {I64_MAX}"
 _RANK_ZERO = (
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from "
     "the end of the list"
 )
-
-
-def parse_pop(args: list[bytes]) -> commands.ListPop:
-    name = args[0].lower().decode()
-    if len(args) > 3:
-        raise wrong_arity(name)
-    limit = pop_count(args[2]) if len(args) == 3 else None
-    return commands.ListPop(checked_channel(args[1]), limit, name)
 
 
 def parse_linsert(args: list[bytes]) -> commands.LInsert:
@@ -65,8 +50,8 @@ _RETURNED = "O(N) over the elements returned"
 
 LISTS: list[CommandRow] = [
     *[
-        row_of(_list, commands.ListPush, "denyoom fast", since, "O(1) for each element", summary,
-               fixed={"command": name}, key_flags="RW insert")
+        _list(commands.ListPush, "denyoom fast", since, "O(1) for each element", summary, name=name,
+              key_flags="RW insert")
         for name, since, summary in (
             ("lpush", "1.0.0", "Add elements to the head of a list."),
             ("rpush", "1.0.0", "Add elements to the tail of a list."),
@@ -75,21 +60,20 @@ LISTS: list[CommandRow] = [
         )
     ],
     *[
-        _list(name, "write fast", parse_pop, "1.0.0", _RETURNED, f"Take elements from the {end} of a list.",
-              "<key> [<count>]", key_flags="RW access delete")
+        _list(Arguments(commands.ListPop, checked_channel, optional=pop_count, too_many=wrong_count, command=name),
+              "fast", "1.0.0", _RETURNED, f"Take elements from the {end} of a list.", "<key> [<count>]",
+              key_flags="RW access delete")
         for name, end in (("lpop", "head"), ("rpop", "tail"))
     ],
-    _list("linsert", "write denyoom", parse_linsert, "2.2.0", _SEARCH, "Add an element next to another one.",
+    _list(parse_linsert, "denyoom", "2.2.0", _SEARCH, "Add an element next to another one.",
           "<key> BEFORE|AFTER <pivot> <element>", key_flags="RW insert", layout="key _ value value"),
-    row_of(_list, commands.LSet, "denyoom", "1.0.0", "O(log N)", "Replace the element at an index.",
-           key_flags="RW update"),
-    row_of(_list, commands.LRem, "", "1.0.0", _SEARCH, "Remove the elements that equal a value.",
-           key_flags="RW delete"),
-    row_of(_list, commands.LTrim, "", "1.0.0", "O(N) over the elements removed", "Keep only a range of a list.",
-           key_flags="RW delete"),
-    row_of(_list, commands.LLen, "fast", "1.0.0", "O(1)", "A list's length.", key_flags="RO"),
-    row_of(_list, commands.LIndex, "", "1.0.0", "O(log N)", "The element at an index.", key_flags="RO access"),
-    row_of(_list, commands.LRange, "", "1.0.0", _RETURNED, "A range of a list.", key_flags="RO access"),
-    _list("lpos", "readonly", parse_lpos, "6.0.6", _SEARCH, "The indexes of the elements that equal a value.",
+    _list(commands.LSet, "denyoom", "1.0.0", "O(log N)", "Replace the element at an index.", key_flags="RW update"),
+    _list(commands.LRem, "", "1.0.0", _SEARCH, "Remove the elements that equal a value.", key_flags="RW delete"),
+    _list(commands.LTrim, "", "1.0.0", "O(N) over the elements removed", "Keep only a range of a list.",
+          key_flags="RW delete"),
+    _list(commands.LLen, "fast", "1.0.0", "O(1)", "A list's length.", key_flags="RO"),
+    _list(commands.LIndex, "", "1.0.0", "O(log N)", "The element at an index.", key_flags="RO access"),
+    _list(commands.LRange, "", "1.0.0", _RETURNED, "A range of a list.", key_flags="RO access"),
+    _list(parse_lpos, "", "6.0.6", _SEARCH, "The indexes of the elements that equal a value.",
           f"<key> <element> {_LPOS.usage}", key_flags="RO access", layout="key value"),
 ]

@@ -47,12 +47,10 @@ def wrong_arity(name: str) -> CommandError:
     return CommandError(f"ERR wrong number of arguments for '{name}' command")
 
 
-def wrong_subcommand_use(container: str, subcommand: bytes) -> CommandError:
+def wrong_subcommand_use(args: list[bytes]) -> CommandError:
     """The text that Redis uses where a subcommand checks its arguments itself."""
-    name = text_of(subcommand)
-    return CommandError(
-        f"ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container.upper()} HELP."
-    )
+    container, name = args[0].upper().decode(), text_of(args[1])
+    return CommandError(f"ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP.")
 
 
 def bad_expire_time(command: str) -> CommandError:

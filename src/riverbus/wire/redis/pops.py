@@ -8,9 +8,8 @@ from math import ceil
 
 from riverbus.commands import ListMove, PopFirst
 from riverbus.wire.redis.grammar import Option, Options, at_least, one_of
-from riverbus.wire.redis.makers import row
 from riverbus.wire.redis.parsing import BLOCK_MS_MAX, SYNTAX_ERROR, CommandError, checked_channel, integer, writable_key
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.row import CommandRow, row
 from riverbus.wire.redis.sorted_sets import read_double
 
 _list_end, _sorted_end = one_of("left", "right"), one_of("min", "max")
@@ -54,7 +53,7 @@ def parse_move(args: list[bytes]) -> ListMove:
 
 _list = partial(row, group="list", categories="list", key_flags="RW access delete")
 _sorted = partial(row, group="sorted-set", categories="sortedset", key_flags="RW access delete")
-_move = partial(_list, keys=(1, 2, 1), destination_flags="RW insert", layout="key key")
+_move = partial(_list, destination_flags="RW insert", layout="key key")
 _KEYS = "O(N) over the keys"
 _KEYS_AND_ELEMENTS = "O(N) over the keys and the elements returned"
 _BLOCKING = "<key> [<key> ...] <timeout>"
@@ -64,30 +63,30 @@ _LMOVE = "<source> <destination> LEFT|RIGHT LEFT|RIGHT"
 
 POPS: list[CommandRow] = [
     *[
-        _list(name, "write blocking", partial(parse_blocking_pop, end), "2.0.0", _KEYS,
-              f"Pop from the {end} of the first list that exists, or wait for one.", _BLOCKING, keys=(1, -2, 1))
+        _list(partial(parse_blocking_pop, end), "blocking", "2.0.0", _KEYS,
+              f"Pop from the {end} of the first list that exists, or wait for one.", _BLOCKING, name=name,
+              keys=(1, -2, 1))
         for name, end in (("blpop", "left"), ("brpop", "right"))
     ],
-    _list("lmpop", "write movablekeys", partial(parse_multi_pop, _list_end), "7.0.0", _KEYS_AND_ELEMENTS,
-          "Pop elements from the first list that exists.", _LMPOP, key_count_at=1),
-    _list("blmpop", "write blocking movablekeys", partial(parse_multi_pop, _list_end), "7.0.0", _KEYS_AND_ELEMENTS,
-          "LMPOP that waits for a list.", f"<timeout> {_LMPOP}", key_count_at=2),
-    _move("lmove", "write denyoom", parse_move, "6.2.0", "O(1)",
-          "Move an element from one list to another; both must be of one shard.", _LMOVE),
-    _move("blmove", "write denyoom blocking", parse_move, "6.2.0", "O(1)", "LMOVE that waits for an element.",
-          f"{_LMOVE} <timeout>"),
-    _move("rpoplpush", "write denyoom", parse_move, "1.2.0", "O(1)", "LMOVE with RIGHT LEFT.",
-          "<source> <destination>"),
-    _move("brpoplpush", "write denyoom blocking", parse_move, "2.2.0", "O(1)", "BLMOVE with RIGHT LEFT.",
-          "<source> <destination> <timeout>"),
+    _list(partial(parse_multi_pop, _list_end), "", "7.0.0", _KEYS_AND_ELEMENTS,
+          "Pop elements from the first list that exists.", _LMPOP, name="lmpop", key_count_at=1),
+    _list(partial(parse_multi_pop, _list_end), "blocking", "7.0.0", _KEYS_AND_ELEMENTS, "LMPOP that waits for a list.",
+          f"<timeout> {_LMPOP}", name="blmpop", key_count_at=2),
+    _move(parse_move, "denyoom", "6.2.0", "O(1)",
+          "Move an element from one list to another; both must be of one shard.", _LMOVE, name="lmove"),
+    _move(parse_move, "denyoom blocking", "6.2.0", "O(1)", "LMOVE that waits for an element.", f"{_LMOVE} <timeout>",
+          name="blmove"),
+    _move(parse_move, "denyoom", "1.2.0", "O(1)", "LMOVE with RIGHT LEFT.", "<source> <destination>", name="rpoplpush"),
+    _move(parse_move, "denyoom blocking", "2.2.0", "O(1)", "BLMOVE with RIGHT LEFT.",
+          "<source> <destination> <timeout>", name="brpoplpush"),
     *[
-        _sorted(f"bzpop{end}", "write blocking fast", partial(parse_blocking_pop, end), "5.0.0", _KEYS,
+        _sorted(partial(parse_blocking_pop, end), "blocking fast", "5.0.0", _KEYS,
                 f"Pop the {which} member of the first sorted set that exists, or wait for one.", _BLOCKING,
-                keys=(1, -2, 1))
+                name=f"bzpop{end}", keys=(1, -2, 1))
         for end, which in (("min", "lowest"), ("max", "highest"))
     ],
-    _sorted("zmpop", "write movablekeys", partial(parse_multi_pop, _sorted_end), "7.0.0", _KEYS_AND_ELEMENTS,
-            "Pop members from the first sorted set that exists.", _ZMPOP, key_count_at=1),
-    _sorted("bzmpop", "write blocking movablekeys", partial(parse_multi_pop, _sorted_end), "7.0.0", _KEYS_AND_ELEMENTS,
-            "ZMPOP that waits for a sorted set.", f"<timeout> {_ZMPOP}", key_count_at=2),
+    _sorted(partial(parse_multi_pop, _sorted_end), "", "7.0.0", _KEYS_AND_ELEMENTS,
+            "Pop members from the first sorted set that exists.", _ZMPOP, name="zmpop", key_count_at=1),
+    _sorted(partial(parse_multi_pop, _sorted_end), "blocking", "7.0.0", _KEYS_AND_ELEMENTS,
+            "ZMPOP that waits for a sorted set.", f"<timeout> {_ZMPOP}", name="bzmpop", key_count_at=2),
 ]

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from riverbus.commands import (
     DURABILITIES,
@@ -15,7 +15,6 @@ from riverbus.commands import (
     BusRuleGet,
     BusRuleList,
     BusRuleOfApp,
-    Command,
     RuleDel,
     RuleSet,
     RuleSetStorage,
@@ -24,13 +23,10 @@ from riverbus.commands import (
 from riverbus.limits import MESSAGE_BYTES_MAX, PUBLISH_WINDOW_MS_MAX, PUBLISH_WINDOW_MS_MIN
 from riverbus.units import parse_bytes, parse_duration
 from riverbus.wire.redis.grammar import Option, Options
-from riverbus.wire.redis.makers import always, container, row
-from riverbus.wire.redis.parsing import (
-    CommandError,
-    checked_pattern,
-    text_of,
-)
+from riverbus.wire.redis.parsing import CommandError, checked_pattern, text_of
+from riverbus.wire.redis.row import container, row
 
+_Rule = TypeVar("_Rule", bound=RuleSet | RuleSetStreams | RuleSetStorage | RuleDel)
 _LIMIT_MAX = 2**62  # core/model/rules.py UNLIMITED
 _BARE = re.compile(rb"[0-9]{1,18}")
 
@@ -60,7 +56,7 @@ _SET = Options(*[Option(form, is_once=True) for form in _SET_FORMS])
 _APP = Options(Option("APP <id>", is_once=True))
 
 
-def parse_set(args: list[bytes]) -> Command:
+def parse_set(args: list[bytes]) -> RuleSet | RuleSetStreams | RuleSetStorage | BusRuleOfApp:
     given = _SET.read(args, 3)
     rule = RuleSet(
         pattern=_pattern(args[2]),
@@ -74,18 +70,18 @@ def parse_set(args: list[bytes]) -> Command:
     streams = _choice("streams", given["streams"], STREAM_MODES) if "streams" in given else ""
     if "storage" in given:
         return _of_app(RuleSetStorage(rule, streams, _choice("storage", given["storage"], STORAGE_CLASSES)), given)
-    return _of_app(RuleSetStreams(rule, streams) if streams else rule, given)
+    return _of_app(RuleSetStreams(rule, streams), given) if streams else _of_app(rule, given)
 
 
-def parse_del(args: list[bytes]) -> Command:
+def parse_del(args: list[bytes]) -> RuleDel | BusRuleOfApp:
     return _of_app(RuleDel(_pattern(args[2])), _APP.read(args, 3))
 
 
-def parse_get(args: list[bytes]) -> Command:
+def parse_get(args: list[bytes]) -> BusRuleGet:
     return BusRuleGet(_pattern(args[2]), _APP.read(args, 3).get("app"))
 
 
-def _of_app(rule: RuleSet | RuleSetStreams | RuleSetStorage | RuleDel, given: dict[str, bytes]) -> Command:
+def _of_app(rule: _Rule, given: dict[str, bytes]) -> _Rule | BusRuleOfApp:
     return BusRuleOfApp(rule, given["app"]) if "app" in given else rule
 
 
@@ -131,13 +127,13 @@ def _amount(given: dict[str, bytes], option: str, units: _Units | None, least: i
 _bus = partial(row, group="bus")
 
 RULES = container(_bus, "bus.rule", "0.1.0", "What holds for channels, by pattern.", [
-    _bus("bus.rule|set", "admin write noscript", parse_set, "0.1.0", "O(N) over the rules",
+    _bus(parse_set, "admin write noscript", "0.1.0", "O(N) over the rules",
          "Set a rule for the channels that match; what is left out is as in the configuration's [history].",
          f"<pattern> {_SET.usage}"),
-    _bus("bus.rule|del", "admin write noscript", parse_del, "0.1.0", "O(N) over the rules",
+    _bus(parse_del, "admin write noscript", "0.1.0", "O(N) over the rules",
          "Delete the rule that was set for exactly this pattern.", f"<pattern> {_APP.usage}"),
-    _bus("bus.rule|get", "admin noscript", parse_get, "0.1.0", "O(N) over the rules",
-         "The rule that was set for exactly this pattern.", f"<pattern> {_APP.usage}"),
-    _bus("bus.rule|list", "admin noscript", always(BusRuleList()), "0.1.0", "O(N) over the rules",
+    _bus(parse_get, "admin noscript", "0.1.0", "O(N) over the rules", "The rule that was set for exactly this pattern.",
+         f"<pattern> {_APP.usage}"),
+    _bus(BusRuleList(), "admin noscript", "0.1.0", "O(N) over the rules",
          "All rules; the first whose pattern matches a channel holds for it."),
 ])

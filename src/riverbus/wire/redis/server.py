@@ -5,29 +5,57 @@ from __future__ import annotations
 from functools import partial
 
 from riverbus import commands
-from riverbus.commands import Answered, Command
-from riverbus.messages import OK
+from riverbus.commands import Answered
+from riverbus.messages import OK, Verbatim
 from riverbus.wire.redis import introspection
-from riverbus.wire.redis.grammar import Arguments
-from riverbus.wire.redis.makers import always, container, row, with_subcommands
-from riverbus.wire.redis.parsing import SYNTAX_ERROR, CommandError, integer, timeout_ms, wrong_subcommand_use
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.grammar import Arguments, Option, Options, at_least, wrong_use
+from riverbus.wire.redis.parsing import (
+    SYNTAX_ERROR,
+    CommandError,
+    checked_channel,
+    integer,
+    text_of,
+    timeout_ms,
+    wrong_subcommand_use,
+)
+from riverbus.wire.redis.row import ADMIN, ALL_NODES, ALL_SHARDS, CommandRow, container, row, with_subcommands
 
 
-def parse_config_set(args: list[bytes]) -> Command:
+def parse_config_set(args: list[bytes]) -> commands.ConfigSet:
     """CONFIG SET name value [name value ...]"""
     if len(args) % 2:
         raise CommandError(SYNTAX_ERROR)
     return commands.ConfigSet(tuple(zip(args[2::2], args[3::2], strict=True)))
 
 
-def parse_function_flush(args: list[bytes]) -> Command:
+def parse_function_flush(args: list[bytes]) -> Answered:
     """FUNCTION FLUSH [ASYNC | SYNC]: there are no functions, so the answer is OK. Test suites send it."""
     if len(args) > 3:
-        raise wrong_subcommand_use("function", args[1])
+        raise wrong_subcommand_use(args)
     if len(args) == 3 and args[2].upper() not in (b"ASYNC", b"SYNC"):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
     return Answered(OK, "function|flush")
+
+
+# --- SLOWLOG, LATENCY and MEMORY, which exporters and dashboards ask --------------------------------------------------
+
+# LATENCY's events are empty for good: no command keeps a node for long enough to be one. How long commands took until
+# they were answered is in SLOWLOG, LATENCY HISTOGRAM and INFO latencystats.
+HEALTH = "`riverbus status` and /readyz say what is wrong with a node."
+_slowlog_count = at_least(-1, "ERR count should be greater than or equal to -1")
+
+
+def parse_latency_graph(args: list[bytes]) -> Answered:
+    raise CommandError(f"ERR No samples available for event '{text_of(args[2])}'")
+
+
+_USAGE = Options(Option("SAMPLES <count>", is_once=True))
+
+
+def parse_memory_usage(args: list[bytes]) -> commands.MemoryUsage:
+    if integer(_USAGE.read(args, 3).get("samples", b"0")) < 0:
+        raise CommandError(SYNTAX_ERROR)
+    return commands.MemoryUsage(checked_channel(args[2]))
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -37,62 +65,93 @@ _server = partial(row, group="server")
 _scripting = partial(row, group="scripting", categories="scripting")
 
 SERVER: list[CommandRow] = [
-    row("wait", "noscript", Arguments(commands.Wait, integer, timeout_ms), "3.0.0", "O(1)",
+    row(Arguments(commands.Wait, integer, timeout_ms), "noscript", "3.0.0", "O(1)",
         "Wait until so many other nodes hold what was written; how many do.", "<numreplicas> <timeout>",
         group="generic", categories="connection", tips="request_policy:all_shards response_policy:agg_min"),
     container(_server, "config", "2.0.0", "About the configuration.", [
-        _server("config|resetstat", "admin noscript loading stale", always(commands.ConfigResetStat()), "2.0.0",
-                "O(1)", "Let INFO's counts begin anew.", tips="request_policy:all_nodes response_policy:all_succeeded"),
-        _server("config|rewrite", "admin noscript loading stale", always(Answered(OK, "config|rewrite")), "2.8.0",
-                "O(1)", "Accepted: what CONFIG SET changed is kept already.",
-                tips="request_policy:all_nodes response_policy:all_succeeded"),
-        _server("config|set", "admin noscript loading stale", parse_config_set, "2.0.0", "O(N) over the parameters",
+        _server(commands.ConfigResetStat(), ADMIN, "2.0.0", "O(1)", "Let INFO's counts begin anew.", tips=ALL_NODES),
+        _server(Answered(OK, "config|rewrite"), ADMIN, "2.8.0", "O(1)",
+                "Accepted: what CONFIG SET changed is kept already.", tips=ALL_NODES),
+        _server(parse_config_set, ADMIN, "2.0.0", "O(N) over the parameters",
                 "Change parameters, for all nodes and for good.", "<parameter> <value> [<parameter> <value> ...]",
-                tips="request_policy:all_nodes response_policy:all_succeeded"),
-        _server("config|get", "admin noscript loading stale", Arguments(commands.ConfigGet, rest=bytes), "2.0.0",
-                "O(N) over the parameters", "Parameters that match, and their values.", "<pattern> [<pattern> ...]"),
+                tips=ALL_NODES),
+        _server(Arguments(commands.ConfigGet, rest=bytes), ADMIN, "2.0.0", "O(N) over the parameters",
+                "Parameters that match, and their values.", "<pattern> [<pattern> ...]"),
     ]),
-    _server("monitor", "admin noscript loading stale", always(commands.Monitor()), "1.0.0", "O(1)",
-            "Show every command that arrives at this node."),
-    _server("info", "loading stale", Arguments(commands.Info, rest=bytes.lower), "1.0.0", "O(1)",
+    _server(commands.Monitor(), ADMIN, "1.0.0", "O(1)", "Show every command that arrives at this node."),
+    _server(Arguments(commands.Info, rest=bytes.lower), "loading stale", "1.0.0", "O(1)",
             "How this node is and what it has done.", "[<section> ...]", categories="dangerous",
             tips="nondeterministic_output request_policy:all_shards response_policy:special"),
-    _server("time", "loading stale fast", always(commands.Time()), "2.6.0", "O(1)", "The node's clock.",
+    _server(commands.Time(), "loading stale fast", "2.6.0", "O(1)", "The node's clock.",
             tips="nondeterministic_output"),
-    _server("lastsave", "loading stale fast", always(commands.LastSave()), "1.0.0", "O(1)",
+    _server(commands.LastSave(), "loading stale fast", "1.0.0", "O(1)",
             "The present time, because each write is saved as it comes.", categories="admin dangerous",
             tips="nondeterministic_output"),
     container(_scripting, "function", "7.0.0", "There are no functions here.", [
-        _scripting("function|flush", "write noscript", parse_function_flush, "7.0.0", "O(1)",
-                   "Accepted; there is nothing to flush.", "[ASYNC|SYNC]",
-                   tips="request_policy:all_shards response_policy:all_succeeded"),
-        _scripting("function|list", "noscript", always(Answered([], "function|list")), "7.0.0", "O(1)",
-                   "Always empty.", "[LIBRARYNAME <pattern>] [WITHCODE]", tips="nondeterministic_output_order"),
+        _scripting(parse_function_flush, "write noscript", "7.0.0", "O(1)", "Accepted; there is nothing to flush.",
+                   "[ASYNC|SYNC]", name="function|flush", tips=ALL_SHARDS),
+        _scripting(Answered([], "function|list"), "noscript", "7.0.0", "O(1)", "Always empty.",
+                   "[LIBRARYNAME <pattern>] [WITHCODE]", tips="nondeterministic_output_order"),
     ]),
 ]
 
+
 def command_rows(rows: introspection.Rows) -> CommandRow:
     """COMMAND and its subcommands. They answer questions about the whole table, which is `rows`."""
-    return with_subcommands(_server("command", "loading stale", partial(introspection.parse_command, rows), "2.8.13",
-                                    "O(N) over the commands", "Details of all commands.", arity=-1,
-                                    categories="connection", tips="nondeterministic_output_order"),
-               "connection", [
-        _server("command|count", "loading stale", partial(introspection.parse_count, rows), "2.8.13", "O(1)",
-                "How many commands there are.", categories="connection"),
-        _server("command|docs", "loading stale", partial(introspection.parse_docs, rows), "7.0.0",
-                "O(N) over the commands asked for", "What commands are for.", "[<command> ...]",
-                categories="connection", tips="nondeterministic_output_order"),
-        _server("command|getkeys", "loading stale", partial(introspection.parse_getkeys, rows), "2.8.13",
-                "O(N) over the arguments", "The keys in a whole command.", "<command> [<arg> ...]",
-                categories="connection"),
-        _server("command|getkeysandflags", "loading stale", partial(introspection.parse_getkeysandflags, rows),
-                "7.0.0", "O(N) over the arguments", "The keys in a whole command, and how they are used.",
-                "<command> [<arg> ...]", categories="connection"),
-        _server("command|info", "loading stale", partial(introspection.parse_info, rows), "2.8.13",
-                "O(N) over the commands asked for", "Details of commands.", "[<command> ...]", categories="connection",
-                tips="nondeterministic_output_order"),
-        _server("command|list", "loading stale", partial(introspection.parse_list, rows), "7.0.0",
-                "O(N) over the commands", "The commands' names.",
-                "[FILTERBY (MODULE <name> | ACLCAT <category> | PATTERN <pattern>)]", categories="connection",
-                tips="nondeterministic_output_order"),
+    _command = partial(_server, categories="connection")
+    whole = _command(partial(introspection.parse_command, rows), "loading stale", "2.8.13", "O(N) over the commands",
+                     "Details of all commands.", name="command", arity=-1, tips="nondeterministic_output_order")
+    return with_subcommands(whole, [
+        _command(partial(introspection.parse_count, rows), "loading stale", "2.8.13", "O(1)",
+                 "How many commands there are.", name="command|count"),
+        _command(partial(introspection.parse_docs, rows), "loading stale", "7.0.0", "O(N) over the commands asked for",
+                 "What commands are for.", "[<command> ...]", name="command|docs",
+                 tips="nondeterministic_output_order"),
+        _command(partial(introspection.parse_getkeys, rows), "loading stale", "2.8.13", "O(N) over the arguments",
+                 "The keys in a whole command.", "<command> [<arg> ...]", name="command|getkeys"),
+        _command(partial(introspection.parse_getkeysandflags, rows), "loading stale", "7.0.0",
+                 "O(N) over the arguments", "The keys in a whole command, and how they are used.",
+                 "<command> [<arg> ...]", name="command|getkeysandflags"),
+        _command(partial(introspection.parse_info, rows), "loading stale", "2.8.13", "O(N) over the commands asked for",
+                 "Details of commands.", "[<command> ...]", name="command|info", tips="nondeterministic_output_order"),
+        _command(partial(introspection.parse_list, rows), "loading stale", "7.0.0", "O(N) over the commands",
+                 "The commands' names.", "[FILTERBY (MODULE <name> | ACLCAT <category> | PATTERN <pattern>)]",
+                 name="command|list", tips="nondeterministic_output_order"),
     ])
+
+_NODES = "request_policy:all_nodes response_policy:special"
+
+FIGURES: list[CommandRow] = [
+    container(_server, "slowlog", "2.2.12", "Commands that took long.", [
+        _server(Arguments(commands.SlowlogGet, optional=_slowlog_count, too_many=wrong_use), "admin loading stale",
+                "2.2.12", "O(1)", "Commands of this node that took long to be answered.", "[<count>]", tips=_NODES),
+        _server(commands.SlowlogLen(), "admin loading stale", "2.2.12", "O(1)", "How many there are.",
+                tips="request_policy:all_nodes response_policy:agg_sum"),
+        _server(commands.SlowlogReset(), "admin loading stale", "2.2.12", "O(1)", "Forget them.", tips=ALL_NODES),
+    ]),
+    container(_server, "latency", "2.8.13", "How long commands take.", [
+        _server(Answered(Verbatim(HEALTH), "latency|doctor"), ADMIN, "2.8.13", "O(1)", "Where to look.", tips=_NODES),
+        _server(parse_latency_graph, ADMIN, "2.8.13", "O(1)", "No event has samples.", "<event>", name="latency|graph",
+                tips=_NODES),
+        _server(Arguments(commands.LatencyHistogram, rest=bytes), ADMIN, "7.0.0", "O(N) over the commands",
+                "How long commands took until they were answered.", "[<command> ...]", tips=_NODES),
+        _server(Answered([], "latency|history"), ADMIN, "2.8.13", "O(1)", "Always empty.", "<event>", tips=_NODES),
+        _server(Answered([], "latency|latest"), ADMIN, "2.8.13", "O(1)", "Always empty.", tips=_NODES),
+        _server(Answered(0, "latency|reset"), ADMIN, "2.8.13", "O(1)", "Accepted; there is nothing to forget.",
+                "[<event> ...]", tips="request_policy:all_nodes response_policy:agg_sum"),
+    ]),
+    container(_server, "memory", "4.0.0", "What takes this node's memory.", [
+        _server(Answered(Verbatim(HEALTH), "memory|doctor"), "", "4.0.0", "O(1)", "Where to look.", tips=_NODES),
+        _server(Answered(Verbatim(""), "memory|malloc-stats"), "", "4.0.0", "O(1)", "Always empty.", tips=_NODES),
+        _server(Answered(OK, "memory|purge"), "", "4.0.0", "O(1)", "Accepted; memory is given back by itself.",
+                tips=ALL_SHARDS),
+        _server(commands.MemoryStats(), "", "4.0.0", "O(1)", "What the keys, the history and the clients take.",
+                tips=_NODES),
+        _server(parse_memory_usage, "", "4.0.0", "O(N) over a stream's chunks", "The bytes that a key takes.",
+                f"<key> {_USAGE.usage}", key_flags="RO"),
+    ]),
+    container(_server, "module", "4.0.0", "There are no modules.", [
+        _server(Answered([], "module|list"), "admin noscript", "4.0.0", "O(1)", "Always empty.",
+                tips="nondeterministic_output_order"),
+    ]),
+]

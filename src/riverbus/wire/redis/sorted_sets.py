@@ -12,8 +12,7 @@ from riverbus import commands
 from riverbus.commands import ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX, Command, RangeEnd
 from riverbus.limits import SCORE_BYTES_MAX
 from riverbus.wire.redis.collections import SCAN_USAGE, parse_picks, parse_scan_of, pop_count
-from riverbus.wire.redis.grammar import Option, Options
-from riverbus.wire.redis.makers import row, row_of
+from riverbus.wire.redis.grammar import Arguments, Option, Options
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -23,7 +22,7 @@ from riverbus.wire.redis.parsing import (
     writable_key,
     wrong_arity,
 )
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.row import CommandRow, row
 
 ParseEnd: TypeAlias = Callable[[bytes, bool], RangeEnd]  # the flag is True for the high end
 
@@ -84,7 +83,7 @@ _ZRANGE = Options(Option("BYSCORE|BYLEX", "by", is_once=True), Option("REV", is_
 # --- commands ---------------------------------------------------------------------------------------------------------
 
 
-def parse_zadd(args: list[bytes]) -> Command:
+def parse_zadd(args: list[bytes]) -> commands.ZAdd:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...], ZINCRBY key increment member"""
     name = args[0].lower().decode()
     flags, at = ZADD_INCR if name == "zincrby" else 0, 2
@@ -104,12 +103,12 @@ def parse_zadd(args: list[bytes]) -> Command:
     return commands.ZAdd(writable_key(args[1]), scored, flags, name)
 
 
-def _parse_ends(command: Callable[..., Command], by: ParseEnd, args: list[bytes]) -> Command:
+def _range_of(kind: Callable[..., Command], by: ParseEnd, name: str) -> Arguments:
     """key min max"""
-    return command(checked_channel(args[1]), by(args[2], False), by(args[3], True), args[0].lower().decode())
+    return Arguments(kind, checked_channel, lambda low: by(low, False), lambda high: by(high, True), command=name)
 
 
-def _parse_range(by: ParseEnd, args: list[bytes]) -> Command:
+def _parse_range(by: ParseEnd, args: list[bytes]) -> commands.ZRange:
     """key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]. Only ZRANGE has the first three."""
     name = args[0].lower().decode()
     given = (_ZRANGE if name == "zrange" else _RANGE).read(args, 4)
@@ -129,7 +128,7 @@ def _parse_range(by: ParseEnd, args: list[bytes]) -> Command:
     return commands.ZRange(checked_channel(args[1]), *ends, is_reversed, with_scores, offset, limit, name)
 
 
-def parse_zrank(args: list[bytes]) -> Command:
+def parse_zrank(args: list[bytes]) -> commands.ZRank:
     """ZRANK | ZREVRANK key member [WITHSCORE]"""
     name = args[0].lower().decode()
     if len(args) > 4:
@@ -139,15 +138,7 @@ def parse_zrank(args: list[bytes]) -> Command:
     return commands.ZRank(checked_channel(args[1]), checked_body(args[2]), len(args) == 4, name)
 
 
-def parse_zpop(args: list[bytes]) -> Command:
-    """ZPOPMIN | ZPOPMAX key [count]"""
-    if len(args) > 3:
-        raise CommandError(SYNTAX_ERROR)
-    limit = pop_count(args[2]) if len(args) == 3 else None
-    return commands.ZPop(checked_channel(args[1]), limit, args[0].lower().decode())
-
-
-def parse_zrandmember(args: list[bytes]) -> Command:
+def parse_zrandmember(args: list[bytes]) -> commands.ZRandMember:
     return commands.ZRandMember(*parse_picks(args, b"WITHSCORES"))
 
 
@@ -159,14 +150,14 @@ _LOG, _LOG_EACH = "O(log N)", "O(log N) for each member"
 _LIMIT = "[LIMIT <offset> <count>]"
 
 SORTED_SETS: list[CommandRow] = [
-    _zset("zadd", "write denyoom fast", parse_zadd, "1.2.0", _LOG_EACH, "Add members, or change their scores.",
-          "<key> [NX|XX] [GT|LT] [CH] [INCR] <score> <member> [<score> <member> ...]", key_flags="RW update",
-          layout="key flags scored"),
-    _zset("zincrby", "write denyoom fast", parse_zadd, "1.2.0", _LOG, "Add to a member's score.",
-          "<key> <increment> <member>", key_flags="RW access update", layout="key scored"),
-    row_of(_zset, commands.ZRem, "fast", "1.2.0", _LOG_EACH, "Remove members.", key_flags="RW delete"),
+    _zset(parse_zadd, "denyoom fast", "1.2.0", _LOG_EACH, "Add members, or change their scores.",
+          "<key> [NX|XX] [GT|LT] [CH] [INCR] <score> <member> [<score> <member> ...]", name="zadd",
+          key_flags="RW update", layout="key flags scored"),
+    _zset(parse_zadd, "denyoom fast", "1.2.0", _LOG, "Add to a member's score.", "<key> <increment> <member>",
+          name="zincrby", key_flags="RW access update", layout="key scored"),
+    _zset(commands.ZRem, "fast", "1.2.0", _LOG_EACH, "Remove members.", key_flags="RW delete"),
     *[
-        _zset(name, "write", partial(_parse_ends, commands.ZRemRange, by), since, _LOG_EACH,
+        _zset(_range_of(commands.ZRemRange, by, name), "", since, _LOG_EACH,
               f"Remove the members in a range of {what}.", "<key> <min> <max>", key_flags="RW delete")
         for name, by, since, what in (
             ("zremrangebyrank", _by_rank, "2.0.0", "ranks"),
@@ -175,30 +166,30 @@ SORTED_SETS: list[CommandRow] = [
         )
     ],
     *[
-        _zset(name, "write fast", parse_zpop, "5.0.0", _LOG_EACH,
+        _zset(Arguments(commands.ZPop, checked_channel, optional=pop_count, command=name), "fast", "5.0.0", _LOG_EACH,
               f"Remove and return the members with the {which} scores.", "<key> [<count>]",
               key_flags="RW access delete")
         for name, which in (("zpopmin", "lowest"), ("zpopmax", "highest"))
     ],
-    row_of(_zset, commands.ZCard, "fast", "1.2.0", "O(1)", "The number of members.", key_flags="RO"),
-    row_of(_zset, commands.ZScore, "fast", "1.2.0", _LOG, "A member's score."),
-    row_of(_zset, commands.ZMScore, "fast", "6.2.0", _LOG_EACH, "The scores of several members."),
+    _zset(commands.ZCard, "fast", "1.2.0", "O(1)", "The number of members.", key_flags="RO"),
+    _zset(commands.ZScore, "fast", "1.2.0", _LOG, "A member's score."),
+    _zset(commands.ZMScore, "fast", "6.2.0", _LOG_EACH, "The scores of several members."),
     *[
-        _zset(name, "readonly fast", parse_zrank, "2.0.0", _LOG, f"A member's rank, from the {which} score.",
-              "<key> <member> [WITHSCORE]", layout="key value")
+        _zset(parse_zrank, "fast", "2.0.0", _LOG, f"A member's rank, from the {which} score.",
+              "<key> <member> [WITHSCORE]", name=name, layout="key value")
         for name, which in (("zrank", "lowest"), ("zrevrank", "highest"))
     ],
     *[
-        _zset(name, "readonly fast", partial(_parse_ends, commands.ZCount, by), since, _LOG,
-              f"The number of members in a range of {what}.", "<key> <min> <max>")
+        _zset(_range_of(commands.ZCount, by, name), "fast", since, _LOG, f"The number of members in a range of {what}.",
+              "<key> <min> <max>")
         for name, by, since, what in (
             ("zcount", _by_score, "2.0.0", "scores"),
             ("zlexcount", _by_member, "2.8.9", "names"),
         )
     ],
     *[
-        _zset(name, "readonly", partial(_parse_range, by), since, "O(log N + M) for M members returned", summary,
-              f"<key> {usage}")
+        _zset(partial(_parse_range, by), "", since, "O(log N + M) for M members returned", summary, f"<key> {usage}",
+              name=name)
         for name, by, since, summary, usage in (
             ("zrange", _by_rank, "1.2.0", "The members in a range of ranks, scores or names.",
              f"<start> <stop> {_ZRANGE.usage}"),
@@ -209,8 +200,8 @@ SORTED_SETS: list[CommandRow] = [
             ("zrevrangebylex", _by_member, "2.8.9", "ZRANGE with BYLEX REV.", f"<max> <min> {_LIMIT}"),
         )
     ],
-    _zset("zrandmember", "readonly", parse_zrandmember, "6.2.0", _LOG_EACH, "Random members.",
-          "<key> [<count> [WITHSCORES]]", tips="nondeterministic_output"),
-    _zset("zscan", "readonly", parse_scan_of(commands.ZScan), "2.8.0", "O(log N) for each call",
+    _zset(parse_zrandmember, "", "6.2.0", _LOG_EACH, "Random members.", "<key> [<count> [WITHSCORES]]",
+          tips="nondeterministic_output"),
+    _zset(parse_scan_of(commands.ZScan), "", "2.8.0", "O(log N) for each call",
           "All members with their scores, step by step.", SCAN_USAGE, tips="nondeterministic_output"),
 ]

@@ -6,13 +6,12 @@ from functools import partial
 from typing import Any, Literal, NoReturn
 
 from riverbus import commands
-from riverbus.commands import Command, Trim
+from riverbus.commands import Trim
 from riverbus.commands.fields import encode_fields
 from riverbus.limits import IDEMPOTENCY_KEY_BYTES_MAX
 from riverbus.messages import ID_MIN, XADD, MessageId
-from riverbus.wire.redis.grammar import Option, Options
+from riverbus.wire.redis.grammar import Arguments, Option, Options
 from riverbus.wire.redis.groups import READ_OPTIONS, REFERENCES, XINFO, keys_and_ids, reference_ids
-from riverbus.wire.redis.makers import PER_ID, RETURNED, container, row, row_of
 from riverbus.wire.redis.parsing import (
     CommandError,
     LimitError,
@@ -28,9 +27,9 @@ from riverbus.wire.redis.parsing import (
     wrong_arity,
     wrong_subcommand_use,
 )
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.row import PER_ID, RETURNED, CommandRow, container, row
 
-_XINFO_FULL_COUNT_DEFAULT = 10
+_XINFO_COUNT = 10  # the default of XINFO STREAM FULL
 _UNBALANCED = "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified."
 _TWO_STRATEGIES = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
 _TWO_IDEMPOTENCY_KEYS = "ERR IDMP/IDMPAUTO specified multiple times"
@@ -91,7 +90,7 @@ def _trim(given: dict[str, Any]) -> Trim | None:
     return Trim(maxlen, minid, is_approximate, limit, given.get("references", "keepref"))
 
 
-def parse_xadd(args: list[bytes]) -> Command:
+def parse_xadd(args: list[bytes]) -> commands.XAdd | commands.Publish:
     """XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | IDMP producer id] [MAXLEN | MINID ...]
     <* | id> field value [field value ...]
 
@@ -125,7 +124,7 @@ def _new_id(argument: bytes) -> tuple[MessageId, bool]:
     return stream_id(argument), False
 
 
-def parse_xtrim(args: list[bytes]) -> Command:
+def parse_xtrim(args: list[bytes]) -> commands.XTrim:
     given = _XTRIM.read(args, 2)
     if "strategy" not in given and not given.get("limit"):
         raise CommandError("ERR syntax error, XTRIM must be called with a trimming strategy")
@@ -134,18 +133,13 @@ def parse_xtrim(args: list[bytes]) -> Command:
     return commands.XTrim(checked_channel(args[1]), trim)
 
 
-def parse_xdel(args: list[bytes]) -> Command:
-    """XDEL key id [id ...]"""
-    return commands.XDel(checked_channel(args[1]), stream_ids(args[2:]))
-
-
-def parse_xdelex(args: list[bytes]) -> Command:
+def parse_xdelex(args: list[bytes]) -> commands.XDelEx:
     """XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"""
     references, ids = reference_ids(args, 2)
     return commands.XDelEx(checked_channel(args[1]), references, ids)
 
 
-def parse_xsetid(args: list[bytes]) -> Command:
+def parse_xsetid(args: list[bytes]) -> commands.XSetId:
     last_id = stream_id(args[2])
 
     def max_deleted(argument: bytes) -> MessageId:
@@ -171,7 +165,7 @@ _XCFGSET = Options(  # the window in which XADD's IDMP knows duplicates
 )
 
 
-def parse_xcfgset(args: list[bytes]) -> Command:
+def parse_xcfgset(args: list[bytes]) -> commands.XCfgSet:
     given = _XCFGSET.read(args, 2)
     return commands.XCfgSet(checked_channel(args[1]), given.get("duration_s"), given.get("max_size"))
 
@@ -182,7 +176,7 @@ def parse_xcfgset(args: list[bytes]) -> Command:
 _XRANGE = Options(Option("COUNT <count>", "limit", lambda it: max(0, integer(it))), Option("CHANNEL"))
 
 
-def parse_xrange(args: list[bytes]) -> Command:
+def parse_xrange(args: list[bytes]) -> commands.XRange | commands.ChannelRange:
     """XRANGE, and XREVRANGE, which names the end first."""
     reverse = args[0].lower() == b"xrevrange"
     start, stop = (args[3], args[2]) if reverse else args[2:4]
@@ -202,7 +196,7 @@ def _only_for_groups(keyword: str) -> Option:
 _XREAD = Options(*READ_OPTIONS, _only_for_groups("GROUP"), _only_for_groups("NOACK"))
 
 
-def parse_xread(args: list[bytes]) -> Command:
+def parse_xread(args: list[bytes]) -> commands.XRead:
     given = _XREAD.read(args, 1)
     names, ids = keys_and_ids(given.get("streams"), _UNBALANCED)
     channels, after = tuple(map(checked_channel, names)), tuple(map(_read_position, ids))
@@ -221,20 +215,13 @@ def _read_position(argument: bytes) -> MessageId | Literal["+"] | None:
     return stream_id(argument)
 
 
-def parse_xinfo_stream(args: list[bytes]) -> Command:
+def parse_xinfo_stream(args: list[bytes]) -> commands.XInfoStream:
     """XINFO STREAM key [FULL [COUNT count]]"""
-    limit = _XINFO_FULL_COUNT_DEFAULT
-    if len(args) == 3:
-        return commands.XInfoStream(checked_channel(args[2]), False, limit)
-    if args[3].upper() != b"FULL" or len(args) not in (4, 6):
-        raise wrong_subcommand_use("xinfo", args[1])
-    if len(args) == 6:
-        if args[4].upper() != b"COUNT":
-            raise wrong_subcommand_use("xinfo", args[1])
-        limit = integer(args[5])
-        if limit < 0:
-            limit = _XINFO_FULL_COUNT_DEFAULT
-    return commands.XInfoStream(checked_channel(args[2]), True, limit)
+    keywords = [keyword.upper() for keyword in args[3:5]]
+    if (len(args), keywords) not in ((3, []), (4, [b"FULL"]), (6, [b"FULL", b"COUNT"])):
+        raise wrong_subcommand_use(args)
+    limit = integer(args[5]) if len(args) == 6 else -1
+    return commands.XInfoStream(checked_channel(args[2]), bool(keywords), _XINFO_COUNT if limit < 0 else limit)
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -243,37 +230,35 @@ def parse_xinfo_stream(args: list[bytes]) -> Command:
 _stream = partial(row, group="stream", categories="stream")
 
 STREAMS: list[CommandRow] = [
-    _stream("xadd", "write denyoom fast", parse_xadd, "5.0.0", "O(1), and O(N) over what is trimmed",
+    _stream(parse_xadd, "denyoom fast", "5.0.0", "O(1), and O(N) over what is trimmed",
             "Append an entry of fields to a channel's log.",
             "<key> [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO <producer>|IDMP <producer> <id>] "
             "[MAXLEN|MINID [=|~] <threshold> [LIMIT <count>]] <*|id> <field> <value> [<field> <value> ...]",
             key_flags="RW update", tips="nondeterministic_output", layout="key ..* fields"),
-    row_of(_stream, commands.XLen, "fast", "5.0.0", "O(1)", "How many messages of a channel are kept.", key_flags="RO"),
-    _stream("xrange", "readonly", parse_xrange, "5.0.0", RETURNED, "Messages of a channel between two ids.",
-            f"<key> <start> <end> {_XRANGE.usage}", key_flags="RO access"),
-    _stream("xrevrange", "readonly", parse_xrange, "5.0.0", RETURNED,
-            "Messages of a channel between two ids, the newest first.", f"<key> <end> <start> {_XRANGE.usage}",
-            key_flags="RO access"),
-    _stream("xread", "readonly blocking movablekeys", parse_xread, "5.0.0", RETURNED,
+    _stream(commands.XLen, "fast", "5.0.0", "O(1)", "How many messages of a channel are kept.", key_flags="RO"),
+    _stream(parse_xrange, "", "5.0.0", RETURNED, "Messages of a channel between two ids.",
+            f"<key> <start> <end> {_XRANGE.usage}", name="xrange", key_flags="RO access"),
+    _stream(parse_xrange, "", "5.0.0", RETURNED, "Messages of a channel between two ids, the newest first.",
+            f"<key> <end> <start> {_XRANGE.usage}", name="xrevrange", key_flags="RO access"),
+    _stream(parse_xread, "blocking", "5.0.0", RETURNED,
             "Messages of channels after ids, waiting for the first if asked to.",
             "[COUNT <count>] [BLOCK <milliseconds>] STREAMS <key> [<key> ...] <id|$|+> [<id|$|+> ...]",
             key_flags="RO access", key_keyword="STREAMS", layout="..STREAMS streams offsets"),
-    _stream("xdel", "write fast", parse_xdel, "5.0.0", PER_ID, "Delete entries of a stream.", "<key> <id> [<id> ...]",
-            key_flags="RW delete"),
-    _stream("xdelex", "write fast", parse_xdelex, "8.2.0", PER_ID,
+    _stream(Arguments(commands.XDel, checked_channel, tail=stream_ids), "fast", "5.0.0", PER_ID,
+            "Delete entries of a stream.", "<key> <id> [<id> ...]", key_flags="RW delete"),
+    _stream(parse_xdelex, "fast", "8.2.0", PER_ID,
             "Delete entries of a stream, and say what became of each and of who has it pending.",
             "<key> [KEEPREF|DELREF|ACKED] IDS <numids> <id> [<id> ...]", key_flags="RW delete"),
-    _stream("xtrim", "write", parse_xtrim, "5.0.0", "O(N) over what is trimmed", "Drop a stream's oldest entries.",
+    _stream(parse_xtrim, "", "5.0.0", "O(N) over what is trimmed", "Drop a stream's oldest entries.",
             "<key> MAXLEN|MINID [=|~] <threshold> [LIMIT <count>] [KEEPREF|DELREF|ACKED]", key_flags="RW delete",
             tips="nondeterministic_output"),
-    _stream("xsetid", "write denyoom fast", parse_xsetid, "5.0.0", "O(1)", "Set a stream's last id.",
+    _stream(parse_xsetid, "denyoom fast", "5.0.0", "O(1)", "Set a stream's last id.",
             "<key> <last-id> [ENTRIESADDED <entries-added>] [MAXDELETEDID <id>]", key_flags="RW update"),
-    _stream("xcfgset", "write fast", parse_xcfgset, "8.6.0", "O(1)",
-            "Set the window in which a stream knows XADD's idempotency keys.", f"<key> {_XCFGSET.usage}", arity=-4,
-            key_flags="RW update"),
+    _stream(parse_xcfgset, "fast", "8.6.0", "O(1)", "Set the window in which a stream knows XADD's idempotency keys.",
+            f"<key> {_XCFGSET.usage}", arity=-4, key_flags="RW update"),
     container(_stream, "xinfo", "5.0.0", "About channels' logs.", [
         *XINFO,
-        _stream("xinfo|stream", "readonly", parse_xinfo_stream, "5.0.0", "O(1)", "The state of a channel's log.",
+        _stream(parse_xinfo_stream, "", "5.0.0", "O(1)", "The state of a channel's log.",
                 "<key> [FULL [COUNT <count>]]", key_flags="RO access"),
     ]),
 ]

@@ -20,20 +20,19 @@ from riverbus.wire.redis import introspection
 from riverbus.wire.redis.channels import CHANNELS
 from riverbus.wire.redis.collections import HASHES, SETS
 from riverbus.wire.redis.connection import CONNECTION
-from riverbus.wire.redis.figures import FIGURES
+from riverbus.wire.redis.grammar import Parse
 from riverbus.wire.redis.groups import GROUPS
-from riverbus.wire.redis.keys import KEYS
+from riverbus.wire.redis.keys import KEYS, STRINGS
 from riverbus.wire.redis.lists import LISTS
 from riverbus.wire.redis.parsing import RESERVED_PREFIX, CommandError, LimitError, text_of, wrong_arity
 from riverbus.wire.redis.pops import POPS
 from riverbus.wire.redis.pubsub import BUS, PUBSUB
-from riverbus.wire.redis.row import CommandRow, Parse
+from riverbus.wire.redis.row import CommandRow
 from riverbus.wire.redis.rules import RULES
 from riverbus.wire.redis.scripts import SCRIPTS
-from riverbus.wire.redis.server import SERVER, command_rows
+from riverbus.wire.redis.server import FIGURES, SERVER, command_rows
 from riverbus.wire.redis.sorted_sets import SORTED_SETS
 from riverbus.wire.redis.streams import STREAMS
-from riverbus.wire.redis.strings import STRINGS
 from riverbus.wire.redis.topology import TOPOLOGY
 from riverbus.wire.redis.transactions import TRANSACTIONS
 from riverbus.wire.redis.users import acl_rows

@@ -5,18 +5,14 @@ from __future__ import annotations
 from functools import partial
 
 from riverbus import commands
-from riverbus.commands import Answered, Command
+from riverbus.commands import Answered
 from riverbus.limits import SLOTS
 from riverbus.messages import OK
-from riverbus.wire.redis.grammar import Arguments
-from riverbus.wire.redis.makers import always, container, row
+from riverbus.wire.redis.grammar import Arguments, at_least
 from riverbus.wire.redis.parsing import CommandError, checked_channel, integer
-from riverbus.wire.redis.row import CommandRow
+from riverbus.wire.redis.row import CommandRow, container, row
 
-
-def parse_get_keys(args: list[bytes]) -> Command:
-    """CLUSTER GETKEYSINSLOT slot count"""
-    return commands.ClusterKeys("getkeysinslot", _slot(args[2]), integer(args[3], "ERR Invalid number of keys", 0))
+_key_count = at_least(0, "ERR Invalid number of keys")
 
 
 def _slot(argument: bytes) -> int:
@@ -24,11 +20,6 @@ def _slot(argument: bytes) -> int:
     if not 0 <= slot < SLOTS:
         raise CommandError("ERR Invalid slot")
     return slot
-
-
-def parse_sentinel(args: list[bytes]) -> Command:
-    """SENTINEL subcommand name"""
-    return commands.Sentinel(args[1].lower().decode(), checked_channel(args[2]))
 
 
 # --- the rows of the command table ------------------------------------------------------------------------------------
@@ -41,13 +32,13 @@ _FAST = "loading stale fast"
 
 def _about_nodes(name: str, since: str, summary: str, usage: str = "") -> CommandRow:
     flags = "admin stale" if usage else "stale"
-    return _cluster(f"cluster|{name}", flags, always(commands.Cluster(name)), since, "O(N) over the nodes", summary,
-                    usage, tips="nondeterministic_output")
+    return _cluster(commands.Cluster(name), flags, since, "O(N) over the nodes", summary, usage,
+                    tips="nondeterministic_output")
 
 
 def _about_master(name: str, since: str, summary: str) -> CommandRow:
-    return _cluster(f"sentinel|{name}", _ASKS, parse_sentinel, since, "O(N) over the nodes", summary, "<master>",
-                    tips="nondeterministic_output")
+    return _cluster(Arguments(partial(commands.Sentinel, name), checked_channel), _ASKS, since, "O(N) over the nodes",
+                    summary, "<master>", tips="nondeterministic_output")
 
 
 TOPOLOGY: list[CommandRow] = [
@@ -61,24 +52,23 @@ TOPOLOGY: list[CommandRow] = [
         _about_nodes("shards", "7.0.0", "The nodes, and the slots that each one leads."),
         _about_nodes("slaves", "3.0.0", "Empty: every node takes writes.", "<node-id>"),
         _about_nodes("slots", "3.0.0", "Which node leads which slots."),
-        _cluster("cluster|keyslot", "stale", Arguments(commands.ClusterKeySlot, checked_channel), "3.0.0",
-                 "O(N) over the name", "The slot of a key.", "<key>"),
-        _cluster("cluster|countkeysinslot", "stale",
-                 Arguments(partial(commands.ClusterKeys, "countkeysinslot"), _slot), "3.0.0",
+        _cluster(Arguments(commands.ClusterKeySlot, checked_channel), "stale", "3.0.0", "O(N) over the name",
+                 "The slot of a key.", "<key>"),
+        _cluster(Arguments(partial(commands.ClusterKeys, "countkeysinslot"), _slot), "stale", "3.0.0",
                  "O(N) over the shard's keys", "How many keys a slot has.", "<slot>"),
-        _cluster("cluster|getkeysinslot", "stale", parse_get_keys, "3.0.0", "O(N) over the shard's keys",
-                 "Keys of a slot.", "<slot> <count>"),
+        _cluster(Arguments(partial(commands.ClusterKeys, "getkeysinslot"), _slot, _key_count), "stale", "3.0.0",
+                 "O(N) over the shard's keys", "Keys of a slot.", "<slot> <count>"),
     ]),
     *[
-        _cluster(name, flags, always(command), "3.0.0", "O(1)", summary, categories="connection")
-        for name, flags, command, summary in (
-            ("asking", "fast", Answered(OK, "asking"), "Accepted; no slot is on its way to another node."),
-            ("readonly", _FAST, commands.ReadOnly(True), "Accepted; every node answers reads and takes writes."),
-            ("readwrite", _FAST, commands.ReadOnly(False), "Accepted; every node answers reads and takes writes."),
+        _cluster(command, flags, "3.0.0", "O(1)", summary, categories="connection")
+        for flags, command, summary in (
+            ("fast", Answered(OK, "asking"), "Accepted; no slot is on its way to another node."),
+            (_FAST, commands.ReadOnly(True), "Accepted; every node answers reads and takes writes."),
+            (_FAST, commands.ReadOnly(False), "Accepted; every node answers reads and takes writes."),
         )
     ],
-    _cluster("role", "noscript loading stale fast", always(commands.Role()), "2.8.12", "O(1)",
-             "Master: every node takes writes.", categories="admin dangerous"),
+    _cluster(commands.Role(), "noscript loading stale fast", "2.8.12", "O(1)", "Master: every node takes writes.",
+             categories="admin dangerous"),
     container(_cluster, "sentinel", "2.8.4", "What clients ask Redis Sentinel.", [
         _about_master("ckquorum", "2.8.4", "Whether a majority of the nodes is in reach."),
         _about_master("get-master-addr-by-name", "2.8.4", "The node to use, whatever the name is."),
@@ -86,8 +76,8 @@ TOPOLOGY: list[CommandRow] = [
         _about_master("replicas", "5.0.0", "The other nodes."),
         _about_master("sentinels", "2.8.4", "The other nodes."),
         _about_master("slaves", "2.8.0", "The other nodes."),
-        _cluster("sentinel|masters", _ASKS, always(commands.Sentinel("masters")), "2.8.4", "O(N) over the names",
+        _cluster(commands.Sentinel("masters"), _ASKS, "2.8.4", "O(N) over the names",
                  "The master of each name of CONFIG GET sentinel-masters.", tips="nondeterministic_output"),
-        _cluster("sentinel|myid", _ASKS, always(commands.Sentinel("myid")), "6.2.0", "O(1)", "The node's id."),
+        _cluster(commands.Sentinel("myid"), _ASKS, "6.2.0", "O(1)", "The node's id."),
     ]),
 ]
