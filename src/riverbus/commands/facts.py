@@ -15,6 +15,8 @@ from enum import IntEnum
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
+from riverbus.limits import ELEMENTS_PER_WRITE
+
 Command: TypeAlias = NamedTuple
 CommandType = TypeVar("CommandType", bound=type)
 ShardOf: TypeAlias = Callable[[bytes], int]
@@ -45,21 +47,21 @@ class Subjects(NamedTuple):
 class Facts:
     name: str | Callable[[Any], str]  # in full and lower case, as in `client|list`
     order: Order
-    order_of: Callable[[Any, ShardOf], Order] | None  # replaces `order` where the order depends on the arguments
     keys_of: Callable[[Any], tuple[bytes, ...]]
     subjects_of: Callable[[Any], Subjects]
-    log: int | None  # its code in the log, for ever
-    level: int | Callable[[Any], int]  # the lowest level whose log may hold it
-    one_shard: bool | Callable[[Any], bool]  # it is refused if its keys are of several shards
-    is_plain: bool | Callable[[Any], bool]  # see `is_plain`
-    frees_space: bool  # it removes data, so a leader with a full disk accepts it
-    has_limit: bool  # stored data may take it over a limit of its own, which refuses its whole transaction
-    needs_no_auth: bool
-    is_for_subscribers: bool  # may be sent by a RESP2 connection that has subscriptions
-    is_immediate: bool  # is not queued by MULTI
-    is_followed: bool  # every node acts on it once it is applied (core/sessions/applied.py)
-    cost_us: int  # what it is charged to the turn's budget (core/loop/run_queue.py)
     work: Callable[[Any], int] | None  # to apply it, in small writes (core/state/keys/estimate.py). None: one
+    order_of: Callable[[Any, ShardOf], Order] | None = None  # replaces `order` where that depends on the arguments
+    log: int | None = None  # its code in the log, for ever
+    level: int | Callable[[Any], int] = 1  # the lowest level whose log may hold it
+    one_shard: bool | Callable[[Any], bool] = False  # it is refused if its keys are of several shards
+    is_plain: bool | Callable[[Any], bool] = False  # see `is_plain`
+    frees_space: bool = False  # it removes data, so a leader with a full disk accepts it
+    has_limit: bool = False  # stored data may take it over a limit of its own, which refuses its whole transaction
+    needs_no_auth: bool = False
+    is_for_subscribers: bool = False  # may be sent by a RESP2 connection that has subscriptions
+    is_immediate: bool = False  # is not queued by MULTI
+    is_followed: bool = False  # every node acts on it once it is applied (core/sessions/applied.py)
+    cost_us: int = 5  # what it is charged to the turn's budget (core/loop/run_queue.py)
 
 
 FACTS: dict[type, Facts] = {}
@@ -70,23 +72,12 @@ def command(
     name: str | Callable[[Any], str] = _COMMAND_FIELD,
     order: Order = Order.FREE,
     *,
-    order_of: Callable[[Any, ShardOf], Order] | None = None,
     keys: int | None = None,
     subjects: Callable[[Any], Subjects] | None = None,
-    log: int | None = None,
-    level: int | Callable[[Any], int] = 1,
-    one_shard: bool | Callable[[Any], bool] = False,
-    is_plain: bool | Callable[[Any], bool] = False,
-    frees_space: bool = False,
-    has_limit: bool = False,
-    needs_no_auth: bool = False,
-    is_for_subscribers: bool = False,
-    is_immediate: bool = False,
-    is_followed: bool = False,
-    cost_us: int = 5,
     work: Callable[[Any], int] | None = None,
+    **facts: Any,
 ) -> Callable[[CommandType], CommandType]:
-    """States the facts of the command type below.
+    """States the facts of the command type below. `facts` are the fields of `Facts` that have a default.
 
     `name` is a function where it depends on the arguments; by default the field `command` has it. `keys` is the
     access to the keys that the command names. Give `subjects` instead if it touches more, or if the access varies.
@@ -103,12 +94,15 @@ def command(
         else:
             assert keys_of is _no_keys, f"{kind.__name__} names keys: how does it touch them?"
             subjects_of = nothing
-        flags = is_plain, frees_space, has_limit, needs_no_auth, is_for_subscribers, is_immediate, is_followed, cost_us
-        weigh = work or _work_by_items(kind)
-        FACTS[kind] = Facts(name, order, order_of, keys_of, subjects_of, log, level, one_shard, *flags, weigh)
+        FACTS[kind] = Facts(name, order, keys_of, subjects_of, work or _work_by_items(kind), **facts)
         return kind
 
     return state
+
+
+def moved(it: Any) -> Subjects:
+    """`subjects` for a command that takes something from `key` and puts it into `new_key`."""
+    return Subjects(((it.key, READ | WRITE), (it.new_key, WRITE)))
 
 
 def nothing(_: Any) -> Subjects:
@@ -167,3 +161,15 @@ def name_of(command: Command) -> str:
     """The full name, as in `client|list`."""
     name = FACTS[type(command)].name
     return name if isinstance(name, str) else name(command)
+
+
+# --- what hashes, sets, sorted sets and lists share -------------------------------------------------------------------
+
+
+def has_few_elements(command: Any) -> bool:
+    """`is_plain` for a command whose second field holds its elements."""
+    return len(command[1]) <= 2 * ELEMENTS_PER_WRITE
+
+
+def work_of_elements(command: Any) -> int:
+    return 1 + len(command[1]) // ELEMENTS_PER_WRITE

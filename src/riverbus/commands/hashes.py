@@ -6,8 +6,7 @@ from functools import partial
 from typing import Literal, NamedTuple
 
 from riverbus.commands.bounds import I64, Count, Elements, Name, Pattern, Picks, Value, Word
-from riverbus.commands.collections import has_few_elements, work_of_elements
-from riverbus.commands.facts import COLLECTIONS, EXISTS, READ, WRITE, Order, command
+from riverbus.commands.facts import COLLECTIONS, EXISTS, READ, WRITE, Order, command, has_few_elements, work_of_elements
 
 _write = partial(command, order=Order.WRITE, level=COLLECTIONS)
 _read = partial(command, order=Order.READ, level=COLLECTIONS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Condition, Count, Name, ObjectFact, Pattern, Value, Word
-from riverbus.commands.facts import AT_HOME, EXISTS, READ, WRITE, Order, Subjects, command
+from riverbus.commands.facts import AT_HOME, EXISTS, READ, WRITE, Order, Subjects, command, moved
 
 _TTL_NAMES = {(True, False): "ttl", (False, False): "pttl", (True, True): "expiretime", (False, True): "pexpiretime"}
 
@@ -96,11 +96,7 @@ class FlushDatabase(NamedTuple):
     is_whole: bool = False
 
 
-def _renamed(it: Rename) -> Subjects:
-    return Subjects(((it.key, READ | WRITE), (it.new_key, WRITE)))
-
-
-@command(lambda it: "renamenx" if it.nx else "rename", Order.WRITE, subjects=_renamed, log=22, one_shard=True)
+@command(lambda it: "renamenx" if it.nx else "rename", Order.WRITE, subjects=moved, log=22, one_shard=True)
 class Rename(NamedTuple):
     """RENAME: Status OK; RENAMENX (`nx`): 1, or 0 if the new key is there."""
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Count, Elements, Name, Value, Word
-from riverbus.commands.collections import has_few_elements, work_of_elements
-from riverbus.commands.facts import COLLECTIONS, EXISTS, READ, WRITE, Order, command
+from riverbus.commands.facts import COLLECTIONS, EXISTS, READ, WRITE, Order, command, has_few_elements, work_of_elements
 
 
 @command(order=Order.WRITE, keys=WRITE, log=190, level=COLLECTIONS, is_plain=has_few_elements, work=work_of_elements)

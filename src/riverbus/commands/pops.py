@@ -9,8 +9,7 @@ from functools import partial
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.bounds import NOT_EMPTY, Count, Elements, End, Name, Word
-from riverbus.commands.collections import work_of_elements
-from riverbus.commands.facts import COLLECTIONS, READ, WRITE, Order, ShardOf, Subjects, command, keys_of
+from riverbus.commands.facts import COLLECTIONS, READ, WRITE, Order, ShardOf, command, keys_of, moved, work_of_elements
 
 
 def _order(pop: PopFirst | ListMove, shard_of: ShardOf) -> Order:
@@ -39,7 +38,7 @@ class PopFirst(NamedTuple):
         return "zset" if self.end in ("min", "max") else "list"
 
 
-@_pop(subjects=lambda it: Subjects(((it.key, READ | WRITE), (it.new_key, WRITE))), log=201)
+@_pop(subjects=moved, log=201)
 class ListMove(NamedTuple):
     """(B)LMOVE and (B)RPOPLPUSH (`command`). Reply: the element, or null."""
 

@@ -6,8 +6,17 @@ from functools import partial
 from typing import NamedTuple
 
 from riverbus.commands.bounds import Count, Elements, Name, Pattern, Picks, Value
-from riverbus.commands.collections import has_few_elements, work_of_elements
-from riverbus.commands.facts import COLLECTIONS, EXISTS, READ, WRITE, Order, Subjects, command
+from riverbus.commands.facts import (
+    COLLECTIONS,
+    EXISTS,
+    READ,
+    WRITE,
+    Order,
+    command,
+    has_few_elements,
+    moved,
+    work_of_elements,
+)
 
 _write = partial(command, order=Order.WRITE, level=COLLECTIONS)
 _read = partial(command, order=Order.READ, level=COLLECTIONS)
@@ -32,7 +41,7 @@ class SPop(NamedTuple):
     seed: Count = 0
 
 
-@_write("smove", subjects=lambda it: Subjects(((it.key, READ | WRITE), (it.new_key, WRITE))), log=156, one_shard=True)
+@_write("smove", subjects=moved, log=156, one_shard=True)
 class SMove(NamedTuple):
     key: Name
     new_key: Name

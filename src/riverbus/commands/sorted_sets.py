@@ -6,8 +6,17 @@ from functools import partial
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.bounds import I64, NOT_EMPTY, Count, Elements, Name, Pattern, Picks, Value, Word
-from riverbus.commands.collections import has_few_elements, work_of_elements
-from riverbus.commands.facts import COLLECTIONS, EXISTS, READ, WRITE, Order, Subjects, command
+from riverbus.commands.facts import (
+    COLLECTIONS,
+    EXISTS,
+    READ,
+    WRITE,
+    Order,
+    Subjects,
+    command,
+    has_few_elements,
+    work_of_elements,
+)
 from riverbus.limits import ELEMENTS_PER_WRITE
 
 SCORED_PER_WRITE = ELEMENTS_PER_WRITE // 2  # a sorted set has two indexes

@@ -6,6 +6,7 @@ have a default.
 
 from __future__ import annotations
 
+import hashlib
 from typing import NamedTuple
 
 from riverbus.commands.bounds import Value
@@ -36,6 +37,13 @@ ACL_CATEGORIES = (
     "transaction",
     "scripting",
 )  # in the order of ACL CAT
+
+
+def without_password(rule: bytes) -> bytes:
+    """Replaces the rules `>secret` and `<secret` by those that add or remove its digest."""
+    if rule[:1] in (b">", b"<"):
+        return (b"#" if rule[:1] == b">" else b"!") + hashlib.sha256(rule[1:]).hexdigest().encode()
+    return rule
 
 
 @command("acl|whoami")

@@ -6,7 +6,7 @@ from copy import deepcopy
 
 import structlog
 
-from riverbus.core.access.log import DenialLog
+from riverbus.core.access.users import DenialLog
 from riverbus.core.model.counters import REPLIES_UNREAD, WINDOW_PASSED, Counters
 from riverbus.core.model.status import ShardStatus, Status
 from riverbus.runtime.admin.watch import GIVEN_UP, REFUSALS_SHOWN, Watch

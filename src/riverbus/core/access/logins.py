@@ -14,7 +14,7 @@ are bounded: they forget the oldest entry first.
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 
 from riverbus.limits import ADDRESSES_MAX, FAILED_LOGINS_S
 
@@ -40,36 +40,19 @@ def host_of(address: str) -> str:
     return ":".join(group.lstrip("0") or "0" for group in groups[:4]) + "::"
 
 
-class _Failures:
-    """The failures of one address, or of one user from one address, since `since`."""
+class _Failures(NamedTuple):
+    """The failures of one address, or of one user from one address."""
 
-    __slots__ = ("count", "since")
-
-    def __init__(self, now: float) -> None:
-        self.since = now
-        self.count = 0
+    since: float
+    times: int = 0
 
 
-class _Table:
-    """Failures by address and user. The row that failed longest ago is forgotten first."""
+_Table: TypeAlias = OrderedDict[tuple[str, str], _Failures]  # by address and user
 
-    def __init__(self) -> None:
-        self._rows: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
 
-    def __len__(self) -> int:
-        return len(self._rows)
-
-    def get(self, key: tuple[str, str], now: float) -> _Failures | None:
-        row = self._rows.get(key)
-        return row if row is not None and now - row.since < FAILED_LOGINS_S else None
-
-    def add(self, key: tuple[str, str], now: float) -> None:
-        row = self.get(key, now) or _Failures(now)
-        self._rows[key] = row
-        self._rows.move_to_end(key)
-        row.count += 1
-        if len(self._rows) > ADDRESSES_MAX:
-            self._rows.popitem(last=False)
+def _recent(table: _Table, key: tuple[str, str], now: float) -> _Failures:
+    row = table.get(key)
+    return row if row is not None and now - row.since < FAILED_LOGINS_S else _Failures(now)
 
 
 class FailedLogins:
@@ -80,8 +63,8 @@ class FailedLogins:
 
     def __init__(self, failures_max: int) -> None:
         self.failures_max = failures_max
-        self._of_user = _Table()  # by address and user
-        self._of_host = _Table()
+        self._of_user: _Table = OrderedDict()
+        self._of_host: _Table = OrderedDict()
         # Wrong logins that are counted already, by address.
         self._wrong: OrderedDict[tuple[str, bytes], None] = OrderedDict()
         self._right: OrderedDict[bytes, None] = OrderedDict()
@@ -94,9 +77,8 @@ class FailedLogins:
         return 0 if held is None else int(held.since + FAILED_LOGINS_S - now) + 1
 
     def _over(self, table: _Table, key: tuple[str, str], times: int, now: float) -> _Failures | None:
-        row = table.get(key, now)
-        is_over = row is not None and self.failures_max and row.count >= times * self.failures_max
-        return row if is_over else None
+        row = _recent(table, key, now)
+        return row if self.failures_max and row.times >= times * self.failures_max else None
 
     def check(self, address: str, now: float) -> float | None:
         """When `was_right` may be asked for a client that is held back. None: too many clients wait for that."""
@@ -114,8 +96,9 @@ class FailedLogins:
         host = host_of(address)
         self._right.pop(login, None)  # the password was changed
         if (host, login) not in self._wrong:
-            self._of_user.add((host, user), now)
-            self._of_host.add((host, ""), now)
+            for table, key in ((self._of_user, (host, user)), (self._of_host, (host, ""))):
+                since, times = _recent(table, key, now)
+                _keep(table, key, _Failures(since, times + 1))
         _keep(self._wrong, (host, login), None)
 
     def on_success(self, login: bytes) -> None:

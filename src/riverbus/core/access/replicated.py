@@ -35,7 +35,7 @@ class AclState:
         self.users: dict[str, User] = {}  # in order of creation; `default` is missing until it is changed
         self.changes = 0
         self._sizes: dict[str, int] = {}
-        self._bytes = 0
+        self.size_bytes = 0
         self._recent: deque[tuple[AclSetUser | AclDelUser, str, User | None]] = deque()
         self.changed_index = 0  # of the last entry with an operation on users, which `_recent` is about
 
@@ -63,7 +63,7 @@ class AclState:
         except RuleError as error:
             return ErrorReply(error.describe())
         size = len(user.describe())
-        if self._bytes - self._sizes.get(name, 0) + size > ACL_STATE_BYTES_MAX:
+        if self.size_bytes - self._sizes.get(name, 0) + size > ACL_STATE_BYTES_MAX:
             return ErrorReply(f"ERR all users' rules together would take more than {ACL_STATE_BYTES_MAX} bytes")
         if has_versions:
             user.created, user.version = base.created, base.version + 1
@@ -77,15 +77,11 @@ class AclState:
         gone = 0
         for name in map(text_of, command.names):
             if name != DEFAULT and self.users.pop(name, None) is not None:
-                self._bytes -= self._sizes.pop(name)
+                self.size_bytes -= self._sizes.pop(name)
                 self._recent.append((command, name, None))
                 gone += 1
         self.changes += gone > 0
         return gone
-
-    @property
-    def size_bytes(self) -> int:
-        return self._bytes
 
     def restore(self, data: bytes) -> None:
         """Users of a snapshot, as `encode_users` wrote them. Raises ValueError."""
@@ -102,12 +98,12 @@ class AclState:
 
     def _keep(self, user: User, size: int) -> None:
         self.users[user.name] = user
-        self._bytes += size - self._sizes.get(user.name, 0)
+        self.size_bytes += size - self._sizes.get(user.name, 0)
         self._sizes[user.name] = size
 
     def invariants(self) -> None:
         assert self._sizes == {name: len(user.describe()) for name, user in self.users.items()}
-        assert self._bytes == sum(self._sizes.values()) <= ACL_STATE_BYTES_MAX
+        assert self.size_bytes == sum(self._sizes.values()) <= ACL_STATE_BYTES_MAX
         assert len(self.users) <= ACL_USERS_MAX
         assert all(name == user.name for name, user in self.users.items())
 

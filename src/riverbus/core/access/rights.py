@@ -17,7 +17,6 @@ from typing import NamedTuple
 from riverbus.commands import (
     FACTS,
     PUBLISH_NAMES,
-    READ,
     WRITE,
     Answered,
     Command,
@@ -48,10 +47,7 @@ ALWAYS = frozenset(("auth", "hello", "quit", "reset", "malformed"))  # Redis' CM
 COMMAND, KEY, CHANNEL = "command", "key", "channel"  # the reasons of ACL LOG
 _RANK = {COMMAND: 0, KEY: 1, CHANNEL: 2}
 
-Categories = Mapping[
-    str, frozenset[str]
-]  # the categories of each command by its full lower-case name: "client|list" -> {"admin", ...}
-
+Categories = Mapping[str, frozenset[str]]  # of each command, by its full name: "client|list" -> {"admin", ...}
 IsStream = Callable[[bytes, bool], bool]  # `History.is_stream`
 
 
@@ -265,6 +261,3 @@ def _meant(name: str, categories: Categories) -> set[str]:
         return {each for each, held in categories.items() if category in held}
     inner = name + "|"
     return {each for each in categories if each == name or each.startswith(inner)}
-
-
-__all__ = ["READ", "WRITE", "Categories", "Denial", "Rights", "allowed_commands", "rights_of"]

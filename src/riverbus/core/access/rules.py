@@ -11,15 +11,14 @@ to the first.
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import starmap
 from typing import Protocol
 
-from riverbus.commands import ACL_CATEGORIES, READ, WRITE
-from riverbus.core.access.foreign_names import FOREIGN_CATEGORIES, FOREIGN_CONTAINERS, is_foreign
+from riverbus.commands import ACL_CATEGORIES, READ, WRITE, without_password
+from riverbus.commands.unsupported import FOREIGN_CATEGORIES, FOREIGN_CONTAINERS, is_foreign
 from riverbus.limits import ACL_NAME_BYTES_MAX, ACL_USER_BYTES_MAX
 
 _ALL_DBS = re.compile(rb"(?:(?<=^\()| )alldbs(?= |\)$)", re.IGNORECASE)  # in a selector
@@ -140,9 +139,7 @@ def read_user(name: str, rules: Iterable[str]) -> User:
 
 def changed(user: User, rules: Iterable[str]) -> User:
     """The user with these rules added: all of them, or none. Raises RuleError."""
-    new = user.copy()
-    for rule in rules:
-        apply_rule(new, rule)
+    new = read_user(user.name, [*rules_of(user), *rules])
     check_size(len(new.describe()))
     return new
 
@@ -194,10 +191,7 @@ def merged(rules: Iterable[bytes]) -> list[bytes]:
 
 def hashed(rule: bytes) -> str:
     """The rule as text; a password that it adds or removes is replaced by its digest."""
-    if rule[:1] in (b">", b"<"):
-        digest = hashlib.sha256(rule[1:]).hexdigest()
-        return ("#" if rule[:1] == b">" else "!") + digest
-    return text_of(rule)
+    return text_of(without_password(rule))
 
 
 def check_names(rules: Iterable[str], names: CommandNames) -> None:
@@ -224,21 +218,24 @@ def check_names_in_turn(user: User, rules: Iterable[str], names: CommandNames) -
         copy = user.copy()
         for rule in rules:
             if rule.startswith("(") and rule.endswith(")"):
-                _check_selector(rule, names)
+                _selector_of(rule, names)
             else:
                 check_names([rule], names)
                 apply_rule(copy, rule)
         raise
 
 
-def _check_selector(rule: str, names: CommandNames) -> None:
+def _selector_of(rule: str, names: CommandNames | None = None) -> Selector:
+    """Reads a rule in parentheses. With `names`, it checks the names in it, too."""
     selector = Selector()
     for each in _inner(rule):
         try:
-            check_names([each], names)
+            if names is not None:
+                check_names([each], names)
             _apply_grant(selector, each)
         except RuleError as error:
             raise RuleError(rule, error.reason) from None
+    return selector
 
 
 def _check_name(rule: str, names: CommandNames) -> None:
@@ -290,13 +287,7 @@ def apply_rule(user: User, rule: str) -> None:
         case _ if rule[:1] in ("#", "!"):
             _apply_hash(user, rule)
         case _ if rule.startswith("(") and rule.endswith(")"):
-            selector = Selector()
-            for each in _inner(rule):
-                try:
-                    _apply_grant(selector, each)
-                except RuleError as error:
-                    raise RuleError(rule, error.reason) from None
-            user.selectors.append(selector)
+            user.selectors.append(_selector_of(rule))
         case _:
             _apply_grant(user.root, rule)
 

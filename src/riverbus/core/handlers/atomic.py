@@ -16,10 +16,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from riverbus import commands
 from riverbus.commands import FACTS, Command, Order, Publish, is_plain, names_keys
-from riverbus.core.handlers.admission import admits_whole, foreseen_refusal
 from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import bounded, by_shard, new_estimate
+from riverbus.core.handlers.parts import admits_whole, bounded, by_shard, foreseen_refusal, new_estimate
 from riverbus.core.handlers.streams import starts_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.model.levels import STREAMS_OF_8_8

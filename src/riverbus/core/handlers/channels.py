@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, OTHERS, BusChannels, BusErased, Erase, Order, stored_name
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.delivery.outbox import error_reply
+from riverbus.core.handlers.reads import expect
 from riverbus.core.local.state import keyspace_of, machine_of, machines_of
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import NOTHING, Steps, Task, slices
@@ -51,8 +52,7 @@ class ChannelRow(NamedTuple):
 def bus_channels(session: Session, command: BusChannels) -> Reply:
     """The other nodes are asked for their subscribers first, then this node's replicas are read, a part in a turn."""
     backend = session.backend
-    pending = PendingReply(session.pipeline.owner, Order.READ)
-    session.pipeline.expect(pending)
+    pending = expect(session, Order.READ)
 
     def on_answers(answers: list[bytes]) -> None:
         backend.await_read_index(backend.view.shards, lambda error: on_fresh(answers, error))
@@ -161,8 +161,7 @@ def own_stream_first(session: Session, command: Erase) -> Erase:
 def erased(session: Session, _: BusErased) -> Reply:
     """A node out of reach counts as one that still has the erased messages."""
     backend = session.backend
-    pending = PendingReply(session.pipeline.owner, Order.READ)
-    session.pipeline.expect(pending)
+    pending = expect(session, Order.READ)
 
     def on_answers(answers: list[bytes]) -> None:
         if not session.is_closed:

@@ -35,8 +35,8 @@ from riverbus.core.access.rules import one_line, text_of
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.client_list import killed, listed
 from riverbus.core.handlers.keys import has_databases
+from riverbus.core.handlers.reads import after_reports, by_inquiring
 from riverbus.core.handlers.users import log_in
-from riverbus.core.handlers.with_gateways import after_reports, by_inquiring
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.refusals import (
     AUTH_WITHOUT_USERS,

@@ -28,13 +28,15 @@ from riverbus.commands import (
     XClaim,
     XTrim,
 )
-from riverbus.core.handlers.admission import admits_whole, foreseen_refusal, is_across_shards
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
     SEEDED,
+    admits_whole,
     bounded,
     by_shard,
+    foreseen_refusal,
     in_turn,
+    is_across_shards,
     joined,
     new_seed,
     parts_of,
@@ -172,7 +174,7 @@ def exists(session: Session, command: Exists) -> Reply:
 
 
 def flush_all(session: Session, command: FlushAll) -> Reply:
-    return write_by_plan(session, command, together(dict.fromkeys(_every_shard(session), command)))
+    return write_by_plan(session, command, together(dict.fromkeys(session.backend.view.shards, command)))
 
 
 def has_databases(session: Session) -> bool:
@@ -185,11 +187,11 @@ def flush_database(session: Session, command: FlushDatabase) -> Reply:
         return flush_all(session, FlushAll("flushdb"))
     if session.backend.view.level >= LAZY_FLUSHDB:
         whole = command._replace(is_whole=True)
-        return write_by_plan(session, command, together(dict.fromkeys(_every_shard(session), whole)))
+        return write_by_plan(session, command, together(dict.fromkeys(session.backend.view.shards, whole)))
 
     def plan() -> Plan:
         """Each shard goes on until its cursor is 0 again. It must not meet what is written behind it."""
-        cursors: dict[int, Any] = dict.fromkeys(_every_shard(session), 0)
+        cursors: dict[int, Any] = dict.fromkeys(session.backend.view.shards, 0)
         while cursors:
             results = yield {shard: command._replace(cursor=cursor) for shard, cursor in cursors.items()}
             if error := first_error(results):
@@ -200,15 +202,11 @@ def flush_database(session: Session, command: FlushDatabase) -> Reply:
     return write_by_plan(session, command, plan(), is_alone=True)
 
 
-def _every_shard(session: Session) -> range:
-    return session.backend.view.shards
-
-
 def keys(session: Session, command: Keys) -> Reply:
     def steps() -> Steps:
         found: list[Reply] = []
         room = session.pipeline.room_bytes
-        for shard in _every_shard(session):
+        for shard in session.backend.view.shards:
             source = partial(keyspace_of, session.registry, shard)
             some, room = yield from all_keys(source, read_time_ms(session.registry, shard), command, room)
             if room < 0:
@@ -216,15 +214,11 @@ def keys(session: Session, command: Keys) -> Reply:
             found += some
         return found
 
-    return read_shards(session, _every_shard(session), steps)
+    return read_shards(session, session.backend.view.shards, steps)
 
 
 def db_size(session: Session, command: DbSize) -> Reply:
-    return read_shards(
-        session,
-        _every_shard(session),
-        lambda: sum(_sizes(session, command.database)),
-    )
+    return read_shards(session, session.backend.view.shards, lambda: sum(_sizes(session, command.database)))
 
 
 def _sizes(session: Session, database: int) -> list[int]:
@@ -248,7 +242,7 @@ def random_key(session: Session, command: RandomKey) -> Reply:
             choice -= size
         return None
 
-    return read_shards(session, _every_shard(session), produce)
+    return read_shards(session, session.backend.view.shards, produce)
 
 
 def scan(session: Session, command: Scan) -> Reply:

@@ -14,7 +14,6 @@ from riverbus.commands import (
     BusSubscribe,
     BusUnsubscribe,
     DurableTarget,
-    Order,
     Publish,
     PubsubChannels,
     PubsubNumpat,
@@ -23,10 +22,9 @@ from riverbus.commands import (
     Unsubscribe,
 )
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
-from riverbus.core.handlers.reads import answer_after
+from riverbus.core.handlers.reads import answer_after, answer_later, expect
 from riverbus.core.loop.steps import NOTHING, Steps, Task
 from riverbus.core.model.refusals import (
     ANSWER_TOO_LARGE,
@@ -38,11 +36,7 @@ from riverbus.core.model.refusals import (
 )
 from riverbus.core.model.rules import NONE
 from riverbus.core.sessions.writing import write_to
-from riverbus.limits import (
-    DURABLE_TARGETS_MAX,
-    QUANTUM_US,
-    SUBSCRIPTIONS_PER_SESSION_MAX,
-)
+from riverbus.limits import DURABLE_TARGETS_MAX, QUANTUM_US, SUBSCRIPTIONS_PER_SESSION_MAX
 from riverbus.messages import ErrorReply, MessageId, Push, Reply, Several
 
 if TYPE_CHECKING:
@@ -107,8 +101,7 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
 
     if not targets:
         return opened({})
-    pending = PendingReply(session.pipeline.owner, Order.FREE)
-    session.pipeline.expect_alone(pending)
+    pending = expect(session, is_alone=True)
     pending.is_muted = False  # confirmations are pushes: CLIENT REPLY OFF does not hold them back
     session.registry.durable.subscribe(durable, targets, pending, opened)
     return NOTHING
@@ -247,8 +240,7 @@ def _ask(
     reply: Callable[[list[cluster_query.AnswerT]], Steps],
 ) -> Reply:
     """This node's part shows the moment when the command is carried out, unless it takes more than a quantum."""
-    pending = PendingReply(session.pipeline.owner, Order.FREE)
-    session.pipeline.expect(pending)
+    respond = answer_later(session)
     own: list[cluster_query.AnswerT] = []
 
     def ask_own() -> Task[None]:
@@ -263,9 +255,5 @@ def _ask(
         every: list[Any] = [*own, *cluster_query.decode_answers(answers, kind)]
         return (yield from reply(every))
 
-    def done(answers: list[bytes]) -> None:
-        if not session.is_closed:
-            session.pipeline.answer_with(pending, lambda: gathered(answers))
-
-    session.backend.ask_peers(cluster_query.encode(question), done)
+    session.backend.ask_peers(cluster_query.encode(question), lambda answers: respond(lambda: gathered(answers)))
     return NOTHING

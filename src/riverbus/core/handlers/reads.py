@@ -6,7 +6,7 @@ It must be safe to repeat, because it begins again when it has missed the cache 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from riverbus._native import NotYet
@@ -19,22 +19,27 @@ from riverbus.core.sessions.long_replies import lookups
 from riverbus.messages import BusError, Reply, Several, Status
 
 if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import Done
     from riverbus.core.sessions.session import Session
 
 
+Produce = Callable[[], Reply]
 NO_KEY = Status("none")
 
 
-def answer_by_task(session: Session, make: Callable[[], Steps], *, is_alone: bool = False) -> Reply:
-    """Answers the present command with work that takes several turns. With `is_alone`, later commands wait."""
-    pending = PendingReply(session.pipeline.owner, Order.FREE)
+def expect(session: Session, order: Order = Order.FREE, *, is_alone: bool = False) -> PendingReply:
+    """Reserves the slot of the present command's reply. With `is_alone`, later commands wait until it is resolved."""
+    pending = PendingReply(session.pipeline.owner, order)
     if is_alone:
         session.pipeline.expect_alone(pending)
     else:
         session.pipeline.expect(pending)
-    session.pipeline.answer_with(pending, make)
-    return NOTHING
+    return pending
+
+
+def answer_later(session: Session, order: Order = Order.FREE, *, is_alone: bool = False) -> Callable[[Produce], None]:
+    """Like `expect`. Returns the function that answers with a `produce`, unless the client has left by then."""
+    pending = expect(session, order, is_alone=is_alone)
+    return lambda produce: None if session.is_closed else session.pipeline.answer_with(pending, produce)
 
 
 def answer_after(session: Session, command: Command, read: Callable[[], Made], act: Callable[[Made], Reply]) -> Reply:
@@ -43,7 +48,7 @@ def answer_after(session: Session, command: Command, read: Callable[[], Made], a
     try:
         made = without_blocking(reads.volume, read)
     except NotYet:
-        pending = PendingReply(session.pipeline.owner, Order.FREE)
+        pending = expect(session, is_alone=True)
     else:
         return act(made)
 
@@ -57,26 +62,17 @@ def answer_after(session: Session, command: Command, read: Callable[[], Made], a
             pending.is_muted &= type(reply) is not Several  # CLIENT REPLY OFF does not hold pushes back
             pending.resolve(reply)
 
-    session.pipeline.expect_alone(pending)
     session.registry.spawn(task())
     return NOTHING
 
 
-def read_keys(session: Session, keys: Sequence[bytes], produce: Callable[[], Reply]) -> Reply:
-    """Answer with `produce()` once the local replicas of these keys' shards are fresh."""
-    done = _expect(session, produce)
-    session.backend.await_read_index(map(session.backend.shard_of, keys), done)
-    return NOTHING
+def read_keys(session: Session, keys: Sequence[bytes], produce: Produce) -> Reply:
+    """Like `read_shards`, for the shards of these keys."""
+    return read_shards(session, map(session.backend.shard_of, keys), produce)
 
 
-def read_shards(session: Session, shards: Sequence[int], produce: Callable[[], Reply]) -> Reply:
-    """Like `read_keys`, for whole shards."""
-    done = _expect(session, produce)
-    session.backend.await_read_index(shards, done)
-    return NOTHING
-
-
-def _expect(session: Session, produce: Callable[[], Reply]) -> Done:
+def read_shards(session: Session, shards: Iterable[int], produce: Produce) -> Reply:
+    """Answers with `produce()` once the local replicas of these shards are fresh."""
     pending = PendingReply(session.pipeline.owner, Order.READ)
     session.pipeline.expect(pending)
 
@@ -88,7 +84,8 @@ def _expect(session: Session, produce: Callable[[], Reply]) -> Done:
         else:
             session.pipeline.answer_with(pending, produce)
 
-    return done
+    session.backend.await_read_index(shards, done)
+    return NOTHING
 
 
 def query(session: Session, key: bytes, command: Command) -> Reply:
@@ -99,3 +96,32 @@ def query(session: Session, key: bytes, command: Command) -> Reply:
 def version_of(session: Session, key: bytes) -> int:
     """For WATCH: a number that changes with the key."""
     return session.backend.query(session.backend.shard_of(key), KeyVersion(key))
+
+
+# --- about the whole server. If the node has workers or edges, later commands wait ------------------------------------
+
+
+def after_reports(session: Session, produce: Produce) -> Reply:
+    """Answers with `produce()`, once the node has all that its workers and this client's edge have counted."""
+    gateways = session.registry.gateways
+    if not gateways.linked:
+        return produce()
+    answer = answer_later(session, is_alone=True)
+    gateways.refresh(lambda: answer(produce), session.id)
+    return NOTHING
+
+
+def by_inquiring(session: Session, steps: Steps, *, is_alone: bool = False) -> Reply:
+    """Answers with a task that may use `ask_gateways`."""
+    registry = session.registry
+    if not registry.gateways.linked:
+        session.pipeline.answer_with(expect(session, is_alone=is_alone), lambda: steps)
+        return NOTHING
+    answer = answer_later(session, is_alone=True)
+
+    def task() -> Task[None]:
+        reply = yield from steps
+        answer(lambda: reply)
+
+    registry.spawn(registry.gateways.run(task()))
+    return NOTHING

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.commands import Eval, Order, ScriptExists, ScriptFlush, ScriptKill, ScriptLoad
+from riverbus.commands import Eval, ScriptExists, ScriptFlush, ScriptKill, ScriptLoad
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.handlers.reads import expect
 from riverbus.core.handlers.scripting.batches import run_scripts
 from riverbus.core.handlers.scripting.sources import fetch
 from riverbus.core.loop.steps import NOTHING
@@ -24,8 +24,7 @@ def evaluate(session: Session, command: Eval | ScriptLoad) -> Reply:
 def exists(session: Session, command: ScriptExists) -> Reply:
     scripts = session.registry.scripts
     digests = [digest.lower() for digest in command.digests]
-    pending = PendingReply(session.pipeline.owner, Order.FREE)
-    session.pipeline.expect(pending)
+    pending = expect(session)
 
     def answer() -> None:
         if not session.is_closed:
@@ -41,8 +40,7 @@ def exists(session: Session, command: ScriptExists) -> Reply:
 
 def flush(session: Session, _: ScriptFlush) -> Reply:
     session.registry.scripts.clear()
-    pending = PendingReply(session.pipeline.owner, Order.FREE)
-    session.pipeline.expect(pending)
+    pending = expect(session)
     session.backend.ask_peers(
         cluster_query.encode(cluster_query.ForgetScripts()),
         lambda _: None if session.is_closed else pending.resolve(OK),

@@ -30,15 +30,14 @@ from riverbus.commands import (
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers import info as introspection
-from riverbus.core.handlers.reads import read_keys
-from riverbus.core.handlers.with_gateways import after_reports
+from riverbus.core.handlers.reads import after_reports, answer_later, read_keys
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.model.refusals import MONITOR_IN_EXEC, UNBLOCKED
 from riverbus.core.ports.queries import AppliedIndex, KeyBytes
 from riverbus.core.sessions.settings import ALIASES, SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
-from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, Reply
+from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.ports.interfaces import Cancellable
@@ -55,15 +54,10 @@ def config_get(session: Session, command: ConfigGet) -> Reply:
         registry.settings.follow(backend.view.settings)  # the change may be of this very turn
         return introspection.config_matching(introspection.settings_of(registry), command.patterns)
 
-    def done(_: BusError | None) -> None:
-        if not session.is_closed:
-            session.pipeline.answer_with(pending, produce)
-
     if not introspection.config_matching(registry.settings.shown, command.patterns):
         return produce()
-    pending = PendingReply(session.pipeline.owner, Order.READ)
-    session.pipeline.expect(pending)
-    backend.await_read_index((SETTINGS_SHARD,), done)
+    answer = answer_later(session, Order.READ)
+    backend.await_read_index((SETTINGS_SHARD,), lambda _: answer(produce))
     return NOTHING
 
 

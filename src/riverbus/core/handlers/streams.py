@@ -20,7 +20,7 @@ from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_keys
 from riverbus.core.local.state import machine_of
-from riverbus.core.loop.cold_reads import fetching
+from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, LazyArray, Steps, Task, streamed
 from riverbus.core.model.rules import APART
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, lookups
@@ -97,31 +97,14 @@ def _channel_history(session: Session, name: bytes) -> View | None:
     return None if is_gone else view
 
 
-def channel_range(session: Session, command: ChannelRange) -> Reply:
+def xrange(session: Session, command: XRange | ChannelRange) -> Reply:
     name, first, last, limit, reverse = command
+    is_of_channel = type(command) is ChannelRange
 
     def produce() -> Reply:
-        if limit == 0 or (view := _channel_history(session, name)) is None:
+        if is_of_channel and limit == 0:
             return []
-        return streamed(_entries(session, view, first, last, limit or SEQ_MAX, reverse))
-
-    return read_keys(session, (name,), produce)
-
-
-def channel_length(session: Session, command: BusLen) -> Reply:
-    return read_keys(session, (command.channel,), partial(_channel_length, session, command.channel))
-
-
-def _channel_length(session: Session, name: bytes) -> int:
-    view = _channel_history(session, name)
-    return 0 if view is None else visible_length(view.channel, view.cut_ms)
-
-
-def xrange(session: Session, command: XRange) -> Reply:
-    name, first, last, limit, reverse = command
-
-    def produce() -> Reply:
-        view = _channel_history(session, name) if _reads_channel(session, name) else _history(session, name)
+        view = (_channel_history if is_of_channel or _reads_channel(session, name) else _history)(session, name)
         if not isinstance(view, View):
             return view or []
         if limit == 0:
@@ -131,11 +114,14 @@ def xrange(session: Session, command: XRange) -> Reply:
     return read_keys(session, (name,), produce)
 
 
-def xlen(session: Session, command: XLen) -> Reply:
+def xlen(session: Session, command: XLen | BusLen) -> Reply:
     name = command.channel
 
     def produce() -> Reply:
-        return _channel_length(session, name) if _reads_channel(session, name) else query(session, name, command)
+        if type(command) is XLen and not _reads_channel(session, name):
+            return query(session, name, command)
+        view = _channel_history(session, name)
+        return 0 if view is None else visible_length(view.channel, view.cut_ms)
 
     return read_keys(session, (name,), produce)
 
@@ -179,14 +165,10 @@ def _read(session: Session, command: XRead, starts: _Starts, is_woken: bool = Fa
     volume = session.registry.reads.volume
     before, volume.may_block = volume.may_block, False
     try:
+        candidates, error = _candidates(session, command, starts)
         tails: list[_Tail] = []
-        error = None
-        for at, name in enumerate(command.channels):
-            view = _history(session, name, starts[at])
-            if not isinstance(view, View):
-                error = error or view
-                continue
-            after = starts[at] if starts[at].ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
+        for name, view, start in candidates:
+            after = start if start.ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
             if Excerpt(view.channel, after, 1, 0):
                 tails.append((name, view, after))
         if not tails:
@@ -221,10 +203,14 @@ def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool
 
 def _candidates(session: Session, command: XRead, starts: _Starts) -> tuple[list[_Tail], ErrorReply | None]:
     """It reads no message, and so includes streams whose newer entries were all deleted."""
-    views = list(map(partial(_history, session), command.channels, starts))
-    named = zip(command.channels, views, starts, strict=True)
-    tails = [(name, view, after) for name, view, after in named if isinstance(view, View)]
-    return tails, WRONG_TYPE if WRONG_TYPE in views else None
+    tails: list[_Tail] = []
+    error = None
+    for name, after in zip(command.channels, starts, strict=True):
+        if isinstance(view := _history(session, name, after), View):
+            tails.append((name, view, after))
+        else:
+            error = error or view
+    return tails, error
 
 
 def _copied(session: Session, tails: list[_Tail], limit: int) -> Pairs | None:
@@ -269,15 +255,11 @@ class TailReader(BlockingCommand):
         if error is not None:
             self.unblock(error_reply(error))
             return
-        volume = session.registry.reads.volume
-        volume.may_block = False
         try:
-            self._starts = starts_of(session, self._command)
+            self._starts = without_blocking(session.registry.reads.volume, partial(starts_of, session, self._command))
             reply = _read(session, self._command, self._starts)
         except NotYet:
             reply = NOTHING
-        finally:
-            volume.may_block = True
         if reply is NULL_ARRAY:
             self.block()
         elif reply is NOTHING:

@@ -23,10 +23,9 @@ from riverbus.commands import (
     name_of,
 )
 from riverbus.core.delivery.outbox import PendingReply, error_reply
-from riverbus.core.handlers.admission import first_refusal, long_name_refusal
 from riverbus.core.handlers.atomic import Operation, atomic_plan
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import put_together
+from riverbus.core.handlers.parts import first_refusal, long_name_refusal, put_together
 from riverbus.core.handlers.reads import answer_after, version_of
 from riverbus.core.handlers.scripting.batches import SCRIPTS, one_by_one, run_scripts
 from riverbus.core.loop.steps import NOTHING
@@ -41,13 +40,7 @@ from riverbus.core.model.refusals import (
     WATCH_IN_MULTI,
 )
 from riverbus.core.ports.writes import Result, messages_in
-from riverbus.core.sessions.transaction import (
-    Execution,
-    QueuedTransaction,
-    aborted,
-    exec_refused,
-    judged,
-)
+from riverbus.core.sessions.transaction import Execution, QueuedTransaction, aborted, exec_refused, judged
 from riverbus.core.sessions.writing import Plan, follow
 from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, NotAccepted, Reply, Several, reply_bytes
 

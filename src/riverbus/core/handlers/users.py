@@ -20,7 +20,6 @@ from riverbus.commands import (
     AclSetUser,
     AclUsers,
     AclWhoAmI,
-    Order,
 )
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.rules import (
@@ -36,7 +35,7 @@ from riverbus.core.access.rules import (
 )
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery.outbox import PendingReply, error_reply
-from riverbus.core.handlers.reads import read_shards
+from riverbus.core.handlers.reads import expect, read_shards
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.refusals import LOGINS_BUSY, WRONG_PASS
 from riverbus.core.sessions.writing import write_to
@@ -115,8 +114,7 @@ def log_in(session: Session, user: bytes | None, password: bytes, command: bytes
         poll()
     if answers:
         return answers[0]
-    pending = PendingReply(session.pipeline.owner, Order.FREE)
-    session.pipeline.expect_alone(pending)
+    pending = expect(session, is_alone=True)
     return NOTHING
 
 

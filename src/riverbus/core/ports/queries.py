@@ -1,4 +1,4 @@
-"""What sessions ask about a shard with `Backend.query`, besides commands that read. core/local/answers.py answers.
+"""What sessions ask about a shard with `Backend.query`, besides commands that read. core/local/state.py answers.
 
 Queries and answers are plain data. An answer is read-only, and valid until the shard applies its next entry.
 A query that names a key or channel may need the disk: see loop/cold_reads.py.

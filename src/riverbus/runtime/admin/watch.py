@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 
 import structlog
 
-from riverbus.core.access.log import DenialLog
+from riverbus.core.access.users import DenialLog
 from riverbus.core.model.counters import REASONS
 from riverbus.core.model.status import Status
 

@@ -6,12 +6,11 @@ the command table, which is passed in (`Rows`).
 
 from __future__ import annotations
 
-import hashlib
 from functools import partial
 
 from riverbus import commands
 from riverbus.commands import Answered, Described, Unwatch
-from riverbus.commands.users import KEY_FIRST
+from riverbus.commands.users import KEY_FIRST, without_password
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.grammar import Arguments, Parse, wrong_use
 from riverbus.wire.redis.introspection import Rows, all_rows, find_for, names_in
@@ -23,13 +22,6 @@ NO_ACL_FILE = ErrorReply(
     "kept by the cluster itself. `riverbus config reload` reads those of the configuration and of acl.file again."
 )
 GENPASS_BITS_MAX = 4096
-
-
-def _without_password(rule: bytes) -> bytes:
-    """Replaces `>secret` and `<secret` by the digest to add or remove. core/access/rules.py reads these."""
-    if rule[:1] in (b">", b"<"):
-        return (b"#" if rule[:1] == b">" else b"!") + hashlib.sha256(rule[1:]).hexdigest().encode()
-    return rule
 
 
 def _log_count(argument: bytes) -> int | None:
@@ -95,7 +87,7 @@ def acl_rows(rows: Rows, command_of: Parse) -> CommandRow:
                 "O(N) over the entries returned", "What this node refused lately, and whom.", "[<count> | RESET]"),
         _server(Answered(NO_ACL_FILE, "acl|save"), ADMIN, "6.0.0", "O(1)",
                 "Refused: the cluster stores its users itself."),
-        _server(Arguments(commands.AclSetUser, bytes, rest=_without_password), ADMIN, "6.0.0", "O(N) over the rules",
+        _server(Arguments(commands.AclSetUser, bytes, rest=without_password), ADMIN, "6.0.0", "O(N) over the rules",
                 "Make or change a user, on all nodes.", "<username> [<rule> ...]"),
         _server(commands.AclUsers(), ADMIN, "6.0.0", "O(N) over the users", "The names of all users."),
         _server(commands.AclWhoAmI(), ANY_TIME, "6.0.0", "O(1)", "The user of this connection."),
