@@ -8,7 +8,6 @@ ids), their order never changes, and a new one is added at the end, with a defau
 """
 
 from riverbus.commands.channels import *
-from riverbus.commands.cluster import *
 from riverbus.commands.connection import *
 from riverbus.commands.databases import *
 from riverbus.commands.durable import *

@@ -183,14 +183,10 @@ class XPending(NamedTuple):
 
 @command("xinfo|groups", Order.READ, keys=READ, log=65)
 class XInfoGroups(NamedTuple):
-    """A read."""
-
     key: Name
 
 
 @command("xinfo|consumers", Order.READ, keys=READ, log=66)
 class XInfoConsumers(NamedTuple):
-    """A read."""
-
     key: Name
     group: Name

@@ -115,8 +115,6 @@ class Move(NamedTuple):
 
 @command(lambda it: f"object|{it.subcommand}", Order.READ, keys=EXISTS, log=76)
 class Object(NamedTuple):
-    """A read."""
-
     subcommand: ObjectFact
     key: Name
 
@@ -187,8 +185,6 @@ class GetString(NamedTuple):
 
 @command("strlen", Order.READ, keys=EXISTS, log=81)
 class StrLen(NamedTuple):
-    """A read."""
-
     key: Name
 
 

@@ -14,23 +14,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from riverbus import commands
 from riverbus.commands import (
     FACTS,
     PUBLISH_NAMES,
     WRITE,
-    Answered,
     Command,
-    Erase,
-    Eval,
-    Info,
-    Keys,
     Order,
-    Ping,
     Publish,
-    Select,
     Subjects,
-    Subscribe,
-    Unsubscribe,
     keys_of,
     name_of,
     stored_name,
@@ -160,7 +152,7 @@ class Rights:
         return self._judge(name_of(command), command, subjects)
 
     def _changes_key(self, command: Command, channel: bytes) -> bool:
-        if type(command) is Erase:  # in any database, because a queued SELECT may come first
+        if type(command) is commands.Erase:  # in any database, because a queued SELECT may come first
             return any(self._is_stream(stored_name(channel, database), False) for database in range(DATABASES))
         return self._is_stream(channel, True)
 
@@ -244,11 +236,17 @@ def _first_arguments(selector: Selector, categories: Categories) -> dict[str, se
 def _first_argument(command: Command, is_key_first: bool) -> bytes | None:
     """None if the parsed command does not keep it, as with an option. No first-argument rule allows such a command."""
     match command:
-        case Select(number):
+        case commands.Select(number):
             return b"%d" % number
-        case Publish(first) | Eval(first) | Keys(first) | Ping(bytes(first)) | Answered(bytes(first), "echo"):
+        case (
+            Publish(first)
+            | commands.Eval(first)
+            | commands.Keys(first)
+            | commands.Ping(bytes(first))
+            | commands.Answered(bytes(first), "echo")
+        ):
             return first
-        case Subscribe(_, names) | Unsubscribe(_, names) | Info(names):
+        case commands.Subscribe(_, names) | commands.Unsubscribe(_, names) | commands.Info(names):
             return next(iter(names), None)
         case _:
             return next(iter(keys_of(command)), None) if is_key_first else None

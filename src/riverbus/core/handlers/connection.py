@@ -2,35 +2,8 @@
 
 from __future__ import annotations
 
-from riverbus.commands import (
-    Answered,
-    Auth,
-    ClientCaching,
-    ClientGetName,
-    ClientId,
-    ClientInfo,
-    ClientKill,
-    ClientList,
-    ClientMaintNotifications,
-    ClientNoEvict,
-    ClientNoTouch,
-    ClientReply,
-    ClientSetInfo,
-    ClientSetName,
-    ClientTracking,
-    ClientTrackingInfo,
-    Described,
-    Hello,
-    Info,
-    Malformed,
-    Ping,
-    Quit,
-    ReadOnly,
-    Reset,
-    Select,
-    Time,
-    name_of,
-)
+from riverbus import commands
+from riverbus.commands import name_of
 from riverbus.core.access.rules import one_line, text_of
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.client_list import killed, listed
@@ -55,27 +28,27 @@ from riverbus.messages import OK, ErrorReply, Reply, Status, Verbatim
 _PONG = Status("PONG")
 
 
-def answered(_: Session, command: Answered) -> Reply:
+def answered(_: Session, command: commands.Answered) -> Reply:
     return command.reply
 
 
-def described(_: Session, command: Described) -> Reply:
+def described(_: Session, command: commands.Described) -> Reply:
     return command.make(*command.arguments)
 
 
-def malformed(session: Session, command: Malformed) -> Reply:
+def malformed(session: Session, command: commands.Malformed) -> Reply:
     session.close_when_answered()
     return command.reply
 
 
-def hello(session: Session, command: Hello) -> Reply:
+def hello(session: Session, command: commands.Hello) -> Reply:
     """https://redis.io/commands/hello: log in, then the name, then the protocol, or none of them."""
     if command.password is not None:
         return log_in(session, command.user, command.password, b"HELLO", lambda: _greet(session, command))
     return _greet(session, command)
 
 
-def _greet(session: Session, command: Hello) -> Reply:
+def _greet(session: Session, command: commands.Hello) -> Reply:
     if not session.is_authenticated:
         return HELLO_NO_AUTH
     is_change = command.version not in (None, session.protocol)
@@ -96,19 +69,19 @@ def _greet(session: Session, command: Hello) -> Reply:
     }
 
 
-def auth(session: Session, command: Auth) -> Reply:
+def auth(session: Session, command: commands.Auth) -> Reply:
     if command.user is None and session.registry.users.is_passwordless():
         return AUTH_WITHOUT_USERS
     return log_in(session, command.user, command.password, b"AUTH", lambda: OK)
 
 
-def ping(session: Session, command: Ping) -> Reply:
+def ping(session: Session, command: commands.Ping) -> Reply:
     if session.protocol == 2 and session.is_subscriber:
         return [b"pong", command.text or b""]
     return _PONG if command.text is None else command.text
 
 
-def select(session: Session, command: Select) -> Reply:
+def select(session: Session, command: commands.Select) -> Reply:
     if command.number and not has_databases(session):
         return NO_DATABASES_YET
     session.database = command.number
@@ -116,14 +89,14 @@ def select(session: Session, command: Select) -> Reply:
     return OK
 
 
-def quit_(session: Session, _: Quit) -> Reply:
+def quit_(session: Session, _: commands.Quit) -> Reply:
     if session.durable is not None:  # a message that comes now would reach the client with the reply, and again later
         session.unsubscribe_all()
     session.close_when_answered()
     return OK
 
 
-def reset(session: Session, command: Reset) -> Reply:
+def reset(session: Session, command: commands.Reset) -> Reply:
     if not session.unsubscribe_all():
         session.pipeline.go_on_with([command])
         return NOTHING
@@ -133,50 +106,50 @@ def reset(session: Session, command: Reset) -> Reply:
     return Status("RESET")
 
 
-def time(session: Session, _: Time) -> Reply:
+def time(session: Session, _: commands.Time) -> Reply:
     seconds, ms = divmod(session.backend.wall_ms(), 1000)
     return [b"%d" % seconds, b"%d" % (ms * 1000)]
 
 
-def info(session: Session, command: Info) -> Reply:
+def info(session: Session, command: commands.Info) -> Reply:
     return after_reports(session, lambda: Verbatim(introspection.info_text(session.registry, command.sections)))
 
 
 # --- CLIENT -----------------------------------------------------------------------------------------------------------
 
 
-def set_name(session: Session, command: ClientSetName) -> Reply:
+def set_name(session: Session, command: commands.ClientSetName) -> Reply:
     return session.registry.durable.rename(session, command.name) or OK
 
 
-def get_name(session: Session, _: ClientGetName) -> Reply:
+def get_name(session: Session, _: commands.ClientGetName) -> Reply:
     return session.name or None
 
 
-def set_info(session: Session, command: ClientSetInfo) -> Reply:
+def set_info(session: Session, command: commands.ClientSetInfo) -> Reply:
     session.library[command.attribute] = command.value
     return OK
 
 
-def client_id(session: Session, _: ClientId) -> Reply:
+def client_id(session: Session, _: commands.ClientId) -> Reply:
     return session.id
 
 
-def client_info(session: Session, command: ClientInfo) -> Reply:
+def client_info(session: Session, command: commands.ClientInfo) -> Reply:
     return Verbatim(client_line(session, name_of(command)) + "\n")
 
 
-def client_list(session: Session, command: ClientList) -> Reply:
+def client_list(session: Session, command: commands.ClientList) -> Reply:
     return by_inquiring(session, listed(session, command))
 
 
-def client_kill(session: Session, command: ClientKill) -> Reply:
+def client_kill(session: Session, command: commands.ClientKill) -> Reply:
     if command.user is not None and session.registry.users.get(text_of(command.user)) is None:
         return ErrorReply(f"ERR No such user '{one_line(text_of(command.user))}'")
     return by_inquiring(session, killed(session, command), is_alone=True)
 
 
-def client_reply(session: Session, command: ClientReply) -> Reply:
+def client_reply(session: Session, command: commands.ClientReply) -> Reply:
     """ON answers; OFF and SKIP don't, and SKIP doesn't end OFF."""
     if command.mode == "on" or session.pipeline.reply_mode != "off":
         session.pipeline.reply_mode = command.mode
@@ -184,9 +157,11 @@ def client_reply(session: Session, command: ClientReply) -> Reply:
     return OK if command.mode == "on" else NOTHING
 
 
-def client_flag(session: Session, command: ClientNoEvict | ClientNoTouch | ReadOnly) -> Reply:
+def client_flag(
+    session: Session, command: commands.ClientNoEvict | commands.ClientNoTouch | commands.ReadOnly
+) -> Reply:
     """CLIENT LIST shows it. No client is evicted, no access times are kept, and every node takes writes."""
-    flag = {ClientNoEvict: "e", ClientNoTouch: "T", ReadOnly: "r"}[type(command)]
+    flag = {commands.ClientNoEvict: "e", commands.ClientNoTouch: "T", commands.ReadOnly: "r"}[type(command)]
     if command.on:
         session.flags.add(flag)
     else:
@@ -194,12 +169,12 @@ def client_flag(session: Session, command: ClientNoEvict | ClientNoTouch | ReadO
     return OK
 
 
-def tracking(session: Session, command: ClientTracking) -> Reply:
+def tracking(session: Session, command: commands.ClientTracking) -> Reply:
     session.track(command.mode if command.on else None)
     return OK
 
 
-def caching(session: Session, command: ClientCaching) -> Reply:
+def caching(session: Session, command: commands.ClientCaching) -> Reply:
     tracking = session.tracking
     if tracking is None:
         return NO_TRACKING
@@ -211,7 +186,7 @@ def caching(session: Session, command: ClientCaching) -> Reply:
     return OK
 
 
-def tracking_info(session: Session, _: ClientTrackingInfo) -> Reply:
+def tracking_info(session: Session, _: commands.ClientTrackingInfo) -> Reply:
     tracking = session.tracking
     if tracking is None:
         return {b"flags": frozenset((b"off",)), b"redirect": -1, b"prefixes": []}
@@ -220,7 +195,7 @@ def tracking_info(session: Session, _: ClientTrackingInfo) -> Reply:
     return {b"flags": flags, b"redirect": 0, b"prefixes": []}
 
 
-def maint_notifications(session: Session, command: ClientMaintNotifications) -> Reply:
+def maint_notifications(session: Session, command: commands.ClientMaintNotifications) -> Reply:
     """https://redis.io/docs/latest/develop/clients/sch/: the push MOVING comes before the node closes connections."""
     session.moving_endpoint = command.endpoint
     return OK

@@ -12,22 +12,8 @@ from functools import partial
 from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
-from riverbus.commands import (
-    FACTS,
-    DbSize,
-    Del,
-    Exists,
-    FlushAll,
-    FlushDatabase,
-    Keys,
-    MGet,
-    MSet,
-    RandomKey,
-    Scan,
-    Transaction,
-    XClaim,
-    XTrim,
-)
+from riverbus import commands
+from riverbus.commands import FACTS
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
     SEEDED,
@@ -93,7 +79,7 @@ def _parts_by_ids(session: Session, rest: Any) -> Iterator[tuple[int, Any]]:
         rest = rest._replace(ids=rest.ids[most:])
 
 
-def xclaim(session: Session, command: XClaim) -> Reply:
+def xclaim(session: Session, command: commands.XClaim) -> Reply:
     """It can't leave entries for a next call, so it is refused if they are too large. Very many count by average."""
     channel, count = machine_of(session.registry, command.key).keyspace.store.log_of(command.key), len(command.ids)
     if not command.just_id and channel is not None and channel.length:
@@ -106,7 +92,7 @@ def xclaim(session: Session, command: XClaim) -> Reply:
     return write_entries(session, command)
 
 
-def xtrim(session: Session, command: XTrim) -> Reply:
+def xtrim(session: Session, command: commands.XTrim) -> Reply:
     """An exact XTRIM that asks groups is repeated while it takes out all that it may at once."""
     part = bounded(session, command)
     if command.trim.is_approximate or not part.trim.is_approximate:
@@ -128,7 +114,7 @@ def read(session: Session, command: Any) -> Reply:
 # --- of several -------------------------------------------------------------------------------------------------------
 
 
-def mget(session: Session, command: MGet) -> Reply:
+def mget(session: Session, command: commands.MGet) -> Reply:
     backend, parts = session.backend, by_shard(session, command)
 
     def produce() -> Reply:
@@ -141,13 +127,13 @@ def mget(session: Session, command: MGet) -> Reply:
     return read_shards(session, sorted(parts), produce)
 
 
-def mset(session: Session, command: MSet) -> Reply:
+def mset(session: Session, command: commands.MSet) -> Reply:
     parts = by_shard(session, command)
     if len(parts) == 1:
         return write_to(session, *next(iter(parts.items())))
     if command.command == "msetnx":
         return CROSS_SHARD
-    whole = [(shard, Transaction((), (part,))) for shard, part in parts.items()]
+    whole = [(shard, commands.Transaction((), (part,))) for shard, part in parts.items()]
     if (no := foreseen_refusal(session, whole)) is not None:
         return no
     if admits_whole(session):
@@ -155,7 +141,7 @@ def mset(session: Session, command: MSet) -> Reply:
     return write_by_plan(session, command, together(parts))
 
 
-def delete(session: Session, command: Del) -> Reply:
+def delete(session: Session, command: commands.Del) -> Reply:
     parts = by_shard(session, command)
     if len(command.keys) > WRITE_ITEMS_MAX and session.pipeline.execution is None:
         some = [(shard, each) for shard, part in parts.items() for each in parts_of(part, "keys")]
@@ -163,7 +149,7 @@ def delete(session: Session, command: Del) -> Reply:
     return write_by_plan(session, command, together(parts, joined))
 
 
-def exists(session: Session, command: Exists) -> Reply:
+def exists(session: Session, command: commands.Exists) -> Reply:
     parts = by_shard(session, command)
 
     def produce() -> Reply:
@@ -173,7 +159,7 @@ def exists(session: Session, command: Exists) -> Reply:
     return read_shards(session, sorted(parts), produce)
 
 
-def flush_all(session: Session, command: FlushAll) -> Reply:
+def flush_all(session: Session, command: commands.FlushAll) -> Reply:
     return write_by_plan(session, command, together(dict.fromkeys(session.backend.view.shards, command)))
 
 
@@ -182,9 +168,9 @@ def has_databases(session: Session) -> bool:
     return session.backend.view.level >= AT_HOME
 
 
-def flush_database(session: Session, command: FlushDatabase) -> Reply:
+def flush_database(session: Session, command: commands.FlushDatabase) -> Reply:
     if not has_databases(session):
-        return flush_all(session, FlushAll("flushdb"))
+        return flush_all(session, commands.FlushAll("flushdb"))
     if session.backend.view.level >= LAZY_FLUSHDB:
         whole = command._replace(is_whole=True)
         return write_by_plan(session, command, together(dict.fromkeys(session.backend.view.shards, whole)))
@@ -202,7 +188,7 @@ def flush_database(session: Session, command: FlushDatabase) -> Reply:
     return write_by_plan(session, command, plan(), is_alone=True)
 
 
-def keys(session: Session, command: Keys) -> Reply:
+def keys(session: Session, command: commands.Keys) -> Reply:
     def steps() -> Steps:
         found: list[Reply] = []
         room = session.pipeline.room_bytes
@@ -217,7 +203,7 @@ def keys(session: Session, command: Keys) -> Reply:
     return read_shards(session, session.backend.view.shards, steps)
 
 
-def db_size(session: Session, command: DbSize) -> Reply:
+def db_size(session: Session, command: commands.DbSize) -> Reply:
     return read_shards(session, session.backend.view.shards, lambda: sum(_sizes(session, command.database)))
 
 
@@ -226,7 +212,7 @@ def _sizes(session: Session, database: int) -> list[int]:
     return [session.backend.query(shard, KeyCount(database)) for shard in session.backend.view.shards]
 
 
-def random_key(session: Session, command: RandomKey) -> Reply:
+def random_key(session: Session, command: commands.RandomKey) -> Reply:
     """Each key is as likely as any other."""
 
     def produce() -> Steps:
@@ -245,7 +231,7 @@ def random_key(session: Session, command: RandomKey) -> Reply:
     return read_shards(session, session.backend.view.shards, produce)
 
 
-def scan(session: Session, command: Scan) -> Reply:
+def scan(session: Session, command: commands.Scan) -> Reply:
     """The cursor is a shard's own cursor times the number of shards, plus the shard's number. 0 begins and ends.
 
     A call goes on into the next shards until it has examined as many keys as it may. So a few keys take one call, as

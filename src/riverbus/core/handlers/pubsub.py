@@ -10,17 +10,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from riverbus.commands import (
-    BusSubscribe,
-    BusUnsubscribe,
-    DurableTarget,
-    Publish,
-    PubsubChannels,
-    PubsubNumpat,
-    PubsubNumsub,
-    Subscribe,
-    Unsubscribe,
-)
+from riverbus import commands
+from riverbus.commands import DurableTarget
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
@@ -48,7 +39,7 @@ _SUBSCRIBED = {"channel": b"subscribe", "pattern": b"psubscribe", "shard": b"ssu
 _UNSUBSCRIBED = {"channel": b"unsubscribe", "pattern": b"punsubscribe", "shard": b"sunsubscribe"}
 
 
-def publish(session: Session, command: Publish) -> Reply:
+def publish(session: Session, command: commands.Publish) -> Reply:
     """If a rule refuses some of pipelined publishes, each is judged by itself."""
     reply = write_to(session, None, command)
     if reply is NOTHING or len(command.payloads) == 1:
@@ -60,7 +51,7 @@ def publish(session: Session, command: Publish) -> Reply:
     return NOTHING
 
 
-def subscribe(session: Session, command: Subscribe) -> Reply:
+def subscribe(session: Session, command: commands.Subscribe) -> Reply:
     space, names = command
     if space == "shard" and session.pipeline.execution is not None:
         return SSUBSCRIBE_IN_EXEC
@@ -107,7 +98,7 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
     return NOTHING
 
 
-def _first_part(session: Session, command: Subscribe | Unsubscribe) -> tuple[bytes, ...]:
+def _first_part(session: Session, command: commands.Subscribe | commands.Unsubscribe) -> tuple[bytes, ...]:
     """The command's names, or as many as one turn may take. The command goes on with the others in later turns."""
     names = command.names
     cost = SUBSCRIPTION_US[command.space] + (max(map(len, names), default=0) if command.space == "pattern" else 0)
@@ -125,12 +116,12 @@ def _is_ready(session: Session) -> bool:
     return not session.is_closed
 
 
-def unsubscribe(session: Session, command: Unsubscribe) -> Reply:
+def unsubscribe(session: Session, command: commands.Unsubscribe) -> Reply:
     space, names = command
     held = session.subscribed[space]
     if not _is_ready(session):
         return NOTHING
-    names = _first_part(session, command if names else Unsubscribe(space, tuple(held)))
+    names = _first_part(session, command if names else commands.Unsubscribe(space, tuple(held)))
     if session.durable is not None:
         session.durable.poll()  # the client may go on elsewhere, and needs nothing twice
     pushes = []
@@ -147,7 +138,7 @@ def _count(session: Session, space: str) -> int:
     return len(session.subscribed["shard"]) if space == "shard" else session.subscription_count
 
 
-def bus_subscribe(session: Session, command: BusSubscribe) -> Reply:
+def bus_subscribe(session: Session, command: commands.BusSubscribe) -> Reply:
     """Subscribes from just after `since`, or from this replica's newest message. The confirmation has that id."""
     channel, since = command
     held = session.subscribed["bus"]
@@ -182,7 +173,7 @@ def _bus_subscribe_ephemeral(session: Session, channel: bytes) -> Reply:
     return Several((Push((b"bus.subscribe", channel, None)),))
 
 
-def bus_unsubscribe(session: Session, command: BusUnsubscribe) -> Reply:
+def bus_unsubscribe(session: Session, command: commands.BusUnsubscribe) -> Reply:
     if not _is_ready(session):
         return NOTHING
     session.unsubscribe("bus", command.channel)
@@ -195,7 +186,7 @@ def bus_unsubscribe(session: Session, command: BusUnsubscribe) -> Reply:
 # --- the whole cluster's subscriptions --------------------------------------------------------------------------------
 
 
-def pubsub_channels(session: Session, command: PubsubChannels) -> Reply:
+def pubsub_channels(session: Session, command: commands.PubsubChannels) -> Reply:
     question = cluster_query.Channels(command.pattern, command.shard)
 
     def reply(answers: list[cluster_query.Names]) -> Steps:
@@ -205,7 +196,7 @@ def pubsub_channels(session: Session, command: PubsubChannels) -> Reply:
     return _ask(session, question, cluster_query.Names, reply)
 
 
-def pubsub_numpat(session: Session, _: PubsubNumpat) -> Reply:
+def pubsub_numpat(session: Session, _: commands.PubsubNumpat) -> Reply:
     def reply(answers: list[cluster_query.Names]) -> Steps:
         names = yield from cluster_query.joined(answers)
         return ANSWER_TOO_LARGE if names is None else len(names)
@@ -213,7 +204,7 @@ def pubsub_numpat(session: Session, _: PubsubNumpat) -> Reply:
     return _ask(session, cluster_query.Patterns(), cluster_query.Names, reply)
 
 
-def pubsub_numsub(session: Session, command: PubsubNumsub) -> Reply:
+def pubsub_numsub(session: Session, command: commands.PubsubNumsub) -> Reply:
     channels = command.channels
 
     def reply(answers: list[cluster_query.Counts]) -> Steps:

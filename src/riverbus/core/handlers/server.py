@@ -8,25 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from riverbus.commands import (
-    ClientPause,
-    ClientUnblock,
-    ClientUnpause,
-    ConfigGet,
-    ConfigResetStat,
-    ConfigSet,
-    LastSave,
-    LatencyHistogram,
-    MemoryStats,
-    MemoryUsage,
-    Monitor,
-    Order,
-    SettingsChange,
-    SlowlogGet,
-    SlowlogLen,
-    SlowlogReset,
-    Wait,
-)
+from riverbus import commands
+from riverbus.commands import Order
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.handlers import info as introspection
@@ -46,7 +29,7 @@ if TYPE_CHECKING:
 _ASK_AGAIN_S = 0.05
 
 
-def config_get(session: Session, command: ConfigGet) -> Reply:
+def config_get(session: Session, command: commands.ConfigGet) -> Reply:
     """Waits for a read barrier if it asks for what CONFIG SET changes. If that fails, the node says what it knows."""
     registry, backend = session.registry, session.backend
 
@@ -61,7 +44,7 @@ def config_get(session: Session, command: ConfigGet) -> Reply:
     return NOTHING
 
 
-def config_set(session: Session, command: ConfigSet) -> Reply:
+def config_set(session: Session, command: commands.ConfigSet) -> Reply:
     registry = session.registry
     known = introspection.settings_of(registry)
     seen: set[str] = set()
@@ -91,7 +74,7 @@ def config_set(session: Session, command: ConfigSet) -> Reply:
         registry.settings.change(changes)
         return OK
     replicated = tuple([(name.encode(), text.encode()) for name, text in changes])
-    return write_to(session, SETTINGS_SHARD, SettingsChange(replicated))
+    return write_to(session, SETTINGS_SHARD, commands.SettingsChange(replicated))
 
 
 def _failed(name: str, reason: str) -> ErrorReply:
@@ -102,7 +85,7 @@ def _line(text: str) -> str:
     return text[:128].replace("\r", " ").replace("\n", " ")
 
 
-def config_reset_stat(session: Session, _: ConfigResetStat) -> Reply:
+def config_reset_stat(session: Session, _: commands.ConfigResetStat) -> Reply:
     def reset() -> Reply:
         for counters in filter(None, (session.registry.counters, session.registry.gateways.at_edges)):
             counters.reset()
@@ -111,7 +94,7 @@ def config_reset_stat(session: Session, _: ConfigResetStat) -> Reply:
     return after_reports(session, reset)
 
 
-def monitor(session: Session, _: Monitor) -> Reply:
+def monitor(session: Session, _: commands.Monitor) -> Reply:
     if session.pipeline.execution is not None:
         return MONITOR_IN_EXEC  # its lines would come between the replies of the array
     session.registry.monitors.add(session)
@@ -121,19 +104,19 @@ def monitor(session: Session, _: Monitor) -> Reply:
 # --- figures ----------------------------------------------------------------------------------------------------------
 
 
-def last_save(session: Session, _: LastSave) -> Reply:
+def last_save(session: Session, _: commands.LastSave) -> Reply:
     return session.backend.wall_ms() // 1000
 
 
-def slowlog_get(session: Session, command: SlowlogGet) -> Reply:
+def slowlog_get(session: Session, command: commands.SlowlogGet) -> Reply:
     return after_reports(session, lambda: session.registry.slowlog.newest(command.limit))
 
 
-def slowlog_len(session: Session, _: SlowlogLen) -> Reply:
+def slowlog_len(session: Session, _: commands.SlowlogLen) -> Reply:
     return after_reports(session, lambda: len(session.registry.slowlog))
 
 
-def slowlog_reset(session: Session, _: SlowlogReset) -> Reply:
+def slowlog_reset(session: Session, _: commands.SlowlogReset) -> Reply:
     def reset() -> Reply:
         session.registry.slowlog.clear()
         return OK
@@ -141,33 +124,33 @@ def slowlog_reset(session: Session, _: SlowlogReset) -> Reply:
     return after_reports(session, reset)
 
 
-def histogram(session: Session, command: LatencyHistogram) -> Reply:
+def histogram(session: Session, command: commands.LatencyHistogram) -> Reply:
     return after_reports(session, lambda: introspection.latency_histogram(session.registry, command.names))
 
 
-def memory_usage(session: Session, command: MemoryUsage) -> Reply:
+def memory_usage(session: Session, command: commands.MemoryUsage) -> Reply:
     backend, key = session.backend, command.key
     return read_keys(session, (key,), lambda: backend.query(backend.shard_of(key), KeyBytes(key)))
 
 
-def memory_stats(session: Session, _: MemoryStats) -> Reply:
+def memory_stats(session: Session, _: commands.MemoryStats) -> Reply:
     return introspection.memory_stats(session.registry)
 
 
 # --- CLIENT -----------------------------------------------------------------------------------------------------------
 
 
-def client_pause(session: Session, command: ClientPause) -> Reply:
+def client_pause(session: Session, command: commands.ClientPause) -> Reply:
     session.registry.pause.begin(command.ms / 1000, command.writes_only)
     return OK
 
 
-def client_unpause(session: Session, _: ClientUnpause) -> Reply:
+def client_unpause(session: Session, _: commands.ClientUnpause) -> Reply:
     session.registry.pause.end()
     return OK
 
 
-def client_unblock(session: Session, command: ClientUnblock) -> Reply:
+def client_unblock(session: Session, command: commands.ClientUnblock) -> Reply:
     """1 if that connection was blocked: it gets what it would at its timeout, or an error.
 
     A gateway's client blocks in its proxy, which has the same id.
@@ -182,7 +165,7 @@ def client_unblock(session: Session, command: ClientUnblock) -> Reply:
 # --- WAIT -------------------------------------------------------------------------------------------------------------
 
 
-def wait(session: Session, command: Wait) -> Reply:
+def wait(session: Session, command: commands.Wait) -> Reply:
     Waiter(session, command).begin()
     return NOTHING
 
@@ -192,7 +175,7 @@ class Waiter:
 
     __slots__ = ("_again", "_applied", "_command", "_count", "_is_over", "_pending", "_session", "_timeout")
 
-    def __init__(self, session: Session, command: Wait) -> None:
+    def __init__(self, session: Session, command: commands.Wait) -> None:
         self._session = session
         self._command = command
         self._pending = PendingReply(session.pipeline.owner, Order.READ)

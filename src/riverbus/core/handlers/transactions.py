@@ -6,22 +6,8 @@ from collections import deque
 from itertools import islice, repeat
 from typing import TYPE_CHECKING
 
-from riverbus import limits
-from riverbus.commands import (
-    Answered,
-    Command,
-    Discard,
-    Exec,
-    Multi,
-    Order,
-    Publish,
-    Select,
-    Unwatch,
-    Watch,
-    count_of,
-    in_database,
-    name_of,
-)
+from riverbus import commands, limits
+from riverbus.commands import Command, Order, count_of, in_database, name_of
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.handlers.atomic import Operation, atomic_plan
 from riverbus.core.handlers.keys import has_databases
@@ -50,7 +36,7 @@ if TYPE_CHECKING:
 NOT_BEGUN = error_reply(NotAccepted("an earlier part of the transaction, in another shard, has failed"))
 
 
-def multi(session: Session, _: Multi) -> Reply:
+def multi(session: Session, _: commands.Multi) -> Reply:
     if session.transaction is not None:
         return MULTI_NESTED
     session.transaction = QueuedTransaction()
@@ -58,7 +44,7 @@ def multi(session: Session, _: Multi) -> Reply:
     return OK
 
 
-def discard(session: Session, _: Discard) -> Reply:
+def discard(session: Session, _: commands.Discard) -> Reply:
     if session.transaction is None:
         return DISCARD_WITHOUT_MULTI
     session.transaction = None
@@ -67,7 +53,7 @@ def discard(session: Session, _: Discard) -> Reply:
     return OK
 
 
-def watch(session: Session, command: Watch) -> Reply:
+def watch(session: Session, command: commands.Watch) -> Reply:
     """Notes the versions that this replica knows now. If it is behind, EXEC aborts once too often, never too seldom."""
     if session.transaction is not None:
         return WATCH_IN_MULTI
@@ -90,12 +76,12 @@ def watch(session: Session, command: Watch) -> Reply:
     return answer_after(session, command, read, note)
 
 
-def unwatch(session: Session, _: Unwatch) -> Reply:
+def unwatch(session: Session, _: commands.Unwatch) -> Reply:
     session.watched = {}
     return OK
 
 
-def exec_(session: Session, command: Exec) -> Reply:
+def exec_(session: Session, command: commands.Exec) -> Reply:
     if command.refusal:
         return exec_refused(session, command.refusal)
     transaction, watched = session.transaction, session.watched
@@ -137,11 +123,11 @@ def exec_(session: Session, command: Exec) -> Reply:
 def _in_databases(session: Session, queued: list[Command]) -> list[Command]:
     """Puts each command that is queued after a SELECT into that database."""
     database = session.database
-    if not database and Select not in map(type, queued):
+    if not database and commands.Select not in map(type, queued):
         return queued
     found = []
     for command in queued:
-        if isinstance(command, Select) and has_databases(session):
+        if isinstance(command, commands.Select) and has_databases(session):
             database = command.number
         found.append(in_database(command, database))
     return found
@@ -183,9 +169,9 @@ def _in_turn(session: Session, queued: list[Command], operations: list[Operation
             parts[at] += islice(replies, count_of(queued[at]))
     rest: deque[Command] = deque()
     for command, some in zip(queued, parts, strict=True):
-        known = tuple(some) if not some or isinstance(command, Publish) else (put_together(command, some),)
+        known = tuple(some) if not some or isinstance(command, commands.Publish) else (put_together(command, some),)
         for reply in known:
             if type(reply) is ErrorReply:
                 session.counters.count_error(reply)
-        rest.append(Answered(Several(known)) if known else command)
+        rest.append(commands.Answered(Several(known)) if known else command)
     return rest

@@ -10,17 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from riverbus.commands import (
-    AclDelUser,
-    AclDryRun,
-    AclGenPass,
-    AclGetUser,
-    AclList,
-    AclLog,
-    AclSetUser,
-    AclUsers,
-    AclWhoAmI,
-)
+from riverbus import commands
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.rules import (
     RuleError,
@@ -121,19 +111,19 @@ def log_in(session: Session, user: bytes | None, password: bytes, command: bytes
 # --- what there is ----------------------------------------------------------------------------------------------------
 
 
-def who_am_i(session: Session, _: AclWhoAmI) -> Reply:
+def who_am_i(session: Session, _: commands.AclWhoAmI) -> Reply:
     return session.user
 
 
-def users(session: Session, _: AclUsers) -> Reply:
+def users(session: Session, _: commands.AclUsers) -> Reply:
     return read_shards(session, (USERS_SHARD,), lambda: session.registry.users.names())
 
 
-def list_(session: Session, _: AclList) -> Reply:
+def list_(session: Session, _: commands.AclList) -> Reply:
     return read_shards(session, (USERS_SHARD,), lambda: session.registry.users.lines())
 
 
-def get_user(session: Session, command: AclGetUser) -> Reply:
+def get_user(session: Session, command: commands.AclGetUser) -> Reply:
     def produce() -> Reply:
         user = session.registry.users.get(text_of(command.name))
         if user is None:
@@ -156,12 +146,12 @@ def _described(selector: Selector) -> dict[Reply, Reply]:
     }
 
 
-def gen_pass(session: Session, command: AclGenPass) -> Reply:
+def gen_pass(session: Session, command: commands.AclGenPass) -> Reply:
     digits = command.digits
     return session.backend.access().random_bytes((digits + 1) // 2).hex()[:digits]
 
 
-def log(session: Session, command: AclLog) -> Reply:
+def log(session: Session, command: commands.AclLog) -> Reply:
     entries = session.registry.users.log
     if command.limit is None:
         entries.clear()
@@ -169,7 +159,7 @@ def log(session: Session, command: AclLog) -> Reply:
     return entries.reply(command.limit, session.backend.time())
 
 
-def dry_run(session: Session, command: AclDryRun) -> Reply:
+def dry_run(session: Session, command: commands.AclDryRun) -> Reply:
     known = session.registry.users
     name = text_of(command.user)
     if known.get(name) is None:
@@ -184,7 +174,7 @@ def dry_run(session: Session, command: AclDryRun) -> Reply:
 # --- changes ----------------------------------------------------------------------------------------------------------
 
 
-def set_user(session: Session, command: AclSetUser) -> Reply:
+def set_user(session: Session, command: commands.AclSetUser) -> Reply:
     known = session.registry.users
     try:
         name = checked_name(command.name)
@@ -196,10 +186,10 @@ def set_user(session: Session, command: AclSetUser) -> Reply:
         return ErrorReply(error.describe())
     if known.is_configured(name):
         return _of_configuration(name)
-    return write_to(session, USERS_SHARD, AclSetUser(command.name, tuple(rules)))
+    return write_to(session, USERS_SHARD, commands.AclSetUser(command.name, tuple(rules)))
 
 
-def del_user(session: Session, command: AclDelUser) -> Reply:
+def del_user(session: Session, command: commands.AclDelUser) -> Reply:
     known = session.registry.users
     for name in map(text_of, command.names):
         if name == DEFAULT:

@@ -288,9 +288,3 @@ GROUPS: list[CommandRow] = [
             f"<key> <group> <consumer> <min-idle> <start> {_XAUTOCLAIM.usage}", key_flags="RW delete",
             tips="nondeterministic_output"),
 ]
-
-XINFO = [
-    _stream(commands.XInfoConsumers, "", "5.0.0", "O(1)", "A group's consumers.", key_flags="RO access",
-            tips="nondeterministic_output"),
-    _stream(commands.XInfoGroups, "", "5.0.0", "O(1)", "A stream's groups.", key_flags="RO access"),
-]

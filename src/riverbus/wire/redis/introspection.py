@@ -12,6 +12,7 @@ from fnmatch import fnmatchcase
 
 from riverbus.commands import ACL_CATEGORIES, Answered, Described
 from riverbus.messages import Constant, Members, Reply, Status
+from riverbus.wire.redis.grammar import Arguments
 from riverbus.wire.redis.parsing import SYNTAX_ERROR, CommandError
 from riverbus.wire.redis.row import CommandRow
 
@@ -50,17 +51,13 @@ def constant(kind: str, name: str, make: Callable[[], Reply]) -> Constant:
 # --- COMMAND ----------------------------------------------------------------------------------------------------------
 
 
-def parse_command(rows: Rows, args: list[bytes]) -> Described:
-    return Described(infos, (rows,), "command")
-
-
 def parse_count(rows: Rows, args: list[bytes]) -> Answered:
     return Answered(len(rows), "command|count")
 
 
-def parse_info(rows: Rows, args: list[bytes]) -> Described:
-    """COMMAND INFO [name ...]"""
-    return Described(infos, (rows, *_bounded(args[2:])), "command|info")
+def of_names(make: Callable[..., Reply], rows: Rows, command: str) -> Arguments:
+    """COMMAND INFO | DOCS [name ...]"""
+    return Arguments(lambda names: Described(make, (rows, *names), command), tail=_bounded)
 
 
 def infos(rows: Rows, *names: bytes) -> Reply:
@@ -68,11 +65,6 @@ def infos(rows: Rows, *names: bytes) -> Reply:
     if not names:
         return constant("info", "", lambda: [info_of(row) for row in rows.values()])
     return [None if row is None else info_of(row) for row in (find(rows, name) for name in names)]
-
-
-def parse_docs(rows: Rows, args: list[bytes]) -> Described:
-    """COMMAND DOCS [name ...]"""
-    return Described(docs, (rows, *_bounded(args[2:])), "command|docs")
 
 
 def docs(rows: Rows, *names: bytes) -> Reply:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from functools import partial
 
 from riverbus import commands
-from riverbus.commands import Answered
+from riverbus.commands import Answered, Described
 from riverbus.messages import OK, Verbatim
 from riverbus.wire.redis import introspection
 from riverbus.wire.redis.grammar import Arguments, Option, Options, at_least, wrong_use
+from riverbus.wire.redis.introspection import docs, infos, of_names
 from riverbus.wire.redis.parsing import (
     SYNTAX_ERROR,
     CommandError,
@@ -63,6 +64,8 @@ def parse_memory_usage(args: list[bytes]) -> commands.MemoryUsage:
 
 _server = partial(row, group="server")
 _scripting = partial(row, group="scripting", categories="scripting")
+_NODES = "request_policy:all_nodes response_policy:special"
+_ANY_ORDER = "nondeterministic_output_order"
 
 SERVER: list[CommandRow] = [
     row(Arguments(commands.Wait, integer, timeout_ms), "noscript", "3.0.0", "O(1)",
@@ -91,37 +94,8 @@ SERVER: list[CommandRow] = [
         _scripting(parse_function_flush, "write noscript", "7.0.0", "O(1)", "Accepted; there is nothing to flush.",
                    "[ASYNC|SYNC]", name="function|flush", tips=ALL_SHARDS),
         _scripting(Answered([], "function|list"), "noscript", "7.0.0", "O(1)", "Always empty.",
-                   "[LIBRARYNAME <pattern>] [WITHCODE]", tips="nondeterministic_output_order"),
+                   "[LIBRARYNAME <pattern>] [WITHCODE]", tips=_ANY_ORDER),
     ]),
-]
-
-
-def command_rows(rows: introspection.Rows) -> CommandRow:
-    """COMMAND and its subcommands. They answer questions about the whole table, which is `rows`."""
-    _command = partial(_server, categories="connection")
-    whole = _command(partial(introspection.parse_command, rows), "loading stale", "2.8.13", "O(N) over the commands",
-                     "Details of all commands.", name="command", arity=-1, tips="nondeterministic_output_order")
-    return with_subcommands(whole, [
-        _command(partial(introspection.parse_count, rows), "loading stale", "2.8.13", "O(1)",
-                 "How many commands there are.", name="command|count"),
-        _command(partial(introspection.parse_docs, rows), "loading stale", "7.0.0", "O(N) over the commands asked for",
-                 "What commands are for.", "[<command> ...]", name="command|docs",
-                 tips="nondeterministic_output_order"),
-        _command(partial(introspection.parse_getkeys, rows), "loading stale", "2.8.13", "O(N) over the arguments",
-                 "The keys in a whole command.", "<command> [<arg> ...]", name="command|getkeys"),
-        _command(partial(introspection.parse_getkeysandflags, rows), "loading stale", "7.0.0",
-                 "O(N) over the arguments", "The keys in a whole command, and how they are used.",
-                 "<command> [<arg> ...]", name="command|getkeysandflags"),
-        _command(partial(introspection.parse_info, rows), "loading stale", "2.8.13", "O(N) over the commands asked for",
-                 "Details of commands.", "[<command> ...]", name="command|info", tips="nondeterministic_output_order"),
-        _command(partial(introspection.parse_list, rows), "loading stale", "7.0.0", "O(N) over the commands",
-                 "The commands' names.", "[FILTERBY (MODULE <name> | ACLCAT <category> | PATTERN <pattern>)]",
-                 name="command|list", tips="nondeterministic_output_order"),
-    ])
-
-_NODES = "request_policy:all_nodes response_policy:special"
-
-FIGURES: list[CommandRow] = [
     container(_server, "slowlog", "2.2.12", "Commands that took long.", [
         _server(Arguments(commands.SlowlogGet, optional=_slowlog_count, too_many=wrong_use), "admin loading stale",
                 "2.2.12", "O(1)", "Commands of this node that took long to be answered.", "[<count>]", tips=_NODES),
@@ -151,7 +125,29 @@ FIGURES: list[CommandRow] = [
                 f"<key> {_USAGE.usage}", key_flags="RO"),
     ]),
     container(_server, "module", "4.0.0", "There are no modules.", [
-        _server(Answered([], "module|list"), "admin noscript", "4.0.0", "O(1)", "Always empty.",
-                tips="nondeterministic_output_order"),
+        _server(Answered([], "module|list"), "admin noscript", "4.0.0", "O(1)", "Always empty.", tips=_ANY_ORDER),
     ]),
 ]
+
+
+def command_rows(rows: introspection.Rows) -> CommandRow:
+    """COMMAND and its subcommands. They answer questions about the whole table, which is `rows`."""
+    _command = partial(_server, categories="connection")
+    whole = _command(Described(infos, (rows,), "command"), "loading stale", "2.8.13", "O(N) over the commands",
+                     "Details of all commands.", arity=-1, tips=_ANY_ORDER)
+    return with_subcommands(whole, [
+        _command(partial(introspection.parse_count, rows), "loading stale", "2.8.13", "O(1)",
+                 "How many commands there are.", name="command|count"),
+        _command(of_names(docs, rows, "command|docs"), "loading stale", "7.0.0", "O(N) over the commands asked for",
+                 "What commands are for.", "[<command> ...]", tips=_ANY_ORDER),
+        _command(partial(introspection.parse_getkeys, rows), "loading stale", "2.8.13", "O(N) over the arguments",
+                 "The keys in a whole command.", "<command> [<arg> ...]", name="command|getkeys"),
+        _command(partial(introspection.parse_getkeysandflags, rows), "loading stale", "7.0.0",
+                 "O(N) over the arguments", "The keys in a whole command, and how they are used.",
+                 "<command> [<arg> ...]", name="command|getkeysandflags"),
+        _command(of_names(infos, rows, "command|info"), "loading stale", "2.8.13", "O(N) over the commands asked for",
+                 "Details of commands.", "[<command> ...]", tips=_ANY_ORDER),
+        _command(partial(introspection.parse_list, rows), "loading stale", "7.0.0", "O(N) over the commands",
+                 "The commands' names.", "[FILTERBY (MODULE <name> | ACLCAT <category> | PATTERN <pattern>)]",
+                 name="command|list", tips=_ANY_ORDER),
+    ])

@@ -11,7 +11,7 @@ from riverbus.commands.fields import encode_fields
 from riverbus.limits import IDEMPOTENCY_KEY_BYTES_MAX
 from riverbus.messages import ID_MIN, XADD, MessageId
 from riverbus.wire.redis.grammar import Arguments, Option, Options
-from riverbus.wire.redis.groups import READ_OPTIONS, REFERENCES, XINFO, keys_and_ids, reference_ids
+from riverbus.wire.redis.groups import READ_OPTIONS, REFERENCES, keys_and_ids, reference_ids
 from riverbus.wire.redis.parsing import (
     CommandError,
     LimitError,
@@ -257,7 +257,9 @@ STREAMS: list[CommandRow] = [
     _stream(parse_xcfgset, "fast", "8.6.0", "O(1)", "Set the window in which a stream knows XADD's idempotency keys.",
             f"<key> {_XCFGSET.usage}", arity=-4, key_flags="RW update"),
     container(_stream, "xinfo", "5.0.0", "About channels' logs.", [
-        *XINFO,
+        _stream(commands.XInfoConsumers, "", "5.0.0", "O(1)", "A group's consumers.", key_flags="RO access",
+                tips="nondeterministic_output"),
+        _stream(commands.XInfoGroups, "", "5.0.0", "O(1)", "A stream's groups.", key_flags="RO access"),
         _stream(parse_xinfo_stream, "", "5.0.0", "O(1)", "The state of a channel's log.",
                 "<key> [FULL [COUNT <count>]]", key_flags="RO access"),
     ]),

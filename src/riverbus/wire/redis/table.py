@@ -30,7 +30,7 @@ from riverbus.wire.redis.pubsub import BUS, PUBSUB
 from riverbus.wire.redis.row import CommandRow
 from riverbus.wire.redis.rules import RULES
 from riverbus.wire.redis.scripts import SCRIPTS
-from riverbus.wire.redis.server import FIGURES, SERVER, command_rows
+from riverbus.wire.redis.server import SERVER, command_rows
 from riverbus.wire.redis.sorted_sets import SORTED_SETS
 from riverbus.wire.redis.streams import STREAMS
 from riverbus.wire.redis.topology import TOPOLOGY
@@ -133,7 +133,6 @@ _TABLE: list[CommandRow] = [
     acl_rows(ROWS, parse),
     command_rows(ROWS),
     *SERVER,
-    *FIGURES,
     *PUBSUB,
     *STREAMS,
     *GROUPS,
