@@ -13,12 +13,13 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import ClientKill, ClientList
-from riverbus.core.access.rules import bytes_of, text_of
+from riverbus.core.access.rules import bytes_of, one_line, text_of
 from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_given
+from riverbus.core.handlers.reads import by_inquiring
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.refusals import NO_SUCH_CLIENT
 from riverbus.core.sessions.session import Session, client_line
-from riverbus.messages import OK, Verbatim
+from riverbus.messages import OK, ErrorReply, Reply, Verbatim
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
@@ -67,10 +68,10 @@ def _type_of(session: Session) -> str:
 # --- CLIENT LIST ------------------------------------------------------------------------------------------------------
 
 
-def listed(session: Session, command: ClientList) -> Steps:
+def client_list(session: Session, command: ClientList) -> Reply:
     """Covers the clients that the node has now, even if the task runs later."""
     own, spared = _representatives(session)
-    return _listed(own, _Listing(command, session.id, spared))
+    return by_inquiring(session, _listed(own, _Listing(command, session.id, spared)))
 
 
 def _listed(own: list[Session], listing: _Listing) -> Steps:
@@ -118,11 +119,14 @@ def _line(session: Session, listing: _Listing) -> bytes:
 # --- CLIENT KILL ------------------------------------------------------------------------------------------------------
 
 
-def killed(session: Session, command: ClientKill) -> Steps:
+def client_kill(session: Session, command: ClientKill) -> Reply:
     """Covers the clients that the node has now, even if the task runs later."""
+    if command.user is not None and session.registry.users.get(text_of(command.user)) is None:
+        return ErrorReply(f"ERR No such user '{one_line(text_of(command.user))}'")
     own, spared = _representatives(session)
     killing = _Killing(command, session.id, spared)
-    return _killed(session, [each for each in own if _is_meant(each, killing)], killing)
+    meant = [each for each in own if _is_meant(each, killing)]
+    return by_inquiring(session, _killed(session, meant, killing), is_alone=True)
 
 
 def _killed(session: Session, meant: list[Session], killing: _Killing) -> Steps:

@@ -4,26 +4,15 @@ from __future__ import annotations
 
 from riverbus import commands
 from riverbus.commands import name_of
-from riverbus.core.access.rules import one_line, text_of
 from riverbus.core.handlers import info as introspection
-from riverbus.core.handlers.client_list import killed, listed
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.reads import after_reports, by_inquiring
+from riverbus.core.handlers.reads import after_reports
 from riverbus.core.handlers.users import log_in
 from riverbus.core.loop.steps import NOTHING
-from riverbus.core.model.refusals import (
-    AUTH_WITHOUT_USERS,
-    HELLO_MANY_SUBSCRIPTIONS,
-    HELLO_NO_AUTH,
-    NO_DATABASES_YET,
-    NO_OPTIN,
-    NO_OPTOUT,
-    NO_TRACKING,
-    SYNTAX_ERROR,
-)
+from riverbus.core.model import refusals
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.limits import HELLO_SUBSCRIPTIONS_MAX
-from riverbus.messages import OK, ErrorReply, Reply, Status, Verbatim
+from riverbus.messages import OK, Reply, Status, Verbatim
 
 _PONG = Status("PONG")
 
@@ -50,10 +39,10 @@ def hello(session: Session, command: commands.Hello) -> Reply:
 
 def _greet(session: Session, command: commands.Hello) -> Reply:
     if not session.is_authenticated:
-        return HELLO_NO_AUTH
+        return refusals.HELLO_NO_AUTH
     is_change = command.version not in (None, session.protocol)
     if is_change and sum(map(len, session.subscribed.values())) > HELLO_SUBSCRIPTIONS_MAX:
-        return HELLO_MANY_SUBSCRIPTIONS
+        return refusals.HELLO_MANY_SUBSCRIPTIONS
     if command.name is not None and (refusal := session.registry.durable.rename(session, command.name)) is not None:
         return refusal
     if command.version is not None:
@@ -71,7 +60,7 @@ def _greet(session: Session, command: commands.Hello) -> Reply:
 
 def auth(session: Session, command: commands.Auth) -> Reply:
     if command.user is None and session.registry.users.is_passwordless():
-        return AUTH_WITHOUT_USERS
+        return refusals.AUTH_WITHOUT_USERS
     return log_in(session, command.user, command.password, b"AUTH", lambda: OK)
 
 
@@ -83,7 +72,7 @@ def ping(session: Session, command: commands.Ping) -> Reply:
 
 def select(session: Session, command: commands.Select) -> Reply:
     if command.number and not has_databases(session):
-        return NO_DATABASES_YET
+        return refusals.NO_DATABASES_YET
     session.database = command.number
     session.pipeline.update_plain()
     return OK
@@ -139,16 +128,6 @@ def client_info(session: Session, command: commands.ClientInfo) -> Reply:
     return Verbatim(client_line(session, name_of(command)) + "\n")
 
 
-def client_list(session: Session, command: commands.ClientList) -> Reply:
-    return by_inquiring(session, listed(session, command))
-
-
-def client_kill(session: Session, command: commands.ClientKill) -> Reply:
-    if command.user is not None and session.registry.users.get(text_of(command.user)) is None:
-        return ErrorReply(f"ERR No such user '{one_line(text_of(command.user))}'")
-    return by_inquiring(session, killed(session, command), is_alone=True)
-
-
 def client_reply(session: Session, command: commands.ClientReply) -> Reply:
     """ON answers; OFF and SKIP don't, and SKIP doesn't end OFF."""
     if command.mode == "on" or session.pipeline.reply_mode != "off":
@@ -177,11 +156,11 @@ def tracking(session: Session, command: commands.ClientTracking) -> Reply:
 def caching(session: Session, command: commands.ClientCaching) -> Reply:
     tracking = session.tracking
     if tracking is None:
-        return NO_TRACKING
+        return refusals.NO_TRACKING
     if command.on is None:
-        return SYNTAX_ERROR
+        return refusals.SYNTAX_ERROR
     if tracking.mode != ("optin" if command.on else "optout"):
-        return NO_OPTIN if command.on else NO_OPTOUT
+        return refusals.NO_OPTIN if command.on else refusals.NO_OPTOUT
     tracking.is_asked = True
     return OK
 

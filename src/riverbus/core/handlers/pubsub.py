@@ -17,14 +17,7 @@ from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
 from riverbus.core.handlers.reads import answer_after, answer_later, expect
 from riverbus.core.loop.steps import NOTHING, Steps, Task
-from riverbus.core.model.refusals import (
-    ANSWER_TOO_LARGE,
-    NO_HISTORY,
-    SSUBSCRIBE_IN_EXEC,
-    SUBSCRIPTIONS_FULL,
-    TOO_MANY_SUBSCRIPTIONS,
-    TOO_MANY_TARGETS,
-)
+from riverbus.core.model import refusals
 from riverbus.core.model.rules import NONE
 from riverbus.core.sessions.writing import write_to
 from riverbus.limits import DURABLE_TARGETS_MAX, QUANTUM_US, SUBSCRIPTIONS_PER_SESSION_MAX
@@ -54,14 +47,14 @@ def publish(session: Session, command: commands.Publish) -> Reply:
 def subscribe(session: Session, command: commands.Subscribe) -> Reply:
     space, names = command
     if space == "shard" and session.pipeline.execution is not None:
-        return SSUBSCRIBE_IN_EXEC
+        return refusals.SSUBSCRIBE_IN_EXEC
     held = session.subscribed[space]
     if not _is_ready(session):
         return NOTHING
     if len(held) + len(names) > SUBSCRIPTIONS_PER_SESSION_MAX:
-        return TOO_MANY_SUBSCRIPTIONS
+        return refusals.TOO_MANY_SUBSCRIPTIONS
     if not session.registry.has_room_for_subscriptions:
-        return SUBSCRIPTIONS_FULL
+        return refusals.SUBSCRIPTIONS_FULL
     if session.durable is not None:
         return _subscribe_durably(session, session.durable, space, names)
     names = _first_part(session, command)
@@ -77,7 +70,7 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
     """Confirmed once the log says how far the name has come; what it missed follows the confirmation."""
     targets = [DurableTarget(space, name) for name in dict.fromkeys(names) if name not in session.subscribed[space]]
     if durable.target_count + len(targets) > DURABLE_TARGETS_MAX or len(names) > DURABLE_TARGETS_MAX:
-        return TOO_MANY_TARGETS
+        return refusals.TOO_MANY_TARGETS
 
     def opened(begins: dict[DurableTarget, dict[int, Begin]]) -> Reply:
         pushes = []
@@ -145,32 +138,27 @@ def bus_subscribe(session: Session, command: commands.BusSubscribe) -> Reply:
     if not _is_ready(session):
         return NOTHING
     if len(held) >= SUBSCRIPTIONS_PER_SESSION_MAX:
-        return TOO_MANY_SUBSCRIPTIONS
+        return refusals.TOO_MANY_SUBSCRIPTIONS
     if not session.registry.has_room_for_subscriptions:
-        return SUBSCRIPTIONS_FULL
+        return refusals.SUBSCRIPTIONS_FULL
+    begin = partial(_begin_bus_subscription, session, channel)
     if session.backend.view.has_special_rules and session.backend.view.rule_of(channel).durability == NONE:
-        return NO_HISTORY if since is not None else _bus_subscribe_ephemeral(session, channel)
-    begin = partial(_bus_subscribe_after, session, channel)
+        return refusals.NO_HISTORY if since is not None else begin(None)
     if since is not None:
         return begin(since)
     return answer_after(session, command, partial(session.backend.history.end, channel), begin)
 
 
-def _bus_subscribe_after(session: Session, channel: bytes, start: MessageId) -> Reply:
-    if not _is_ready(session):
+def _begin_bus_subscription(session: Session, channel: bytes, start: MessageId | None) -> Reply:
+    """`start` is None for a channel of durability none. It has no history, and its messages have no ids."""
+    if start is not None and not _is_ready(session):
         return NOTHING
     session.subscribe("bus", channel)
-    session.need_catch_up().restart(("bus", channel, None), start)
-    session.want_turn()
+    if start is not None:
+        session.need_catch_up().restart(("bus", channel, None), start)
+        session.want_turn()
     session.pipeline.update_plain()
-    return Several((Push((b"bus.subscribe", channel, start.to_bytes())),))
-
-
-def _bus_subscribe_ephemeral(session: Session, channel: bytes) -> Reply:
-    """Subscribes to a channel of durability none. It has no history to begin from, and its messages have no ids."""
-    session.subscribe("bus", channel)
-    session.pipeline.update_plain()
-    return Several((Push((b"bus.subscribe", channel, None)),))
+    return Several((Push((b"bus.subscribe", channel, None if start is None else start.to_bytes())),))
 
 
 def bus_unsubscribe(session: Session, command: commands.BusUnsubscribe) -> Reply:
@@ -191,7 +179,7 @@ def pubsub_channels(session: Session, command: commands.PubsubChannels) -> Reply
 
     def reply(answers: list[cluster_query.Names]) -> Steps:
         names = yield from cluster_query.joined(answers)
-        return ANSWER_TOO_LARGE if names is None else list(names)
+        return refusals.ANSWER_TOO_LARGE if names is None else list(names)
 
     return _ask(session, question, cluster_query.Names, reply)
 
@@ -199,7 +187,7 @@ def pubsub_channels(session: Session, command: commands.PubsubChannels) -> Reply
 def pubsub_numpat(session: Session, _: commands.PubsubNumpat) -> Reply:
     def reply(answers: list[cluster_query.Names]) -> Steps:
         names = yield from cluster_query.joined(answers)
-        return ANSWER_TOO_LARGE if names is None else len(names)
+        return refusals.ANSWER_TOO_LARGE if names is None else len(names)
 
     return _ask(session, cluster_query.Patterns(), cluster_query.Names, reply)
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, get_args, get_type_hints
 from riverbus.commands import FACTS, Order
 from riverbus.core.handlers import (
     channels,
+    client_list,
     connection,
     groups,
     keys,
@@ -35,6 +36,7 @@ FAMILIES = (
     server,
     pubsub,
     channels,
+    client_list,
     sorted_sets,
     streams,
     groups,

@@ -15,16 +15,7 @@ from riverbus.core.handlers.parts import first_refusal, long_name_refusal, put_t
 from riverbus.core.handlers.reads import answer_after, version_of
 from riverbus.core.handlers.scripting.batches import SCRIPTS, one_by_one, run_scripts
 from riverbus.core.loop.steps import NOTHING
-from riverbus.core.model.refusals import (
-    DISCARD_WITHOUT_MULTI,
-    EXEC_ABORTED,
-    EXEC_WITHOUT_MULTI,
-    MULTI_NESTED,
-    REPLY_TOO_LARGE,
-    TOO_MANY_WATCHED,
-    TRANSACTION_TOO_LARGE,
-    WATCH_IN_MULTI,
-)
+from riverbus.core.model import refusals
 from riverbus.core.ports.writes import Result, messages_in
 from riverbus.core.sessions.transaction import Execution, QueuedTransaction, aborted, exec_refused, judged
 from riverbus.core.sessions.writing import Plan, follow
@@ -38,7 +29,7 @@ NOT_BEGUN = error_reply(NotAccepted("an earlier part of the transaction, in anot
 
 def multi(session: Session, _: commands.Multi) -> Reply:
     if session.transaction is not None:
-        return MULTI_NESTED
+        return refusals.MULTI_NESTED
     session.transaction = QueuedTransaction()
     session.pipeline.update_plain()
     return OK
@@ -46,7 +37,7 @@ def multi(session: Session, _: commands.Multi) -> Reply:
 
 def discard(session: Session, _: commands.Discard) -> Reply:
     if session.transaction is None:
-        return DISCARD_WITHOUT_MULTI
+        return refusals.DISCARD_WITHOUT_MULTI
     session.transaction = None
     session.watched = {}
     session.pipeline.update_plain()
@@ -56,14 +47,14 @@ def discard(session: Session, _: commands.Discard) -> Reply:
 def watch(session: Session, command: commands.Watch) -> Reply:
     """Notes the versions that this replica knows now. If it is behind, EXEC aborts once too often, never too seldom."""
     if session.transaction is not None:
-        return WATCH_IN_MULTI
+        return refusals.WATCH_IN_MULTI
     if len(session.watched) + len(command.keys) > limits.WATCHED_MAX:
-        return TOO_MANY_WATCHED
+        return refusals.TOO_MANY_WATCHED
     watched = session.watched
     if not watched:
         session.watched_bytes = 0
     if session.watched_bytes + sum(map(len, command.keys)) > limits.WATCHED_BYTES_MAX:
-        return TOO_MANY_WATCHED
+        return refusals.TOO_MANY_WATCHED
 
     def read() -> dict[bytes, int]:
         return {key: version_of(session, key) for key in command.keys if key not in watched}
@@ -86,11 +77,11 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
         return exec_refused(session, command.refusal)
     transaction, watched = session.transaction, session.watched
     if transaction is None:
-        return EXEC_WITHOUT_MULTI
+        return refusals.EXEC_WITHOUT_MULTI
     session.transaction, session.watched = None, {}
     session.pipeline.update_plain()
     if transaction.is_failed:
-        return EXEC_ABORTED
+        return refusals.EXEC_ABORTED
     queued = _in_databases(session, judged(session, transaction.commands))
     if (refusal := first_refusal(session, queued) or long_name_refusal(session, queued)) is not None:
         return aborted(refusal.text)
@@ -100,7 +91,7 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
     if isinstance(plan, ErrorReply):
         return plan
     if plan is not None and transaction.bytes > limits.TRANSACTION_BYTES_MAX:
-        return TRANSACTION_TOO_LARGE
+        return refusals.TRANSACTION_TOO_LARGE
     for operation in plan or ():
         for name in map(name_of, operation.transaction.commands):
             session.counters.commands[name] += 1
@@ -148,7 +139,7 @@ def _as_one(session: Session, operation: Operation, began: float) -> Plan:
     for reply in result:
         if type(reply) is ErrorReply:
             session.counters.count_error(reply)
-    return result if reply_bytes(result) <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
+    return result if reply_bytes(result) <= limits.OUTBOX_REPLIES_BYTES_MAX else refusals.REPLY_TOO_LARGE
 
 
 def _in_turn(session: Session, queued: list[Command], operations: list[Operation], began: float) -> Plan:

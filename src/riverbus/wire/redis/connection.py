@@ -20,6 +20,7 @@ from riverbus.wire.redis.parsing import (
 from riverbus.wire.redis.row import ADMIN, ALL_NODES, ALL_SHARDS, ANY_TIME, CommandRow, container, row
 
 _ENDPOINTS = frozenset({"internal-ip", "external-ip", "internal-fqdn", "external-fqdn", "none"})
+_YES_OR_NO = {b"YES": True, b"NO": False}
 _CLIENT_TYPES = {"normal": "normal", "pubsub": "pubsub", "master": "master", "replica": "replica", "slave": "replica"}
 
 
@@ -113,11 +114,6 @@ def parse_client_tracking(args: list[bytes]) -> commands.ClientTracking:
     return commands.ClientTracking(True, options.pop().decode().lower() if options else "")
 
 
-def parse_client_caching(args: list[bytes]) -> commands.ClientCaching:
-    """CLIENT CACHING YES | NO"""
-    return commands.ClientCaching({b"YES": True, b"NO": False}.get(args[2].upper()))
-
-
 def parse_client_maint_notifications(args: list[bytes]) -> commands.ClientMaintNotifications:
     """CLIENT MAINT_NOTIFICATIONS ON [moving-endpoint-type type] | OFF"""
     if not _on_or_off(args[2]):
@@ -204,8 +200,8 @@ CONNECTION: list[CommandRow] = [
                 "Choose the database, from 0 to 15. Channels are shared by all.", "<index>"),
     container(_connection, "client", "2.4.0", "About client connections.", [
         _connection(commands.ClientGetName(), ANY_TIME, "2.6.9", "O(1)", "The connection's name."),
-        _connection(parse_client_caching, ANY_TIME, "6.0.0", "O(1)", "YES or NO: may the next command be cached?",
-                    "(YES|NO)"),
+        _connection(Arguments(commands.ClientCaching, lambda it: _YES_OR_NO.get(it.upper())), ANY_TIME, "6.0.0", "O(1)",
+                    "YES or NO: may the next command be cached?", "(YES|NO)"),
         _connection(Answered(-1, "client|getredir"), ANY_TIME, "6.0.0", "O(1)", "Nothing is redirected: -1."),
         _connection(commands.ClientId(), ANY_TIME, "5.0.0", "O(1)", "The connection's number."),
         _connection(commands.ClientInfo(), ANY_TIME, "6.2.0", "O(1)", "This connection's line of CLIENT LIST.",

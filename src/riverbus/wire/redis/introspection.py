@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from functools import cache
 
 from riverbus.commands import ACL_CATEGORIES, Answered, Described
 from riverbus.messages import Constant, Members, Reply, Status
@@ -143,35 +144,21 @@ def _bounded(names: list[bytes]) -> list[bytes]:
     return names
 
 
+@cache
 def info_of(row: CommandRow) -> Constant:
     """The ten fields of COMMAND INFO."""
-    return constant("info", row.name, lambda: _fields_of(row))
+    head = [row.name, row.arity, _statuses(row.flags), *row.keys, _statuses(row.acl_categories), Members(row.tips)]
+    return Constant([*head, _key_specifications(row), [info_of(sub) for sub in row.subcommands.values()]])
 
 
-def _fields_of(row: CommandRow) -> Reply:
-    return [
-        row.name,
-        row.arity,
-        _statuses(row.flags),
-        *row.keys,
-        _statuses(row.acl_categories),
-        Members(row.tips),
-        _key_specifications(row),
-        [info_of(sub) for sub in row.subcommands.values()],
-    ]
-
-
+@cache
 def docs_of(row: CommandRow) -> Constant:
-    return constant("docs", row.name, lambda: _docs_of(row))
-
-
-def _docs_of(row: CommandRow) -> Reply:
     docs: dict[str, Reply] = {"summary": row.summary, "since": row.since, "group": row.group}
     if row.complexity:
         docs["complexity"] = row.complexity
     if row.subcommands:
         docs["subcommands"] = {sub.name: docs_of(sub) for sub in row.subcommands.values()}
-    return docs
+    return Constant(docs)
 
 
 def _statuses(names: tuple[str, ...]) -> frozenset[Status]:

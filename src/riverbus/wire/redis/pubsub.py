@@ -26,14 +26,9 @@ _SINCE = Options(Option("SINCE <id>", is_once=True))
 # --- publishing -------------------------------------------------------------------------------------------------------
 
 
-def parse_publish(args: list[bytes]) -> commands.Publish:
-    """PUBLISH channel message"""
-    return commands.Publish(_writable(args[1], args[2]), PUBLISH, [args[2]])
-
-
-def parse_spublish(args: list[bytes]) -> commands.Publish:
-    """SPUBLISH shardchannel message"""
-    return commands.Publish(_writable(args[1], args[2]), SPUBLISH, [args[2]])
+def parse_publish(kind: int, args: list[bytes]) -> commands.Publish:
+    """PUBLISH | SPUBLISH channel message"""
+    return commands.Publish(_writable(args[1], args[2]), kind, [args[2]])
 
 
 def parse_bus_publish(args: list[bytes]) -> commands.Publish | commands.PublishOnce:
@@ -85,10 +80,10 @@ _active_channels = partial(Arguments, commands.PubsubChannels, optional=checked_
 _SUBSCRIBE = "pubsub noscript loading stale"
 
 PUBSUB: list[CommandRow] = [
-    _pubsub(parse_publish, "pubsub loading stale fast", "2.0.0", "O(N) over the receivers",
+    _pubsub(partial(parse_publish, PUBLISH), "pubsub loading stale fast", "2.0.0", "O(N) over the receivers",
             "Send a message to a channel, and keep it in the channel's history.", "<channel> <message>", name="publish",
             layout="key value"),
-    _pubsub(parse_spublish, "pubsub loading stale fast", "7.0.0", "O(N) over the receivers",
+    _pubsub(partial(parse_publish, SPUBLISH), "pubsub loading stale fast", "7.0.0", "O(N) over the receivers",
             "Send a message to a shard channel.", "<channel> <message>", name="spublish", key_flags="not_key",
             layout="key value"),
     _pubsub(Arguments(partial(commands.Subscribe, "channel"), rest=checked_channel), _SUBSCRIBE, "2.0.0",

@@ -41,7 +41,7 @@ _ARGUMENTS: dict[object, tuple[Callable[[bytes], object], str]] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class CommandRow:
     """`keys` are (first, last, step), as in COMMAND INFO. A negative `last` counts from the end. Zeros mean: no key.
 
