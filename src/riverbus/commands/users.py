@@ -6,6 +6,7 @@ have a default.
 
 from __future__ import annotations
 
+import hashlib
 from typing import NamedTuple
 
 from riverbus.commands.bounds import Value
@@ -38,6 +39,13 @@ ACL_CATEGORIES = (
 )  # in the order of ACL CAT
 
 
+def without_password(rule: bytes) -> bytes:
+    """Replaces the rules `>secret` and `<secret` by those that add or remove its digest."""
+    if rule[:1] in (b">", b"<"):
+        return (b"#" if rule[:1] == b">" else b"!") + hashlib.sha256(rule[1:]).hexdigest().encode()
+    return rule
+
+
 @command("acl|whoami")
 class AclWhoAmI(NamedTuple): ...
 
@@ -57,12 +65,12 @@ class AclGetUser(NamedTuple):
 
 @command("acl|genpass")
 class AclGenPass(NamedTuple):
-    digits: int  # hexadecimal
+    digits: int = 64  # hexadecimal
 
 
 @command("acl|log", cost_us=500)
 class AclLog(NamedTuple):
-    limit: int | None  # None: RESET
+    limit: int | None = 10  # None: RESET
 
 
 @command("acl|dryrun", cost_us=500)

@@ -10,39 +10,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from riverbus.commands import (
-    BusSubscribe,
-    BusUnsubscribe,
-    DurableTarget,
-    Order,
-    Publish,
-    PubsubChannels,
-    PubsubNumpat,
-    PubsubNumsub,
-    Subscribe,
-    Unsubscribe,
-)
+from riverbus import commands
+from riverbus.commands import DurableTarget
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
-from riverbus.core.handlers.reads import answer_after
+from riverbus.core.handlers.reads import answer_after, answer_later, expect
 from riverbus.core.loop.steps import NOTHING, Steps, Task
-from riverbus.core.model.refusals import (
-    ANSWER_TOO_LARGE,
-    NO_HISTORY,
-    SSUBSCRIBE_IN_EXEC,
-    SUBSCRIPTIONS_FULL,
-    TOO_MANY_SUBSCRIPTIONS,
-    TOO_MANY_TARGETS,
-)
+from riverbus.core.model import refusals
 from riverbus.core.model.rules import NONE
 from riverbus.core.sessions.writing import write_to
-from riverbus.limits import (
-    DURABLE_TARGETS_MAX,
-    QUANTUM_US,
-    SUBSCRIPTIONS_PER_SESSION_MAX,
-)
+from riverbus.limits import DURABLE_TARGETS_MAX, QUANTUM_US, SUBSCRIPTIONS_PER_SESSION_MAX
 from riverbus.messages import ErrorReply, MessageId, Push, Reply, Several
 
 if TYPE_CHECKING:
@@ -54,7 +32,7 @@ _SUBSCRIBED = {"channel": b"subscribe", "pattern": b"psubscribe", "shard": b"ssu
 _UNSUBSCRIBED = {"channel": b"unsubscribe", "pattern": b"punsubscribe", "shard": b"sunsubscribe"}
 
 
-def publish(session: Session, command: Publish) -> Reply:
+def publish(session: Session, command: commands.Publish) -> Reply:
     """If a rule refuses some of pipelined publishes, each is judged by itself."""
     reply = write_to(session, None, command)
     if reply is NOTHING or len(command.payloads) == 1:
@@ -66,17 +44,17 @@ def publish(session: Session, command: Publish) -> Reply:
     return NOTHING
 
 
-def subscribe(session: Session, command: Subscribe) -> Reply:
+def subscribe(session: Session, command: commands.Subscribe) -> Reply:
     space, names = command
     if space == "shard" and session.pipeline.execution is not None:
-        return SSUBSCRIBE_IN_EXEC
+        return refusals.SSUBSCRIBE_IN_EXEC
     held = session.subscribed[space]
     if not _is_ready(session):
         return NOTHING
     if len(held) + len(names) > SUBSCRIPTIONS_PER_SESSION_MAX:
-        return TOO_MANY_SUBSCRIPTIONS
+        return refusals.TOO_MANY_SUBSCRIPTIONS
     if not session.registry.has_room_for_subscriptions:
-        return SUBSCRIPTIONS_FULL
+        return refusals.SUBSCRIPTIONS_FULL
     if session.durable is not None:
         return _subscribe_durably(session, session.durable, space, names)
     names = _first_part(session, command)
@@ -92,7 +70,7 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
     """Confirmed once the log says how far the name has come; what it missed follows the confirmation."""
     targets = [DurableTarget(space, name) for name in dict.fromkeys(names) if name not in session.subscribed[space]]
     if durable.target_count + len(targets) > DURABLE_TARGETS_MAX or len(names) > DURABLE_TARGETS_MAX:
-        return TOO_MANY_TARGETS
+        return refusals.TOO_MANY_TARGETS
 
     def opened(begins: dict[DurableTarget, dict[int, Begin]]) -> Reply:
         pushes = []
@@ -107,14 +85,13 @@ def _subscribe_durably(session: Session, durable: DurableConnection, space: str,
 
     if not targets:
         return opened({})
-    pending = PendingReply(session.pipeline.owner, Order.FREE)
-    session.pipeline.expect_alone(pending)
+    pending = expect(session, is_alone=True)
     pending.is_muted = False  # confirmations are pushes: CLIENT REPLY OFF does not hold them back
     session.registry.durable.subscribe(durable, targets, pending, opened)
     return NOTHING
 
 
-def _first_part(session: Session, command: Subscribe | Unsubscribe) -> tuple[bytes, ...]:
+def _first_part(session: Session, command: commands.Subscribe | commands.Unsubscribe) -> tuple[bytes, ...]:
     """The command's names, or as many as one turn may take. The command goes on with the others in later turns."""
     names = command.names
     cost = SUBSCRIPTION_US[command.space] + (max(map(len, names), default=0) if command.space == "pattern" else 0)
@@ -132,12 +109,12 @@ def _is_ready(session: Session) -> bool:
     return not session.is_closed
 
 
-def unsubscribe(session: Session, command: Unsubscribe) -> Reply:
+def unsubscribe(session: Session, command: commands.Unsubscribe) -> Reply:
     space, names = command
     held = session.subscribed[space]
     if not _is_ready(session):
         return NOTHING
-    names = _first_part(session, command if names else Unsubscribe(space, tuple(held)))
+    names = _first_part(session, command if names else commands.Unsubscribe(space, tuple(held)))
     if session.durable is not None:
         session.durable.poll()  # the client may go on elsewhere, and needs nothing twice
     pushes = []
@@ -154,42 +131,37 @@ def _count(session: Session, space: str) -> int:
     return len(session.subscribed["shard"]) if space == "shard" else session.subscription_count
 
 
-def bus_subscribe(session: Session, command: BusSubscribe) -> Reply:
+def bus_subscribe(session: Session, command: commands.BusSubscribe) -> Reply:
     """Subscribes from just after `since`, or from this replica's newest message. The confirmation has that id."""
     channel, since = command
     held = session.subscribed["bus"]
     if not _is_ready(session):
         return NOTHING
     if len(held) >= SUBSCRIPTIONS_PER_SESSION_MAX:
-        return TOO_MANY_SUBSCRIPTIONS
+        return refusals.TOO_MANY_SUBSCRIPTIONS
     if not session.registry.has_room_for_subscriptions:
-        return SUBSCRIPTIONS_FULL
+        return refusals.SUBSCRIPTIONS_FULL
+    begin = partial(_begin_bus_subscription, session, channel)
     if session.backend.view.has_special_rules and session.backend.view.rule_of(channel).durability == NONE:
-        return NO_HISTORY if since is not None else _bus_subscribe_ephemeral(session, channel)
-    begin = partial(_bus_subscribe_after, session, channel)
+        return refusals.NO_HISTORY if since is not None else begin(None)
     if since is not None:
         return begin(since)
     return answer_after(session, command, partial(session.backend.history.end, channel), begin)
 
 
-def _bus_subscribe_after(session: Session, channel: bytes, start: MessageId) -> Reply:
-    if not _is_ready(session):
+def _begin_bus_subscription(session: Session, channel: bytes, start: MessageId | None) -> Reply:
+    """`start` is None for a channel of durability none. It has no history, and its messages have no ids."""
+    if start is not None and not _is_ready(session):
         return NOTHING
     session.subscribe("bus", channel)
-    session.need_catch_up().restart(("bus", channel, None), start)
-    session.want_turn()
+    if start is not None:
+        session.need_catch_up().restart(("bus", channel, None), start)
+        session.want_turn()
     session.pipeline.update_plain()
-    return Several((Push((b"bus.subscribe", channel, start.to_bytes())),))
+    return Several((Push((b"bus.subscribe", channel, None if start is None else start.to_bytes())),))
 
 
-def _bus_subscribe_ephemeral(session: Session, channel: bytes) -> Reply:
-    """Subscribes to a channel of durability none. It has no history to begin from, and its messages have no ids."""
-    session.subscribe("bus", channel)
-    session.pipeline.update_plain()
-    return Several((Push((b"bus.subscribe", channel, None)),))
-
-
-def bus_unsubscribe(session: Session, command: BusUnsubscribe) -> Reply:
+def bus_unsubscribe(session: Session, command: commands.BusUnsubscribe) -> Reply:
     if not _is_ready(session):
         return NOTHING
     session.unsubscribe("bus", command.channel)
@@ -202,25 +174,25 @@ def bus_unsubscribe(session: Session, command: BusUnsubscribe) -> Reply:
 # --- the whole cluster's subscriptions --------------------------------------------------------------------------------
 
 
-def pubsub_channels(session: Session, command: PubsubChannels) -> Reply:
+def pubsub_channels(session: Session, command: commands.PubsubChannels) -> Reply:
     question = cluster_query.Channels(command.pattern, command.shard)
 
     def reply(answers: list[cluster_query.Names]) -> Steps:
         names = yield from cluster_query.joined(answers)
-        return ANSWER_TOO_LARGE if names is None else list(names)
+        return refusals.ANSWER_TOO_LARGE if names is None else list(names)
 
     return _ask(session, question, cluster_query.Names, reply)
 
 
-def pubsub_numpat(session: Session, _: PubsubNumpat) -> Reply:
+def pubsub_numpat(session: Session, _: commands.PubsubNumpat) -> Reply:
     def reply(answers: list[cluster_query.Names]) -> Steps:
         names = yield from cluster_query.joined(answers)
-        return ANSWER_TOO_LARGE if names is None else len(names)
+        return refusals.ANSWER_TOO_LARGE if names is None else len(names)
 
     return _ask(session, cluster_query.Patterns(), cluster_query.Names, reply)
 
 
-def pubsub_numsub(session: Session, command: PubsubNumsub) -> Reply:
+def pubsub_numsub(session: Session, command: commands.PubsubNumsub) -> Reply:
     channels = command.channels
 
     def reply(answers: list[cluster_query.Counts]) -> Steps:
@@ -247,8 +219,7 @@ def _ask(
     reply: Callable[[list[cluster_query.AnswerT]], Steps],
 ) -> Reply:
     """This node's part shows the moment when the command is carried out, unless it takes more than a quantum."""
-    pending = PendingReply(session.pipeline.owner, Order.FREE)
-    session.pipeline.expect(pending)
+    respond = answer_later(session)
     own: list[cluster_query.AnswerT] = []
 
     def ask_own() -> Task[None]:
@@ -263,9 +234,5 @@ def _ask(
         every: list[Any] = [*own, *cluster_query.decode_answers(answers, kind)]
         return (yield from reply(every))
 
-    def done(answers: list[bytes]) -> None:
-        if not session.is_closed:
-            session.pipeline.answer_with(pending, lambda: gathered(answers))
-
-    session.backend.ask_peers(cluster_query.encode(question), done)
+    session.backend.ask_peers(cluster_query.encode(question), lambda answers: respond(lambda: gathered(answers)))
     return NOTHING

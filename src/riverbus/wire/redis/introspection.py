@@ -1,4 +1,4 @@
-"""COMMAND and the HELP subcommands. Their replies follow from the table and have the shapes of Redis 7.2.
+"""COMMAND and its subcommands. Their replies follow from the table and have the shapes of Redis 7.2.
 
 COMMAND DOCS is a thousand times as long as its question, and any client may repeat it. So a reply is made only when its
 command is carried out (`Described`), and replies that depend on nothing but the table are made once (`constant`).
@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from functools import cache
 
-from riverbus.commands import ACL_CATEGORIES, Answered, Command, Described
+from riverbus.commands import ACL_CATEGORIES, Answered, Described
 from riverbus.messages import Constant, Members, Reply, Status
+from riverbus.wire.redis.grammar import Arguments
 from riverbus.wire.redis.parsing import SYNTAX_ERROR, CommandError
 from riverbus.wire.redis.row import CommandRow
 
@@ -50,17 +52,13 @@ def constant(kind: str, name: str, make: Callable[[], Reply]) -> Constant:
 # --- COMMAND ----------------------------------------------------------------------------------------------------------
 
 
-def parse_command(rows: Rows, args: list[bytes]) -> Command:
-    return Described(infos, (rows,), "command")
-
-
-def parse_count(rows: Rows, args: list[bytes]) -> Command:
+def parse_count(rows: Rows, args: list[bytes]) -> Answered:
     return Answered(len(rows), "command|count")
 
 
-def parse_info(rows: Rows, args: list[bytes]) -> Command:
-    """COMMAND INFO [name ...]"""
-    return Described(infos, (rows, *_bounded(args[2:])), "command|info")
+def of_names(make: Callable[..., Reply], rows: Rows, command: str) -> Arguments:
+    """COMMAND INFO | DOCS [name ...]"""
+    return Arguments(lambda names: Described(make, (rows, *names), command), tail=_bounded)
 
 
 def infos(rows: Rows, *names: bytes) -> Reply:
@@ -70,11 +68,6 @@ def infos(rows: Rows, *names: bytes) -> Reply:
     return [None if row is None else info_of(row) for row in (find(rows, name) for name in names)]
 
 
-def parse_docs(rows: Rows, args: list[bytes]) -> Command:
-    """COMMAND DOCS [name ...]"""
-    return Described(docs, (rows, *_bounded(args[2:])), "command|docs")
-
-
 def docs(rows: Rows, *names: bytes) -> Reply:
     """Like `infos`, but unknown names are left out."""
     if not names:
@@ -82,7 +75,7 @@ def docs(rows: Rows, *names: bytes) -> Reply:
     return {row.name: docs_of(row) for name in names if (row := find(rows, name)) is not None}
 
 
-def parse_list(rows: Rows, args: list[bytes]) -> Command:
+def parse_list(rows: Rows, args: list[bytes]) -> Described | Answered:
     """COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]"""
     if len(args) not in (2, 5) or (len(args) == 5 and args[2].upper() != b"FILTERBY"):
         raise CommandError(SYNTAX_ERROR)
@@ -101,7 +94,7 @@ def parse_list(rows: Rows, args: list[bytes]) -> Command:
 
 
 def names_like(rows: Rows, pattern: str) -> Reply:
-    return [row.name for row in _with_subcommands(rows) if fnmatchcase(row.name, pattern)]
+    return [row.name for row in all_rows(rows) if fnmatchcase(row.name, pattern)]
 
 
 def names_in(rows: Rows, category: str) -> Reply:
@@ -110,21 +103,21 @@ def names_in(rows: Rows, category: str) -> Reply:
     return constant(
         "category",
         category,
-        lambda: [row.name for row in _with_subcommands(rows) if f"@{category}" in row.acl_categories],
+        lambda: [row.name for row in all_rows(rows) if f"@{category}" in row.acl_categories],
     )
 
 
-def _with_subcommands(rows: Rows) -> list[CommandRow]:
+def all_rows(rows: Rows) -> list[CommandRow]:
     return [one for row in rows.values() for one in (row, *row.subcommands.values())]
 
 
-def parse_getkeys(rows: Rows, args: list[bytes]) -> Command:
+def parse_getkeys(rows: Rows, args: list[bytes]) -> Answered:
     """COMMAND GETKEYS command [arg ...]"""
     _, keys = _keys_asked(rows, args[2:])
     return Answered(keys, "command|getkeys")
 
 
-def parse_getkeysandflags(rows: Rows, args: list[bytes]) -> Command:
+def parse_getkeysandflags(rows: Rows, args: list[bytes]) -> Answered:
     row, keys = _keys_asked(rows, args[2:])
     first, others = _statuses(row.key_flags), _statuses(row.destination_flags or row.key_flags)
     return Answered([[key, others if at else first] for at, key in enumerate(keys)], "command|getkeysandflags")
@@ -151,35 +144,21 @@ def _bounded(names: list[bytes]) -> list[bytes]:
     return names
 
 
+@cache
 def info_of(row: CommandRow) -> Constant:
     """The ten fields of COMMAND INFO."""
-    return constant("info", row.name, lambda: _fields_of(row))
+    head = [row.name, row.arity, _statuses(row.flags), *row.keys, _statuses(row.acl_categories), Members(row.tips)]
+    return Constant([*head, _key_specifications(row), [info_of(sub) for sub in row.subcommands.values()]])
 
 
-def _fields_of(row: CommandRow) -> Reply:
-    return [
-        row.name,
-        row.arity,
-        _statuses(row.flags),
-        *row.keys,
-        _statuses(row.acl_categories),
-        Members(row.tips),
-        _key_specifications(row),
-        [info_of(sub) for sub in row.subcommands.values()],
-    ]
-
-
+@cache
 def docs_of(row: CommandRow) -> Constant:
-    return constant("docs", row.name, lambda: _docs_of(row))
-
-
-def _docs_of(row: CommandRow) -> Reply:
     docs: dict[str, Reply] = {"summary": row.summary, "since": row.since, "group": row.group}
     if row.complexity:
         docs["complexity"] = row.complexity
     if row.subcommands:
         docs["subcommands"] = {sub.name: docs_of(sub) for sub in row.subcommands.values()}
-    return docs
+    return Constant(docs)
 
 
 def _statuses(names: tuple[str, ...]) -> frozenset[Status]:
@@ -207,15 +186,3 @@ def _key_specifications(row: CommandRow) -> Members:
         return Members(())
     flags = _statuses(row.key_flags)
     return Members(({"flags": flags, "begin_search": search, "find_keys": {"type": kind, "spec": spec}},))
-
-
-# --- HELP -------------------------------------------------------------------------------------------------------------
-
-
-def help_of(container: str, subcommands: Mapping[bytes, CommandRow]) -> Constant:
-    """The lines of `<container> HELP`."""
-    lines = [f"{container.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
-    for name, row in subcommands.items():
-        lines.append(f"{name.decode().upper()} {row.usage}".rstrip())
-        lines.append(f"    {row.summary}")
-    return Constant([Status(line) for line in lines])
