@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     __version__: str
     from riverbus import sync
     from riverbus.client.bus import Bus, connect
-    from riverbus.client.channel import Channel
     from riverbus.client.embedded import embedded
     from riverbus.client.group import Group
     from riverbus.client.hub import Hub, Reader
-    from riverbus.client.observer import Failover, Observer
+    from riverbus.client.items import Failover, Observer
     from riverbus.client.subscription import Subscription
     from riverbus.client.values import (
+        Channel,
         Gap,
         HistoryLost,
         Message,
@@ -76,14 +76,14 @@ __all__ = [
 
 _HOMES = {
     "riverbus.client.bus": ("Bus", "connect"),
-    "riverbus.client.channel": ("Channel",),
     "riverbus.client.embedded": ("embedded",),
     "riverbus.client.group": ("Group",),
     "riverbus.client.hub": ("Hub", "Reader"),
     "riverbus.client.values": (
-        *("Gap", "HistoryLost", "Message", "PartlyPublished", "Refused", "TooLarge", "Undecodable", "Unreachable"),
+        *("Channel", "Gap", "Message"),
+        *("HistoryLost", "PartlyPublished", "Refused", "TooLarge", "Undecodable", "Unreachable"),
     ),
-    "riverbus.client.observer": ("Failover", "Observer"),
+    "riverbus.client.items": ("Failover", "Observer"),
     "riverbus.client.subscription": ("Subscription",),
 }
 

@@ -24,13 +24,11 @@ from typing import Any, Generic, Literal, Self, TypeVar, cast, overload
 
 from riverbus.client import background, bus
 from riverbus.client.bus import LOST_S, Since, Start
-from riverbus.client.channel import Channel
 from riverbus.client.group import Group as AsyncGroup
 from riverbus.client.history import Position
-from riverbus.client.items import GapChoice, Item
-from riverbus.client.observer import Observer
+from riverbus.client.items import GapChoice, Item, Observer
 from riverbus.client.subscription import Subscription as AsyncSubscription
-from riverbus.client.values import Body, Gap, Message, Name, OnGap, log_gap
+from riverbus.client.values import Body, Channel, Gap, Message, Name, OnGap, log_gap
 from riverbus.messages import MessageId
 
 T = TypeVar("T")

@@ -11,7 +11,7 @@ import time
 import pytest
 from channels.exceptions import ChannelFull
 
-from riverbus.contrib import channels_settings
+from riverbus.contrib import channels_queue
 from riverbus.contrib.channels import ChannelLayer, LayerGap
 from tests.client.fake_server import until
 from tests.contrib.layers import is_silent, two_layers
@@ -102,7 +102,7 @@ async def test_a_message_that_nobody_took_in_time_expires_and_that_is_told(monke
         await one.send(channel, {"type": "old"})
         await two.send(channel, {"type": "old"})
         assert (await one.receive(channel)) == {"type": "old"}
-        monkeypatch.setattr(channels_settings, "now_ms", lambda: time.time_ns() // 1_000_000 + 61_000)
+        monkeypatch.setattr(channels_queue, "now_ms", lambda: time.time_ns() // 1_000_000 + 61_000)
         assert await is_silent(one, channel)
         assert [(gap.group, gap.channels, gap.reason) for gap in gaps] == [(None, (channel,), "expired")]
 
@@ -237,7 +237,7 @@ async def test_what_expired_in_a_named_channel_makes_room(monkeypatch: pytest.Mo
     gaps: list[LayerGap] = []
     async with two_layers(capacity=1, on_gap=gaps.append) as (one, _):
         await one.send("tasks", {"type": "old"})
-        monkeypatch.setattr(channels_settings, "now_ms", lambda: time.time_ns() // 1_000_000 + 61_000)
+        monkeypatch.setattr(channels_queue, "now_ms", lambda: time.time_ns() // 1_000_000 + 61_000)
         await one.send("tasks", {"type": "new"})
         await until(lambda: bool(gaps))
         assert (gaps[0].channels, gaps[0].reason) == (("tasks",), "expired")

@@ -15,29 +15,32 @@ from dataclasses import replace
 from typing import Any, Literal, NamedTuple, TypeAlias, TypeVar, cast, overload
 
 from riverbus.client.address import parse_url
-from riverbus.client.channel import Channel, Decode, body_of, decoded, name_of
-from riverbus.client.commander import Commander
+from riverbus.client.commander import Commander, Retry
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import Dialer, SocketDialer
 from riverbus.client.group import Group
 from riverbus.client.history import Position, read_channel, read_history
 from riverbus.client.hub import Hub
-from riverbus.client.items import GapChoice
+from riverbus.client.items import GapChoice, Observer, notify
 from riverbus.client.lifetime import until_loop_ends
-from riverbus.client.observer import Observer, notify
 from riverbus.client.publisher import Publisher
 from riverbus.client.subscription import Subscription
 from riverbus.client.values import (
     Body,
+    Channel,
+    Decode,
     Gap,
     Message,
     Name,
     OnGap,
     Unreachable,
+    body_of,
+    decoded,
     id_from,
     key_to_bytes,
     log_gap,
     name_from_bytes,
+    name_of,
     name_to_bytes,
     pattern_to_bytes,
 )
@@ -320,8 +323,7 @@ class Bus:
             raise ValueError("a command has a name")
         if parts[0].upper() in _NEVER_ANSWERED:
             raise ValueError(f"{name_from_bytes(parts[0])} has no reply of its own: use subscribe()")
-        run = self._commander.read if is_read else self._commander.write
-        return await run(encode_command(*parts))
+        return await self._commander.run(encode_command(*parts), Retry.READ if is_read else Retry.IF_SAFE)
 
     async def length(self, channel: Name | Channel[Any]) -> int:
         """How many messages the channel retains."""

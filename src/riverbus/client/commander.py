@@ -19,7 +19,7 @@ from typing import Any, cast
 
 from riverbus.client.connection import STOPPING, Connection
 from riverbus.client.dialer import Dialer
-from riverbus.client.observer import Failover, Observer, notify_failover
+from riverbus.client.items import Failover, Observer, notify_failover
 from riverbus.client.values import ConnectionLost, Ended, Unreachable, reason_of
 from riverbus.limits import CLIENT_BACKOFF_MAX_S, CLIENT_BACKOFF_MIN_S, CLIENT_INFLIGHT_BYTES_MAX, PUBLISH_KEYS_MS
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown, OutOfMemory, Overloaded
@@ -120,13 +120,8 @@ class Commander:
         except TimeoutError:
             raise self._unreachable() from None
 
-    async def read(self, command: bytes) -> Any:
-        return await self._run(command, Retry.READ)
-
-    async def write(self, command: bytes) -> Any:
-        return await self._run(command, Retry.IF_SAFE)
-
-    async def _run(self, command: bytes, retry: Retry) -> Any:
+    async def run(self, command: bytes, retry: Retry) -> Any:
+        """Like `send`, but it waits for room first."""
         started_at = asyncio.get_running_loop().time()
         size = len(command) + 64
         await self.room.take(size)

@@ -42,9 +42,6 @@ def encode_command(*parts: bytes) -> bytes:
     return b"*%d\r\n%b" % (len(parts), b"".join([b"$%d\r\n%b\r\n" % (len(part), part) for part in parts]))
 
 
-_NOTICE = encode_command(b"CLIENT", b"MAINT_NOTIFICATIONS", b"ON")
-
-
 class Connection(asyncio.Protocol):
     def __init__(self, reply_timeout: float, on_push: PushHandler | None = None, node: str = "a node") -> None:
         """`node` is its name for people, such as host:port."""
@@ -57,23 +54,14 @@ class Connection(asyncio.Protocol):
         self._waiting: deque[asyncio.Future[Any]] = deque()  # one per command, in order
         self._gathered: list[bytes] = []  # commands of this turn, which the transport does not have yet
         self._retired = ""  # why it accepts no more calls
-        self._is_paused = False
-        self._heard_at = self._loop.time()  # time of the last byte received, or of the first call after that
+        self.is_paused = False
+        self.heard_at = self._loop.time()  # when the node last sent something, or the oldest waiting call began
         self._stall_timer: asyncio.TimerHandle | None = None
         self.closed: asyncio.Future[str] = self._loop.create_future()  # its result is the reason
 
     @property
     def is_usable(self) -> bool:
         return self._transport is not None and not self._retired and not self.closed.done()
-
-    @property
-    def heard_at(self) -> float:
-        """The loop's time when the node last sent something, or when the oldest waiting call began."""
-        return self._heard_at
-
-    @property
-    def is_paused(self) -> bool:
-        return self._is_paused
 
     # --- what its owner does ------------------------------------------------------------------------------------------
 
@@ -86,7 +74,7 @@ class Connection(asyncio.Protocol):
         if not self._gathered:
             self._loop.call_soon(self._flush)
         if not self._waiting:
-            self._heard_at = self._loop.time()
+            self.heard_at = self._loop.time()
         self._gathered.append(command)
         self._waiting.append(future)
         return future
@@ -96,28 +84,19 @@ class Connection(asyncio.Protocol):
         """Why it ended, or why it accepts no more calls."""
         return self.closed.result() if self.closed.done() else self._retired
 
-    def want_notice(self) -> None:
-        """Ask the node to say when it is about to stop. One that can't do that answers with an error."""
-        self._mention(_NOTICE)
-
-    def introduce(self, library: bytes, version: bytes) -> None:
-        """Send the node what CLIENT LIST may say of this client."""
-        self._mention(encode_command(b"CLIENT", b"SETINFO", b"LIB-NAME", library))
-        self._mention(encode_command(b"CLIENT", b"SETINFO", b"LIB-VER", version))
-
-    def _mention(self, command: bytes) -> None:
-        """Send a command whose reply does not matter."""
-        self.call(command).add_done_callback(lambda answer: answer.cancelled() or answer.exception())
+    def mention(self, *parts: bytes) -> None:
+        """Send a command whose reply does not matter, even if it is an error."""
+        self.call(encode_command(*parts)).add_done_callback(lambda answer: answer.cancelled() or answer.exception())
 
     def pause_reading(self) -> None:
-        if self.is_usable and not self._is_paused:
-            self._is_paused = True
+        if self.is_usable and not self.is_paused:
+            self.is_paused = True
             cast(asyncio.Transport, self._transport).pause_reading()
 
     def resume_reading(self) -> None:
-        if self.is_usable and self._is_paused:
-            self._is_paused = False
-            self._heard_at = self._loop.time()
+        if self.is_usable and self.is_paused:
+            self.is_paused = False
+            self.heard_at = self._loop.time()
             cast(asyncio.Transport, self._transport).resume_reading()
 
     def retire(self, reason: str) -> None:
@@ -140,7 +119,7 @@ class Connection(asyncio.Protocol):
         self._stall_timer = self._loop.call_later(self._reply_timeout, self._check_stall, False)
 
     def data_received(self, data: bytes) -> None:
-        self._heard_at = self._loop.time()
+        self.heard_at = self._loop.time()
         reader = self._reader
         try:
             reader.feed(data)
@@ -191,9 +170,9 @@ class Connection(asyncio.Protocol):
         """A node that says nothing for so long is dead, or waits for a leader that another node may reach."""
         if self._transport is None:
             return
-        silent_for = self._loop.time() - self._heard_at
-        if not self._waiting or self._is_paused or silent_for < self._reply_timeout:
-            wait = self._reply_timeout - silent_for if self._waiting and not self._is_paused else self._reply_timeout
+        silent_for = self._loop.time() - self.heard_at
+        if not self._waiting or self.is_paused or silent_for < self._reply_timeout:
+            wait = self._reply_timeout - silent_for if self._waiting and not self.is_paused else self._reply_timeout
             self._stall_timer = self._loop.call_later(max(wait, 0.01), self._check_stall, False)
         elif not is_recheck:
             self._stall_timer = self._loop.call_later(STALL_RECHECK_S, self._check_stall, True)

@@ -78,9 +78,10 @@ class SocketDialer:
             connection.close("the handshake failed")
             raise
         self._waits = True
-        connection.introduce(b"riverbus", _version())
+        connection.mention(b"CLIENT", b"SETINFO", b"LIB-NAME", b"riverbus")  # for CLIENT LIST
+        connection.mention(b"CLIENT", b"SETINFO", b"LIB-VER", _version())
         if on_push is None:  # a subscription loses nothing when its connection ends
-            connection.want_notice()
+            connection.mention(b"CLIENT", b"MAINT_NOTIFICATIONS", b"ON")  # the node says when it is about to stop
         return connection
 
     @property

@@ -18,14 +18,24 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from riverbus.client.channel import Channel, name_of
-from riverbus.client.commander import Commander
+from riverbus.client.commander import Commander, Retry
 from riverbus.client.connection import encode_command
 from riverbus.client.dialer import program_name
 from riverbus.client.history import Position, message_of
 from riverbus.client.items import Item, Items
 from riverbus.client.lifetime import Home
-from riverbus.client.values import Message, Name, Refused, Unreachable, id_from, log_gap, logger, name_from_bytes
+from riverbus.client.values import (
+    Channel,
+    Message,
+    Name,
+    Refused,
+    Unreachable,
+    id_from,
+    log_gap,
+    logger,
+    name_from_bytes,
+    name_of,
+)
 from riverbus.messages import BusError, MessageId, OutcomeUnknown, Unavailable
 
 if TYPE_CHECKING:
@@ -170,7 +180,7 @@ class Group(Items[Item]):
 
     async def _ask(self) -> None:
         try:
-            found = await self._reader.read(self._question)
+            found = await self._reader.run(self._question, Retry.READ)
         except OutcomeUnknown:  # any messages that it was given come back when they seem lost
             return
         except Unavailable as error:

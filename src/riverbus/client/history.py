@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, TypeAlias, cast
 
-from riverbus.client.commander import Commander
+from riverbus.client.commander import Commander, Retry
 from riverbus.client.connection import encode_command
 from riverbus.client.values import Message, Refused, id_from, id_from_bytes, name_from_bytes
 from riverbus.limits import CLIENT_PAGE_BYTES_TARGET
@@ -20,12 +20,12 @@ RESTARTS_MAX = 8
 async def read_channel(commander: Commander, words: tuple[bytes, ...], as_stream: tuple[bytes, ...]) -> Any:
     """Reads a channel whatever its rule. An older node, or an ACL from its time, allows only `as_stream`."""
     try:
-        return await commander.read(encode_command(*words))
+        return await commander.run(encode_command(*words), Retry.READ)
     except Refused as error:
         is_unknown = "syntax error" in str(error) or "unknown command" in str(error)
         if not is_unknown and (error.code != "NOPERM" or words[0] == as_stream[0]):
             raise
-    return await commander.read(encode_command(*as_stream))
+    return await commander.run(encode_command(*as_stream), Retry.READ)
 
 
 async def read_history(
@@ -35,56 +35,32 @@ async def read_history(
     first, last = (_end(each) for each in ends)
     if limit is not None and limit <= 0:
         return []
-    if reverse:
-        return await _newest_first(commander, channel, (first, last), limit)
     for _ in range(RESTARTS_MAX):
-        found = await _oldest_first(commander, channel, (first, last), limit)
+        found = await _read_pages(commander, channel, (first, last), limit, reverse)
         if found is not None:
             return found
     raise Refused("ERR", "the channel's window moves faster than its history can be read: give a limit")
 
 
-async def _oldest_first(
-    commander: Commander, channel: bytes, ends: tuple[bytes, bytes], limit: int | None
+async def _read_pages(
+    commander: Commander, channel: bytes, ends: tuple[bytes, bytes], limit: int | None, reverse: bool
 ) -> list[Message] | None:
-    """None if the last message of one page was dropped before the next page was read."""
+    """None if the last message of one page was dropped before the next page was read. In reverse that makes no hole."""
+    verb, (start, end) = (b"XREVRANGE", ends[::-1]) if reverse else (b"XRANGE", ends)
     found: list[Message] = []
-    start, count = ends[0], PAGE_COUNT_FIRST
+    name, count = name_from_bytes(channel), PAGE_COUNT_FIRST
     while True:
         wanted = count if limit is None else min(count, limit - len(found))
-        overlap = 1 if found else 0  # the last message again: if it is still there, no later one is missing
-        page = await _page(commander, b"XRANGE", channel, start, ends[1], wanted + overlap)
-        if found and (not page or page[0].id != found[-1].id):
+        overlap = 1 if found and not reverse else 0  # the last message again: if it is there, no later one is missing
+        words = (verb, channel, start, end, b"COUNT", b"%d" % (wanted + overlap))
+        page = [message_of(name, entry) for entry in await read_channel(commander, (*words, b"CHANNEL"), words)]
+        if overlap and (not page or page[0].id != found[-1].id):
             return None
         found += page[overlap:]
         if len(page) < wanted + overlap or len(found) == limit:
             return found
-        start = cast(MessageId, found[-1].id).to_bytes()
+        start = (b"(" if reverse else b"") + cast(MessageId, found[-1].id).to_bytes()
         count = _next_count(count, page)
-
-
-async def _newest_first(
-    commander: Commander, channel: bytes, ends: tuple[bytes, bytes], limit: int | None
-) -> list[Message]:
-    found: list[Message] = []
-    start, count = ends[1], PAGE_COUNT_FIRST
-    while True:
-        wanted = count if limit is None else min(count, limit - len(found))
-        page = await _page(commander, b"XREVRANGE", channel, start, ends[0], wanted)
-        found += page
-        if len(page) < wanted or len(found) == limit:
-            return found
-        start = b"(" + cast(MessageId, found[-1].id).to_bytes()
-        count = _next_count(count, page)
-
-
-async def _page(
-    commander: Commander, verb: bytes, channel: bytes, start: bytes, end: bytes, count: int
-) -> list[Message]:
-    words = (verb, channel, start, end, b"COUNT", b"%d" % count)
-    reply = await read_channel(commander, (*words, b"CHANNEL"), words)
-    name = name_from_bytes(channel)
-    return [message_of(name, entry) for entry in reply]
 
 
 def _end(position: Position) -> bytes:

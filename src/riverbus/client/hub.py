@@ -17,11 +17,21 @@ from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
 
-from riverbus.client.channel import Channel, Decode, name_of
-from riverbus.client.items import GapChoice, Item, Items
-from riverbus.client.observer import Observer
+from riverbus.client.items import GapChoice, Item, Items, Observer
 from riverbus.client.subscription import Subscription
-from riverbus.client.values import Gap, Message, Name, OnGap, Unreachable, id_from, log_gap, name_from_bytes
+from riverbus.client.values import (
+    Channel,
+    Decode,
+    Gap,
+    Message,
+    Name,
+    OnGap,
+    Unreachable,
+    id_from,
+    log_gap,
+    name_from_bytes,
+    name_of,
+)
 from riverbus.limits import HUB_READS_MAX, HUB_WINDOW_BYTES_MAX, HUB_WINDOW_COUNT_MAX
 from riverbus.messages import ID_MIN, BusError, MessageId
 

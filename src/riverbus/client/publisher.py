@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
@@ -30,24 +31,22 @@ Outcome = MessageId | Exception
 Item = tuple[bytes, asyncio.Future[MessageId], float]  # payload, answer, and the time of the call
 
 
+@dataclass(eq=False)
 class _Run:
     """Messages to one channel that travel together. `on_end` gets an outcome for each of them, once."""
 
-    def __init__(
-        self, channel: bytes, payloads: Sequence[bytes], started_at: float, on_end: Callable[[list[Outcome]], None]
-    ) -> None:
-        self.channel = channel
-        self.payloads = payloads
-        self.started_at = started_at
-        self._outcomes: list[Outcome] = []  # of its first messages
-        self._on_end = on_end
+    channel: bytes
+    payloads: Sequence[bytes]
+    started_at: float
+    on_end: Callable[[list[Outcome]], None]
+    _outcomes: list[Outcome] = field(default_factory=list, init=False)  # of its first messages
 
     def add(self, outcomes: Iterable[Outcome]) -> None:
         """The outcomes of its next messages."""
         if len(self._outcomes) < len(self.payloads):  # else it was given up
             self._outcomes += outcomes
             if len(self._outcomes) == len(self.payloads):
-                self._on_end(self._outcomes)
+                self.on_end(self._outcomes)
 
     def give_up(self) -> None:
         """Does nothing if each message has its outcome."""

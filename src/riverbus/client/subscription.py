@@ -16,14 +16,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Self
 
-from riverbus.client.channel import Channel, Decode, name_of
 from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command, push_text
 from riverbus.client.dialer import Dialer
-from riverbus.client.items import GapChoice, Item, Items
-from riverbus.client.observer import Failover, Observer, notify_failover
+from riverbus.client.items import Failover, GapChoice, Item, Items, Observer, notify_failover
 from riverbus.client.values import (
+    Channel,
     ConnectionLost,
+    Decode,
     Ended,
     Gap,
     Message,
@@ -34,6 +34,7 @@ from riverbus.client.values import (
     id_from_bytes,
     logger,
     name_from_bytes,
+    name_of,
     reason_of,
 )
 from riverbus.limits import CLIENT_BUFFER_HIGH_BYTES, CLIENT_BUFFER_LOW_BYTES
@@ -245,8 +246,7 @@ class Subscription(Items[Item]):
         runner, self._runner = self._runner, None
         if runner is not None:
             runner.cancel()
-        self._fail_adding(Unreachable("the subscription was closed"))
-        self._wake()
+        self._wake(Unreachable("the subscription was closed"))
 
     # --- the node's side ----------------------------------------------------------------------------------------------
 
@@ -299,8 +299,7 @@ class Subscription(Items[Item]):
 
     def _fail(self, error: BaseException) -> None:
         self._failure = error
-        self._fail_adding(error)
-        self._wake()
+        self._wake(error)
 
     async def _establish(self, connection: Connection) -> None:
         self._connection = connection
@@ -326,7 +325,9 @@ class Subscription(Items[Item]):
         self._established.set()
 
     def _follow(self, connection: Connection, channel: bytes) -> asyncio.Future[Any]:
-        answer = connection.call(self._subscribe_command(channel))
+        position = self._positions[channel]
+        since = () if position is None else (b"SINCE", position.to_bytes())
+        answer = connection.call(encode_command(b"BUS.SUBSCRIBE", channel, *since))
         answer.add_done_callback(lambda answer: self._on_followed(connection, channel, answer))
         return answer
 
@@ -360,17 +361,6 @@ class Subscription(Items[Item]):
         if channel in self._fleeting:
             self._take_in(Gap(self._names[channel], None, None))
         self._fleeting[channel] = None
-
-    def _fail_adding(self, error: BaseException) -> None:
-        for added in self._adding.values():
-            if not added.done():
-                added.set_exception(error)
-
-    def _subscribe_command(self, channel: bytes) -> bytes:
-        position = self._positions[channel]
-        if position is None:
-            return encode_command(b"BUS.SUBSCRIBE", channel)
-        return encode_command(b"BUS.SUBSCRIBE", channel, b"SINCE", position.to_bytes())
 
     async def _keep(self, connection: Connection) -> None:
         """Returns when the connection ends. Each heartbeat reads a channel, which a node without a majority refuses."""
@@ -450,7 +440,11 @@ class Subscription(Items[Item]):
             elif self._buffer_bytes > CLIENT_BUFFER_HIGH_BYTES:
                 self._connection.pause_reading()
 
-    def _wake(self) -> None:
+    def _wake(self, error: BaseException) -> None:
+        """Wakes all who wait, because the subscription has ended. Calls of `add` raise the error."""
+        for added in self._adding.values():
+            if not added.done():
+                added.set_exception(error)
         self._arrival.set()
         self._established.set()
 

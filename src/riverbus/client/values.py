@@ -1,4 +1,4 @@
-"""The client's messages, gaps and errors, and conversions between Python's values and bytes.
+"""The client's messages, gaps, errors and typed channels, and conversions between Python's values and bytes.
 
 The errors of the bus (`NotAccepted`, `OutcomeUnknown`, ...) are in messages/__init__.py. Only `error_from_reply` knows
 which error belongs to which code of a reply.
@@ -11,7 +11,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeAlias
+from contextlib import suppress
+from functools import cache
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias, cast, overload
 
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX
 from riverbus.messages import (
@@ -27,7 +29,7 @@ from riverbus.messages import (
 from riverbus.quoting import escape_record
 
 if TYPE_CHECKING:  # type checkers know this module without its being installed
-    from typing_extensions import TypeVar
+    from typing_extensions import TypeForm, TypeVar
 
     Payload = TypeVar("Payload", default=bytes)
 else:
@@ -35,8 +37,10 @@ else:
 
     Payload = TypeVar("Payload")
 
+T = TypeVar("T")
 Name: TypeAlias = str | bytes
 Body: TypeAlias = str | bytes | bytearray | memoryview
+Decode: TypeAlias = Callable[[bytes], Any]
 
 
 class Message(NamedTuple, Generic[Payload]):
@@ -173,6 +177,82 @@ def reason_of(error: BaseException) -> str:
     return error.reason if isinstance(error, BusError) else str(error)
 
 
+# A `Channel` is a channel's name with the type of what is published there. The bus takes it in place of a name.
+#
+#     ORDERS = riverbus.Channel("orders", Order)  # a msgspec.Struct, dataclass, TypedDict, dict[str, int], A | B ...
+#
+#     await bus.publish(ORDERS, Order(7, 9.5))
+#     async with bus.subscribe(ORDERS) as messages:
+#         async for message in messages:
+#             ship(message.payload.number)        # the type checker knows that it is an Order
+#
+# Payloads are JSON, unless the program gives functions of its own.
+class Channel(Generic[T]):
+    @overload
+    def __init__(self: Channel[Any], name: Name) -> None: ...
+
+    @overload
+    def __init__(self, name: Name, kind: type[T]) -> None: ...
+
+    @overload
+    def __init__(self, name: Name, kind: TypeForm[T]) -> None: ...  # a union: older type checkers want an annotation
+
+    @overload
+    def __init__(self, name: Name, *, encode: Callable[[T], Body], decode: Callable[[bytes], T]) -> None: ...
+
+    def __init__(
+        self,
+        name: Name,
+        kind: Any = Any,
+        *,
+        encode: Callable[[T], Body] | None = None,
+        decode: Callable[[bytes], T] | None = None,
+    ) -> None:
+        """`kind` is a type that msgspec knows. A payload of another type can't be decoded.
+
+        With `encode` and `decode` payloads are something else than JSON. Raises TypeError for a kind that msgspec does
+        not know, or if only one of the two functions is given.
+        """
+        if (encode is None) != (decode is None) or (encode is not None and kind is not Any):
+            raise TypeError("a channel has a type, or both encode and decode")
+        self.name = name
+        json_encode, json_decode = (encode, decode) if encode is not None else _json(kind)
+        self.encode = cast(Callable[[T], Body], json_encode)
+        self.decode = cast(Callable[[bytes], T], json_decode)
+
+    def __repr__(self) -> str:
+        return f"Channel({self.name!r})"
+
+
+@cache
+def _json(kind: Any) -> tuple[Callable[[Any], bytes], Decode]:
+    import msgspec  # only programs that use it load it
+
+    decode = msgspec.json.Decoder(kind).decode
+    unknown: list[type] = []
+
+    def note(custom: type) -> dict[str, str]:
+        if custom is not object:
+            unknown.append(custom)
+        return {"type": "object"}
+
+    # A decoder accepts any class, and fails at the first message. Only the schema names those that msgspec can't read.
+    with suppress(Exception):  # some types that can be read have no schema
+        msgspec.json.schema(kind, schema_hook=note)
+    if unknown:
+        raise TypeError(f"msgspec does not know {unknown[0].__name__}: give the channel encode= and decode= instead")
+    return msgspec.json.encode, decode
+
+
+def decoded(message: Message, decode: Decode) -> Message[Any]:
+    """Raises Undecodable."""
+    try:
+        payload = decode(message.payload)
+    except Exception as error:
+        raise Undecodable(message) from error
+    return cast("Message[Any]", message)._replace(payload=payload)
+
+
 def id_from_bytes(data: bytes) -> MessageId:
     """b"12-3" or b"12" -> MessageId. Raises ValueError, also for numbers beyond 64 bits."""
     ms, dash, seq = data.partition(b"-")
@@ -201,13 +281,19 @@ def name_to_bytes(name: Name) -> bytes:
     return name
 
 
-def channel_to_bytes(channel: Name) -> bytes:
-    """Raises TypeError and TooLarge."""
-    return _limited("channel name", name_to_bytes(channel), CHANNEL_BYTES_MAX)
+def name_of(channel: Name | Channel[Any]) -> bytes:
+    """The channel's name as it is sent. Raises TypeError and TooLarge."""
+    name = channel.name if isinstance(channel, Channel) else channel
+    return _limited("channel name", name_to_bytes(name), CHANNEL_BYTES_MAX)
 
 
-def payload_to_bytes(payload: Body) -> bytes:
-    """A payload as bytes. Copies what the program could change before it is sent. Raises TypeError and TooLarge."""
+def body_of(channel: Name | Channel[Any], payload: Any) -> bytes:
+    """The payload as it is sent. Copies what the program could change before that.
+
+    Raises TypeError and TooLarge, and what the channel's `encode` raises.
+    """
+    if isinstance(channel, Channel):
+        payload = channel.encode(payload)
     if isinstance(payload, str):
         payload = payload.encode()
     elif isinstance(payload, bytearray | memoryview):

@@ -22,9 +22,8 @@ import broadcaster
 from broadcaster import BroadcastBackend
 
 import riverbus
-from riverbus import Gap, MessageId
+from riverbus import Gap, MessageId, Subscription
 from riverbus.client.hub import id_of
-from riverbus.client.subscription import Subscription
 from riverbus.client.values import id_from, log_gap
 
 __all__ = ["Broadcast", "Event", "RiverbusBackend", "Subscriber", "log_gap"]

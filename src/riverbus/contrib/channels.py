@@ -9,7 +9,7 @@ It follows the channel layer specification, with the extensions groups and flush
 raises an error. A slow consumer reads from history. Messages that are lost all the same are reported to `on_gap`.
 
 Consumers have channels of their process (`new_channel`), which channels_process.py handles. Workers read channels by
-name, such as "thumbnails", which channels_named.py handles.
+name, such as "thumbnails", which channels_queue.py handles.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from django.utils.module_loading import import_string
 import riverbus
 from riverbus.contrib.buses import Buses
 from riverbus.contrib.channels_process import Process
-from riverbus.contrib.channels_settings import LayerGap, OnGap, Settings, log_gap
+from riverbus.contrib.channels_queue import LayerGap, OnGap, Settings, log_gap
 
 __all__ = ["ChannelLayer", "LayerGap"]
 

@@ -1,8 +1,8 @@
 """The part of the channel layer that belongs to one event loop: its channels, its groups and one subscription.
 
-The bus has one channel for each process, one for each group, and one for each named channel (channels_named.py). A
-message to a process names the consumer's channel for which it is meant. A process follows a group while one of its
-channels is in it. The task `_pump` moves messages from the subscription to the consumers' queues (channels_queue.py).
+The bus has one channel for each process, one for each group, and one for each named channel. A message to a process
+names the consumer's channel for which it is meant. A process follows a group while one of its channels is in it. The
+task `_pump` moves messages from the subscription to the consumers' queues (channels_queue.py).
 """
 
 from __future__ import annotations
@@ -20,11 +20,8 @@ from typing import Any, cast
 import msgspec
 from channels.exceptions import ChannelFull
 
-from riverbus import Bus, Gap, Message, MessageId, Unreachable
-from riverbus.client.subscription import Subscription
-from riverbus.contrib.channels_named import NamedChannels
-from riverbus.contrib.channels_queue import ConsumerQueue
-from riverbus.contrib.channels_settings import LayerGap, Loss, Settings, now_ms
+from riverbus import Bus, Gap, Message, MessageId, Subscription, Unreachable
+from riverbus.contrib.channels_queue import ConsumerQueue, LayerGap, Loss, NamedChannels, Settings, now_ms
 from riverbus.messages import ID_MIN
 
 MESSAGE, GROUP_ADD, GROUP_DISCARD = range(3)  # kinds of messages between processes
