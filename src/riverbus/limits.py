@@ -9,9 +9,8 @@ GIB = 1024 * MIB
 # --- what a client may send -------------------------------------------------------------------------------------------
 MESSAGE_BYTES_MAX = 8 * MIB  # one payload, or one XADD's fields; an entry must hold it, and a peer's link carry it
 CHANNEL_BYTES_MAX = 16 * KIB  # a channel's or key's name may hold a GraphQL query; each entry of the log repeats it
-SHORT_NAME_BYTES_MAX = (
-    1024  # the limit below level 8; tables count a longer name several times (core/model/long_names.py)
-)
+# The limit below level 8; tables count a longer name several times (core/model/long_names.py).
+SHORT_NAME_BYTES_MAX = 1024
 MASTER_NAMES_MAX = 64  # master names that clients of Sentinel have asked a node for; a change is sent for each
 DATABASES = 16  # SELECT knows so many, like Redis by default
 STORED_PREFIX_BYTES = 18  # the prefix of keys in databases other than 0 (commands/databases.py)
@@ -75,9 +74,8 @@ LINGERING_MAX = 256  # so many such clients may linger; for one more the oldest 
 SESSION_INFLIGHT_COMMANDS_MAX = 65_536  # then its socket is not read until some are answered
 SESSION_INFLIGHT_BYTES_MAX = 32 * MIB
 UNDER_WAY_S = 0.2  # a shard has as much of a node's writes under way as it gets done in this time
-UNDER_WAY_BYTES_MIN = (
-    256 * KIB
-)  # the least that may be under way in all shards: some 400 small writes, which one round trip may take
+# The least that may be under way in all shards: some 400 small writes, which one round trip may take.
+UNDER_WAY_BYTES_MIN = 256 * KIB
 HEAVY_WORK = 256  # the work of heavy writes under way; a client with so much waits until it is done
 COPIED_BYTES_OF_WRITE = 4 * KIB  # to copy and hash so many stored bytes for a reply takes as long as a small write
 FIELDS_OF_WRITE = 32  # so many names and values of stored entries are read in the time of a small write
@@ -106,9 +104,7 @@ TRACE_SILENCE_S = 5.0  # a trace ends if nobody has asked about it for so long
 
 # --- what all clients of a node make it hold --------------------------------------------------------------------------
 CLIENT_MEMORY_BYTES_DEFAULT = 1 * GIB  # unfinished and waiting commands, unread replies; less on a small machine
-CLIENT_MEMORY_BYTES_MIN = (
-    2 * SESSION_INFLIGHT_BYTES_MAX
-)  # half of it lets one client finish the largest that it may send
+CLIENT_MEMORY_BYTES_MIN = 2 * SESSION_INFLIGHT_BYTES_MAX  # half of it lets one client finish its largest input
 CLIENT_MEMORY_SMALL_BYTES = 16 * KIB  # a connection that holds less is not counted, and never held back
 CLIENT_MEMORY_WEIGHED_MAX = 256  # connections that are weighed again in one turn: half a millisecond
 CLIENT_MEMORY_CHECK_S = 0.1  # the time between two checks while there is enough memory
@@ -196,9 +192,7 @@ SNAPSHOT_CHUNK_BYTES = 256 * KIB
 LOG_TRAILING_BYTES = 256 * MIB  # log that a node keeps behind its snapshots: a restarted peer catches up from it
 LOG_TRAILING_S = 600.0
 RESTORE_GAPS_MAX = 64  # a shard has one gap for each time that it was restored from a backup
-RESTORE_GAP_AHEAD_MS = (
-    10_000  # a restored shard's time begins so far ahead of the clocks: above all ids that were given
-)
+RESTORE_GAP_AHEAD_MS = 10_000  # a restored shard's time begins so far ahead of the clocks: above all ids given before
 DISK_RESERVE_BYTES = 64 * MIB  # below this free space publishes are refused, so that Raft itself can still write
 DISK_RESERVE_FILES = 16  # the same for free inodes: the log and snapshots need new files before old ones go
 

@@ -10,10 +10,10 @@ from unittest.mock import patch
 from riverbus.commands import Hook
 from riverbus.core.cluster.departed import Departed
 from riverbus.core.pusher import subscribing
+from riverbus.core.pusher.client_events import Sightings
 from riverbus.core.pusher.hooks import Hooks
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.resuming import NamedSession, Returns
-from riverbus.core.pusher.sightings import Sightings
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.messages.pusher import SparingFrames
 from tests.sim.mutants import Mutant

@@ -13,8 +13,7 @@ from hypothesis import strategies as st
 from riverbus import limits
 from riverbus.commands import PresenceMember, PresenceUpdate, Publish
 from riverbus.core.ports.writes import submit_one
-from riverbus.core.pusher.member_info import read_member
-from riverbus.core.pusher.members import ADDED, REMOVED, members_of
+from riverbus.core.pusher.members import ADDED, REMOVED, members_of, read_member
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.state import presence
 from riverbus.messages import Kind, NotAccepted, OutcomeUnknown

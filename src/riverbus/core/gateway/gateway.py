@@ -396,7 +396,7 @@ class Gateway(CoreBase):
 
     def is_unfit(self) -> bool:
         """For load balancers. It ignores elections and a change of home, which are over in a moment."""
-        return not self.is_started or self.pusher.reach.is_alone or (self._pulse.is_unfit and not self.has_other_homes)
+        return not self.is_started or self.pusher.is_alone or (self._pulse.is_unfit and not self.has_other_homes)
 
     def invariants(self) -> None:
         self.registry.invariants()

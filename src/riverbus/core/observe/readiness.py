@@ -34,7 +34,7 @@ def unready(engine: Judged) -> list[str]:
 
 def is_unfit(engine: Judged) -> bool:
     """Unlike `unready`, this ignores elections: they affect all nodes at once, and clients would have none left."""
-    is_cut_off = engine.pusher.reach.is_alone or not engine.turns.has_majority
+    is_cut_off = engine.pusher.is_alone or not engine.turns.has_majority
     is_broken = engine.disk.unready() or engine.maintenance.repair.is_halted
     return bool(is_cut_off or engine.drain.unready() or engine.regrouping.unready() or is_broken)
 

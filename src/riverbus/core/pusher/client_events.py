@@ -1,32 +1,38 @@
 """Client events: a web client sends them to the others in a channel, without a backend. They are in no history.
 
-If a webhook wants them, they are delivered only after their hook is in the log (sightings.py).
+If a webhook wants them, they are delivered only after their hook is in the log. `Sightings` logs these hooks, and the
+other kind that web clients cause: cache misses.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Hook, Publish
+from riverbus.commands import Hook, HooksSeen, Publish, QueueHooks
 from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Result, submit_one
 from riverbus.core.pusher.hooks import wants
-from riverbus.core.pusher.tally import spend
-from riverbus.messages import BusError, Kind, NotAccepted
+from riverbus.core.pusher.ports import write
+from riverbus.core.pusher.subscribing import CACHE_MISS
+from riverbus.core.pusher.tally import NOTHING, spend
+from riverbus.messages import BusError, Kind, MessageId, NotAccepted
 from riverbus.messages.pusher import ClientEvent, Event, Failure
 
 if TYPE_CHECKING:
+    from riverbus.core.ports.interfaces import Backend
     from riverbus.core.pusher.members import Presence
     from riverbus.core.pusher.session import WebSession
-    from riverbus.core.pusher.sightings import Sightings
 
 _REFUSED = 4301
+_RETRY_S = 0.2
 
 
 def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said: ClientEvent) -> None:
@@ -40,8 +46,9 @@ def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said:
         user_id = presence.signed_id(channel, member)
     payload = msgspec.json.encode(Event(said.event, said.data, session.socket_id, user_id))
     done = partial(_count, session, session.backend.time())
+    publish = partial(submit_one, session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
     if not wants(session.app, "client_event", channel):
-        submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
+        publish()
         return
     text = bytes(said.data).decode(errors="replace")
     data = msgspec.Raw(text.encode()) if text.startswith('"') else text  # a webhook gets text, as clients do
@@ -51,7 +58,7 @@ def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said:
 
     def on_logged(is_known: bool) -> None:
         if is_known:
-            submit_one(session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
+            publish()
         else:
             done(NotAccepted("the log did not take its hook"))
             _refuse(session, said, f"the log did not take {said.event} in time: nobody has it")
@@ -89,3 +96,110 @@ def _refusal(session: WebSession, said: ClientEvent) -> str | None:
         return f"a client may send {app.client_events_per_second} client events a second"
     session.second = second
     return None
+
+
+class _Sighting(NamedTuple):
+    hook: Hook
+    on_logged: Callable[[bool], None]
+    at: float
+
+
+class Sightings:
+    """Logs the hooks that this node's web clients cause: client events and cache misses.
+
+    A hook is logged before any client sees its event. So the webhook gets every event that a client got, even if a node
+    dies. Each shard has one write in flight, with all hooks that gathered meanwhile. A write of unknown outcome is
+    repeated with the same sequence number, by which the log ignores duplicates. A hook is dropped if the log does not
+    take it in time, or if it exceeds the rate that webhooks could take. Then no client sees its event either.
+    """
+
+    def __init__(self, backend: Backend, origin: int) -> None:
+        """`origin` is this process's boot id, which names it in the log."""
+        self._backend = backend
+        self._origin = origin
+        self._gathered: defaultdict[int, deque[_Sighting]] = defaultdict(deque)  # by shard
+        self._writing: dict[int, tuple[int, list[_Sighting]]] = {}  # by shard: the write's number and its hooks
+        self._sequence = 0
+        self._second = NOTHING  # counts the KiB of hooks in the present second
+        self._missed: dict[bytes, float] = {}  # by channel: no other hook for a miss until then
+        # By channel: the calls to make once the log has the hook.
+        self._missing: dict[bytes, list[Callable[[], None]]] = {}
+
+    def add(self, hook: Hook, on_logged: Callable[[bool], None]) -> bool:
+        """Adds a hook. `on_logged` is called once, in a later turn, with whether the log has it.
+
+        Returns False if there are too many hooks. Then `on_logged` is not called.
+        """
+        now = self._backend.time()
+        second = spend(self._second, limits.HOOKS_SEEN_PER_SECOND, now, 1 + len(hook.more) // limits.KIB)
+        if second is None:
+            return False
+        self._second = second
+        shard = self._backend.shard_of(hook.channel)
+        self._gathered[shard].append(_Sighting(hook, on_logged, now))
+        if shard not in self._writing:
+            self._begin(shard)
+        return True
+
+    def on_cache_miss(self, session: WebSession, channel: bytes) -> None:
+        """The client has subscribed to an empty cache channel. If many do so at once, they share one hook."""
+        now, name = self._backend.time(), channel[len(session.app.prefix) :].decode()
+        if now < self._missed.get(channel, 0.0) or not wants(session.app, "cache_miss", channel):
+            session.notify(CACHE_MISS, {}, name)
+            return
+        read = partial(self._backend.history.last_id, channel)
+        last = read()  # the subscription has just made the channel resident
+
+        def notify(latest: MessageId) -> None:
+            if channel in session.subscribed["bus"] and latest == last:
+                session.notify(CACHE_MISS, {}, name)
+
+        waiting = self._missing.setdefault(channel, [])
+        waiting.append(partial(session.registry.reads.call, read, notify, session.on_unreadable, is_patient=True))
+        if len(waiting) == 1 and not self.add(Hook("cache_miss", channel), partial(self._on_miss_logged, channel)):
+            self._on_miss_logged(channel, is_known=False)
+
+    def _on_miss_logged(self, channel: bytes, is_known: bool) -> None:
+        now = self._backend.time()
+        if is_known:
+            self._missed = {name: until for name, until in self._missed.items() if until > now}
+            self._missed[channel] = now + limits.CACHE_MISS_S
+        for notify in self._missing.pop(channel):
+            notify()
+
+    # --- to the log ---------------------------------------------------------------------------------------------------
+
+    def _begin(self, shard: int) -> None:
+        gathered, size = self._gathered[shard], 0
+        some: list[_Sighting] = []
+        while gathered and len(some) < limits.PRESENCE_UPDATE_MAX and size < limits.ENTRY_BYTES_TARGET // 2:
+            some.append(gathered.popleft())
+            size += len(some[-1].hook.more)
+        if some:
+            self._sequence += 1
+            self._writing[shard] = self._sequence, some
+            self._write(shard)
+
+    def _write(self, shard: int) -> None:
+        sequence, some = self._writing[shard]
+        hooks = tuple([each.hook for each in some])
+        is_known = self._backend.view.levels[shard] >= AT_HOME
+        command = HooksSeen(self._origin, sequence, hooks) if is_known else QueueHooks(hooks)
+        write(self._backend, shard, command, partial(self._on_written, shard))
+
+    def _on_written(self, shard: int, error: BusError | None) -> None:
+        """A write has ended. The next step waits for a later turn, because an entry may be applied just now."""
+        now, oldest = self._backend.time(), self._writing[shard][1][0].at
+        counts_once = self._backend.view.levels[shard] >= AT_HOME
+        can_repeat = isinstance(error, NotAccepted) or (error is not None and counts_once)
+        if can_repeat and now - oldest < limits.WEB_JOIN_S:
+            self._backend.schedule(now + _RETRY_S, partial(self._write, shard))
+        else:
+            self._backend.schedule(now, partial(self._settle, shard, error is None))
+
+    def _settle(self, shard: int, is_known: bool) -> None:
+        _, some = self._writing.pop(shard)
+        for each in some:
+            each.on_logged(is_known)
+        if shard not in self._writing:
+            self._begin(shard)

@@ -128,9 +128,5 @@ class SubscriberCounts:
                 self._written[channel] = now
         for shard, some in new.items():
             for at in range(0, len(some), limits.PRESENCE_UPDATE_MAX):
-                write(
-                    self._backend,
-                    shard,
-                    CountSubscribers(tuple(some[at : at + limits.PRESENCE_UPDATE_MAX])),
-                    level=AT_HOME,
-                )
+                command = CountSubscribers(tuple(some[at : at + limits.PRESENCE_UPDATE_MAX]))
+                write(self._backend, shard, command, level=AT_HOME)

@@ -70,13 +70,12 @@ class _Job(msgspec.Struct, eq=False):
     tries: int = 0
 
 
-class _Queue:
+class _Queue(msgspec.Struct, eq=False):
     """Channels whose next hooks can be posted, and how many requests for such channels there are now."""
 
-    def __init__(self, slots: int) -> None:
-        self.slots = slots
-        self.channels: deque[bytes] = deque()
-        self.active = 0
+    slots: int
+    channels: deque[bytes] = msgspec.field(default_factory=deque)
+    active: int = 0
 
 
 class _Receiver:
@@ -296,11 +295,8 @@ class Hooks:
     def _flush_sent(self) -> None:
         self._is_flush_due = False
         for shard, numbers in self._sent.items():
-            some, self._sent[shard] = (
-                tuple(numbers[: limits.PRESENCE_UPDATE_MAX]),
-                numbers[limits.PRESENCE_UPDATE_MAX :],
-            )
-            if some:
+            if some := tuple(numbers[: limits.PRESENCE_UPDATE_MAX]):
+                del numbers[: len(some)]
                 write(self._backend, shard, HooksSent(some), partial(self._on_flushed, shard, some))
         if any(self._sent.values()):
             self._flush_later()

@@ -16,7 +16,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from functools import partial
+from dataclasses import dataclass, field
+from functools import lru_cache, partial
 from itertools import groupby, islice
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -30,10 +31,9 @@ from riverbus.core.model.presence import Present, notified_count
 from riverbus.core.ports.queries import IsPresenceFull, PresenceMembers
 from riverbus.core.pusher import subscribing
 from riverbus.core.pusher.hooks import hooks_wanted
-from riverbus.core.pusher.member_info import id_of, list_of, parts_of, read_member
 from riverbus.core.pusher.ports import write
 from riverbus.messages import BusError, Message, MessageId, OutcomeUnknown
-from riverbus.messages.pusher import Failure, Join, Notice
+from riverbus.messages.pusher import Failure, Join, Notice, decode_json
 
 if TYPE_CHECKING:
     from riverbus.core.model.presence import MemberChange, Pair
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 
 ADDED, REMOVED = "pusher_internal:member_added", "pusher_internal:member_removed"
 _RETRY_S = 0.2
+_MIDDLE = b',"user_info":'  # within JSON text the quotes would have a backslash
 
 
 def members_of(backend: Backend, channel: bytes) -> list[str]:
@@ -58,19 +59,17 @@ class _Wait(NamedTuple):
     info: bytes
 
 
+@dataclass(eq=False, slots=True)
 class _Local:
     """A member that this node has, or had until `until`. `web_clients` have the infos that were signed for them.
 
     `info` is that of the first client. It changes only when all clients have left and another one comes.
     """
 
-    __slots__ = ("hooks", "info", "until", "web_clients")
-
-    def __init__(self, hooks: int) -> None:
-        self.info = b""
-        self.hooks = hooks
-        self.web_clients: dict[WebSession, _Wait | bytes] = {}
-        self.until = 0.0
+    hooks: int
+    info: bytes = b""
+    web_clients: dict[WebSession, _Wait | bytes] = field(default_factory=dict)
+    until: float = 0.0
 
 
 class Presence:
@@ -145,7 +144,7 @@ class Presence:
 
     def signed_id(self, channel: bytes, member: bytes) -> int | str:
         """The id of a member of one of this node's clients, as the app's backend has signed it."""
-        return id_of(self._local[channel, member].info)
+        return _ids.decode(parts_of(self._local[channel, member].info)[0])
 
     def quit(self, session: WebSession, channel: bytes, grace_s: float = 0.0) -> None:
         """Removes the client from the channel. `grace_s` is for a lost connection, whose client may return."""
@@ -178,9 +177,6 @@ class Presence:
 
     def _recheck(self, pair: Pair) -> None:
         self._unsure[self._backend.shard_of(pair[0])][pair] = None
-        self._ask_for_turn()
-
-    def _ask_for_turn(self) -> None:
         if not self._is_turn_asked:
             self._is_turn_asked = True
             self._backend.schedule(self._backend.time(), self._on_turn)
@@ -401,3 +397,58 @@ def _frames(session: WebSession, channel: bytes, changes: Sequence[MemberChange]
         data = msgspec.Raw(change.info) if change.has_come else {"user_id": parts_of(change.info)[0]}
         frames.append(session.encoder.notice(Notice(ADDED if change.has_come else REMOVED, data, name)))
     return b"".join(frames)
+
+
+# --- a member's signed data, as the log stores it and as web clients get it -------------------------------------------
+# It stays JSON all the way: `{"user_id":ID,"user_info":ANYTHING}`.
+
+
+class _Signed(msgspec.Struct):
+    """`channel_data`, as an app's backend signs it."""
+
+    user_id: int | str
+    user_info: msgspec.Raw = msgspec.Raw(b"null")
+
+
+_signed = msgspec.json.Decoder(_Signed)
+_ids: msgspec.json.Decoder[int | str] = msgspec.json.Decoder(int | str)
+
+
+def read_member(channel_data: str) -> tuple[bytes, bytes]:
+    """The member's id and info. Raises ValueError, which says what is wrong."""
+    try:
+        signed = decode_json(_signed, channel_data)
+    except RecursionError:
+        raise ValueError("channel_data is nested too deeply") from None
+    return member_of(signed.user_id, signed.user_info)
+
+
+def member_of(user_id: int | str, user_info: msgspec.Raw) -> tuple[bytes, bytes]:
+    """Like `read_member`, for values that are decoded already."""
+    member = str(user_id)
+    if not 0 < len(member) <= limits.WEB_USER_LENGTH_MAX:
+        raise ValueError(f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
+    info = b'{"user_id":%b%b%b}' % (msgspec.json.encode(user_id), _MIDDLE, bytes(user_info))
+    if len(info) > limits.WEB_USER_BYTES_MAX:
+        raise ValueError(f"what is said of a user has at most {limits.WEB_USER_BYTES_MAX} bytes")
+    return member.encode(), info
+
+
+def parts_of(info: bytes) -> tuple[msgspec.Raw, msgspec.Raw]:
+    """`user_id` and `user_info`, as JSON."""
+    user_id, _, user_info = info[len(b'{"user_id":') : -1].partition(_MIDDLE)
+    return msgspec.Raw(user_id), msgspec.Raw(user_info or b"null")
+
+
+@lru_cache(16_384)
+def _listed(member: bytes, info: bytes) -> tuple[bytes, bytes]:
+    """The id, and the `id:info` pair, as JSON. Cached, because each change rebuilds a channel's whole list."""
+    user_id, user_info = parts_of(info)
+    return bytes(user_id), b"%b:%b" % (msgspec.json.encode(member.decode()), bytes(user_info))
+
+
+def list_of(members: Mapping[bytes, Present]) -> msgspec.Raw:
+    """The list of members that a client gets when it subscribes."""
+    parts = [_listed(member, present.info) for member, present in members.items()]
+    ids, infos = b",".join([user_id for user_id, _ in parts]), b",".join([info for _, info in parts])
+    return msgspec.Raw(b'{"presence":{"ids":[%b],"hash":{%b},"count":%d}}' % (ids, infos, len(parts)))

@@ -18,20 +18,20 @@ from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.access.logins import host_of
 from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
 from riverbus.core.pusher import client_events, subscribing
+from riverbus.core.pusher.client_events import Sightings
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import AppTraffic
 from riverbus.core.pusher.resuming import NamedSession, Returns
 from riverbus.core.pusher.session import WebSession
-from riverbus.core.pusher.sightings import Sightings
 from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, WEB_CLIENTS, Rates, Tally
 from riverbus.core.pusher.users import SignedIn
 from riverbus.messages.pusher import USER_CHANNEL, App, ClientEvent, Failure, Join, Malformed, Ping, Pong, Quit, SignIn
 
 if TYPE_CHECKING:
     from riverbus.core.model.presence import MemberChange
-    from riverbus.core.ports.interfaces import Backend, Output
+    from riverbus.core.ports.interfaces import Output
     from riverbus.core.pusher.ports import Handlers, WebEncoder
     from riverbus.core.sessions.registry import Registry
     from riverbus.messages import BusError
@@ -39,28 +39,6 @@ if TYPE_CHECKING:
 
 _POLL_S = 1.0
 _MALFORMED = 4302  # the client may go on
-
-
-class Reach:
-    """Detects that this node cannot reach a majority of its cluster, so that its web clients can move on.
-
-    It asks shard 0 for a read index once a second. That needs the answers of a majority, but no entry in the log.
-    """
-
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
-        self._failures = 0  # consecutive. Counted and not timed, because a paused process has asked nobody.
-
-    @property
-    def is_alone(self) -> bool:
-        return self._failures >= limits.WEB_ALONE_S
-
-    def poll(self) -> None:
-        """Call it once a second."""
-        self._backend.await_read_index((0,), self._on_answer)
-
-    def _on_answer(self, error: BusError | None) -> None:
-        self._failures = 0 if error is None else self._failures + 1
 
 
 class PusherService:
@@ -71,7 +49,6 @@ class PusherService:
         self.sightings = Sightings(registry.backend, origin)
         self.presence = Presence(registry, origin)
         self.users = SignedIn(self.presence, registry.backend)
-        self.reach = Reach(registry.backend)
         self.counts = SubscriberCounts(registry)
         self.returns = Returns(registry, origin)
         registry.applied.web_clients = self
@@ -94,6 +71,15 @@ class PusherService:
         self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
         self._line: deque[WebSession] = deque()  # the clients, in the order in which they are polled
         self._is_polling = False
+        self._failed_reads = 0  # consecutive. Counted and not timed, because a paused process has asked nobody.
+
+    @property
+    def is_alone(self) -> bool:
+        """This node cannot reach a majority of its cluster, so its web clients should move on.
+
+        It asks shard 0 for a read index once a second. That needs the answers of a majority, but no entry in the log.
+        """
+        return self._failed_reads >= limits.WEB_ALONE_S
 
     def configure(self, apps: Sequence[App]) -> None:
         """Disconnects the clients of apps that are removed, disabled, or have another prefix now."""
@@ -136,7 +122,7 @@ class PusherService:
             return Failure(4001, "there is no app with this key")
         if not app.is_enabled:
             return Failure(4003, "this app is disabled")
-        return Failure(4100, "this node reaches no majority of its cluster") if self.reach.is_alone else None
+        return Failure(4100, "this node reaches no majority of its cluster") if self.is_alone else None
 
     def crowd(self, app: App, address: str, web_clients_max: int) -> Failure | None:
         """Why a limit refuses one more client now, or None. pusher-js then reconnects, perhaps to another node."""
@@ -232,13 +218,13 @@ class PusherService:
         """Once a second, polls some of the clients, so that each has its turn every WEB_POLL_S."""
         backend, line = self.registry.backend, self._line
         now = backend.time()
-        self._is_polling = bool(self.sessions) or self.reach.is_alone or self.returns.is_busy
+        self._is_polling = bool(self.sessions) or self.is_alone or self.returns.is_busy
         if self._is_polling:
             backend.schedule(now + _POLL_S, self._poll)
-            self.reach.poll()
+            backend.await_read_index((0,), self._on_read_index)
             self.counts.poll()
             self.returns.poll(now)
-        if self.reach.is_alone:
+        if self.is_alone:
             staying = [session for session in self.sessions.values() if not session.is_closing]
             for session in staying[: len(self.sessions) // limits.WEB_LEAVE_S + 1]:
                 session.fail(Failure(4200, "this node reaches no majority of its cluster"))
@@ -248,3 +234,6 @@ class PusherService:
                 continue
             line.append(session)
             session.poll(now)
+
+    def _on_read_index(self, error: BusError | None) -> None:
+        self._failed_reads = 0 if error is None else self._failed_reads + 1

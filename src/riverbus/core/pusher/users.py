@@ -20,7 +20,7 @@ from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import WEB_UNSIGNED
 from riverbus.core.ports.queries import PresenceMembers
-from riverbus.core.pusher.member_info import member_of
+from riverbus.core.pusher.members import Presence, member_of
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.signatures import is_authorized
 from riverbus.messages.pusher import USER_CHANNEL, Failure, SignIn, decode_json
@@ -28,7 +28,6 @@ from riverbus.messages.pusher import USER_CHANNEL, Failure, SignIn, decode_json
 if TYPE_CHECKING:
     from riverbus.core.model.presence import MemberChange
     from riverbus.core.ports.interfaces import Backend, Done
-    from riverbus.core.pusher.members import Presence
     from riverbus.core.pusher.session import WebSession
     from riverbus.messages.pusher import App
 
