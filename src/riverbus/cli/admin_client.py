@@ -1,6 +1,6 @@
 """Sends requests to nodes' admin endpoints, and has the options of the commands that do so. Each request blocks.
 
-Such a command makes a `Cluster` of its options. That asks the socket in a node's data directory, or with `--admin` the
+`with_cluster` gives such a command a `Cluster`. That asks the socket in a node's data directory, or with `--admin` the
 ports of any nodes, which want the operator's token.
 """
 
@@ -12,16 +12,17 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
 from glob import iglob
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.options import TlsFiles, secret_in, source_of
+from riverbus.cli.options import TlsFiles, secret_in, source_of, tls_options, with_options
 from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
 from riverbus.runtime.config.units import Address, parse_addresses, parse_duration
@@ -46,11 +47,6 @@ Data = Annotated[
 Admin = Annotated[
     str | None, typer.Option(metavar="HOST:PORT,...", help="Instead of --data: admin addresses of any nodes.")
 ]
-Token = Annotated[
-    str | None,
-    typer.Option(envvar=_TOKEN_VARIABLES, help="For --admin: admin.operator_token, or admin.token to only read."),
-]
-TokenFile = Annotated[Path | None, typer.Option(help="Instead of --token: a file with it.")]
 Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
 
 
@@ -80,12 +76,16 @@ def end_with(left: str, command: str) -> None:
         raise typer.Exit(output.GOES_ON)
 
 
-class Credentials(NamedTuple):
+@dataclass(frozen=True, repr=False)
+class Credentials:
     """What an admin port may ask for. The socket in a data directory needs none."""
 
     tls_files: TlsFiles
-    token: str | None
-    token_file: Path | None
+    token: Annotated[
+        str | None,
+        typer.Option(envvar=_TOKEN_VARIABLES, help="For --admin: admin.operator_token, or admin.token to only read."),
+    ] = None
+    token_file: Annotated[Path | None, typer.Option(help="Instead of --token: a file with it.")] = None
 
 
 class NoAnswer(Exception):
@@ -95,7 +95,7 @@ class NoAnswer(Exception):
 class Cluster:
     """The nodes that an operator's command may ask. The first one that can answers, and is asked first from then on."""
 
-    def __init__(self, credentials: Credentials, data: Path = DATA_DEFAULT, admin: str | None = None) -> None:
+    def __init__(self, credentials: Credentials, data: Data = DATA_DEFAULT, admin: Admin = None) -> None:
         """The parameters are the options of the command. Ends it if one of them is wrong."""
         self.endpoints: Sequence[Endpoint] = _nodes_in(data)
         self.token: str | None = None
@@ -107,8 +107,8 @@ class Cluster:
             self.endpoints = parse_addresses(admin)
         if not self.endpoints:
             output.fail("--admin: names no node", code=output.USAGE)
-        tls_files, token, token_file = credentials
-        self.tls = tls_files.context()
+        token, token_file = credentials.token, credentials.token_file
+        self.tls = credentials.tls_files.context()
         if token_file is not None:
             token, self._token_source = secret_in(token_file, "--token-file"), f"--token-file {token_file}"
         elif token is not None:
@@ -212,6 +212,10 @@ class Cluster:
         except OSError:
             status, answer = 0, None
         return answer if status == 200 else {"nodes": {}, "silent": {}}
+
+
+with_credentials = with_options(with_options(tls_options)(Credentials))
+with_cluster = with_options(with_credentials(Cluster))
 
 
 def _nodes_in(data: Path) -> list[Path]:

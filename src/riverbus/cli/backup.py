@@ -24,18 +24,7 @@ import typer
 
 from riverbus import system
 from riverbus.cli import output
-from riverbus.cli.admin_client import (
-    DATA_DEFAULT,
-    Admin,
-    Cluster,
-    Credentials,
-    Data,
-    Token,
-    TokenFile,
-    decoded,
-    requested,
-)
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.admin_client import Cluster, decoded, requested, with_cluster
 from riverbus.limits import SNAPSHOT_SYNC_BYTES
 from riverbus.quoting import shell_word
 
@@ -87,23 +76,12 @@ class _Metered:
 
 
 @backup_commands.command()
-def save(
-    file: File,
-    json: Json = False,
-    progress: Progress = None,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
-) -> None:
+@with_cluster
+def save(cluster: Cluster, file: File, json: Json = False, progress: Progress = None) -> None:
     """Take a backup of the whole cluster from one node, while it runs. Keep the file secret: it holds all messages."""
     from riverbus.core.state.backup import BackupReader
     from riverbus.runtime.disk.files import new_file
 
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     if file == "-" and sys.stdout.isatty():
         output.fail("a backup is no text: send standard output to a file or a program", code=output.USAGE)
     _clean_up_when_ended()

@@ -12,14 +12,16 @@ from rich.table import Table
 
 from riverbus.cli import output
 from riverbus.cli.bench_load import BenchError, Outcome, Work, measure
-from riverbus.cli.client_options import URL_DEFAULT, Login, Password, PasswordFile, Target, Url, User, plain_target
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey, as_bytes
+from riverbus.cli.client_options import Target, plain_target, with_target
+from riverbus.cli.options import as_bytes
 from riverbus.client.address import parse_url
 
 _SHARES = {"p50": 0.5, "p99": 0.99, "p999": 0.999, "max": 1.0}
 
 
+@with_target
 def bench(
+    target: Target,
     msgs: Annotated[int, typer.Option(min=1, help="Messages to publish.")] = 100_000,
     size: Annotated[
         int, typer.Option(parser=as_bytes, metavar="BYTES", help="Size of each message, such as 100 or 4KiB.")
@@ -35,16 +37,8 @@ def bench(
         str | None, typer.Option(metavar="URL", help="Measure this server too, and print the ratio.")
     ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print one JSON object.")] = False,
-    url: Url = URL_DEFAULT,
-    user: User = None,
-    password: Password = None,
-    password_file: PasswordFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Publish at full speed, or at a rate, and print throughput and latencies."""
-    target = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(url)
     work = Work(msgs, size, clients, subscribers, pipeline, rate, os.fsencode(channel))
     targets = {"riverbus": target}
     if peer is not None:

@@ -16,18 +16,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.client_options import (
-    URL_VARIABLE,
-    Json,
-    Login,
-    Password,
-    PasswordFile,
-    Target,
-    User,
-    plain_target,
-    run,
-)
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey, source_of
+from riverbus.cli.client_options import URL_VARIABLE, Json, Login, Target, plain_target, run, with_login
+from riverbus.cli.options import source_of
 from riverbus.client.address import Address, parse_url
 from riverbus.client.values import Unreachable
 from riverbus.runtime.config.units import format_duration, parse_duration
@@ -44,7 +34,9 @@ CLIENTS_SHOWN = 5
 CHANNELS_SHOWN = 20
 
 
+@with_login
 def bridge(
+    login: Login,
     source: Annotated[
         str,
         typer.Argument(metavar="FROM", envvar=REDIS_VARIABLE, help="The Redis: redis://[USER:PASSWORD@]HOST[:PORT]."),
@@ -75,12 +67,6 @@ def bridge(
         str, typer.Option(metavar="TIME", help="Redis can go when nothing was published there for so long.")
     ] = "10m",
     json: Json = False,
-    user: User = None,
-    password: Password = None,
-    password_file: PasswordFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Mirror a Redis and Riverbus both ways, while clients move from one to the other. Ctrl-C ends it.
 
@@ -91,7 +77,7 @@ def bridge(
     from riverbus.bridge.mirror import Plan
     from riverbus.bridge.prepare import parse_mover
 
-    ours = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(target, "the URL TO")
+    ours = login.at(target, "the URL TO")
     theirs = plain_target(source, source_of(source, "the URL FROM", REDIS_VARIABLE))
     with output.usage_errors():
         redis, database = _parse_redis(source)

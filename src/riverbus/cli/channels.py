@@ -12,8 +12,7 @@ import typer
 import riverbus
 from riverbus.cli import output
 from riverbus.cli.admin_client import patience_of
-from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Login, Password, PasswordFile, Url, User, run
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.client_options import DEADLINE_S, Json, Target, run, with_target
 from riverbus.client.values import id_from
 from riverbus.quoting import shell_word
 from riverbus.runtime.config.units import format_bytes
@@ -31,26 +30,20 @@ class Sort(StrEnum):
     SUBSCRIBERS = "subscribers"
 
 
+@with_target
 def channels(
+    target: Target,
     pattern: Annotated[str, typer.Argument(help="Only channels that match, such as 'orders.*'.")] = "*",
     sort: Annotated[
         Sort, typer.Option(case_sensitive=False, help="What decides which channels come first.")
     ] = Sort.NAME,
     limit: Annotated[int, typer.Option(min=1, help="Print at most this many channels.")] = 100,
     json: Json = False,
-    url: Url = URL_DEFAULT,
-    user: User = None,
-    password: Password = None,
-    password_file: PasswordFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Print the channels that have messages or subscribers.
 
     The rate is in messages a second since the oldest message that is kept.
     """
-    target = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(url)
     run(target, _list(target.url, pattern, sort, limit, json))
 
 
@@ -78,24 +71,18 @@ def _row(reply: Any) -> dict[str, Any]:
     return {name.decode(): value for name, value in reply.items()}
 
 
+@with_target
 def erase(
+    target: Target,
     channel: Annotated[str, typer.Argument(help="Channel or stream.")],
     ids: Annotated[list[str] | None, typer.Argument(help="Ids of the messages, as `riverbus log` shows them.")] = None,
     everything: Annotated[bool, typer.Option("--all", help="Erase all messages of the channel.")] = False,
     wait: Annotated[str, typer.Option(metavar="TIME", help="Wait so long for the disks; 0s: don't.")] = "10m",
-    url: Url = URL_DEFAULT,
-    user: User = None,
-    password: Password = None,
-    password_file: PasswordFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Erase messages, and wait until they are on no node's disk any more.
 
     Nobody gets them from the first printed line on. Backups that were made before still have them.
     """
-    target = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(url)
     if bool(ids) == everything:
         output.fail("name the messages by their ids, or say --all", code=output.USAGE)
     run(target, _erase(target.url, channel, [id_from(each).to_bytes() for each in ids or []], patience_of(wait)))

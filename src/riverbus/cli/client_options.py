@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Coroutine
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 from urllib.parse import quote, urlencode
@@ -12,7 +13,7 @@ import typer
 import uvloop
 
 from riverbus.cli import output
-from riverbus.cli.options import TlsFiles, secret_in, source_of
+from riverbus.cli.options import TlsFiles, secret_in, source_of, tls_options, with_options
 from riverbus.client.values import Refused
 from riverbus.messages import NotAccepted
 
@@ -21,6 +22,7 @@ USER_VARIABLE = "RIVERBUS_USER"
 PASSWORD_VARIABLE = "RIVERBUS_PASSWORD"
 URL_DEFAULT = "redis://127.0.0.1:6380"
 DEADLINE_S = 10.0  # how long a command looks for a node that accepts it
+_NO_TLS = TlsFiles(None, None, None)
 _IN_URL = "redis://[USER]:PASSWORD@HOST:PORT"
 
 Url = Annotated[
@@ -32,9 +34,6 @@ Url = Annotated[
         "Without a password in it, RIVERBUS_USER and RIVERBUS_PASSWORD apply.",
     ),
 ]
-User = Annotated[str | None, typer.Option(help="Log in as this user.")]
-Password = Annotated[str | None, typer.Option(help="The password. Other users of the machine can see it.")]
-PasswordFile = Annotated[Path | None, typer.Option(help="Instead of --password: a file with it.")]
 Json = Annotated[bool, typer.Option("--json", help="Print one line of JSON for each result.")]
 
 
@@ -72,13 +71,14 @@ class Target(NamedTuple):
         return origin
 
 
-class Login(NamedTuple):
+@dataclass(frozen=True, repr=False)
+class Login:
     """The options that complete a URL."""
 
-    tls_files: TlsFiles = TlsFiles(None, None, None)
-    user: str | None = None
-    password: str | None = None
-    password_file: Path | None = None
+    tls_files: TlsFiles = _NO_TLS
+    user: Annotated[str | None, typer.Option(help="Log in as this user.")] = None
+    password: Annotated[str | None, typer.Option(help="The password. Other users of the machine can see it.")] = None
+    password_file: Annotated[Path | None, typer.Option(help="Instead of --password: a file with it.")] = None
 
     def at(self, url: str, flag: str = "--url", *, is_ours: bool = True) -> Target:
         """Flags come first, then the URL, then the environment, whose password is not for others' servers.
@@ -116,6 +116,14 @@ class Login(NamedTuple):
         if not (password := secret_in(self.password_file, "--password-file")):
             output.fail(f"--password-file {self.password_file}: is empty", code=output.USAGE)
         return {f"--password-file {self.password_file}": _quoted(password)}
+
+
+def _target(login: Login, url: Url = URL_DEFAULT) -> Target:
+    return login.at(url)
+
+
+with_login = with_options(with_options(tls_options)(Login))
+with_target = with_options(with_login(_target))
 
 
 def plain_target(url: str, source: str) -> Target:

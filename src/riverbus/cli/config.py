@@ -10,8 +10,7 @@ import msgspec
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, Token, TokenFile, ask, shaped
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.admin_client import Cluster, ask, shaped, with_cluster
 from riverbus.runtime.admin.answers import Reload
 from riverbus.text_files import read_first_line
 
@@ -59,17 +58,9 @@ def password() -> None:
 
 
 @config_commands.command()
-def reload(
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
-) -> None:
+@with_cluster
+def reload(cluster: Cluster) -> None:
     """Have running nodes read their configuration again: users, channel rules and limits. SIGHUP does the same."""
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     problems: list[str] = []
     for endpoint in cluster.endpoints:
         try:

@@ -14,8 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.client_options import Json, Login, Password, PasswordFile, User
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.client_options import Json, Login, with_login
 from riverbus.client.address import parse_url
 
 if TYPE_CHECKING:
@@ -25,7 +24,9 @@ _COLOURS = {"holds": "green", "differs": "bold red", "not supported": "yellow", 
 _WIDTH = 17
 
 
+@with_login
 def conformance(
+    login: Login,
     url: Annotated[
         str,
         typer.Argument(help="redis://HOST:PORT[,HOST:PORT...], or for Pusher http://KEY:SECRET@HOST:PORT/apps/ID."),
@@ -39,17 +40,10 @@ def conformance(
     ] = False,
     strict: Annotated[bool, typer.Option("--strict", help="What is not supported is a failure, too.")] = False,
     json: Json = False,
-    user: User = None,
-    password: Password = None,
-    password_file: PasswordFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Ask a server whether it keeps what clients rely on. You may ask a live one: it only uses names of its own."""
     from riverbus.conformance.verdicts import Unreachable, Verdict
 
-    login = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file)
     target = login.at(url, "the URL", is_ours=False)
     counts: Counter[Verdict] = Counter()
     group = ""

@@ -11,26 +11,19 @@ from typing import Annotated
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import DATA_DEFAULT, TOKEN_VARIABLE, Admin, Cluster, Credentials, Data, Token, TokenFile
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.admin_client import TOKEN_VARIABLE, Cluster, with_cluster
 from riverbus.runtime.config.units import Address
 
 
+@with_cluster
 def console(
+    cluster: Cluster,
     port: Annotated[int, typer.Option(min=0, max=65_535, help="Port of the console, on this machine. 0: any.")] = 0,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Open the console of a cluster in the browser, until Ctrl-C.
 
     The printed address has a token, and works on this machine only. With `--data` the nodes need no token of their own.
     """
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     asyncio.run(_serve(cluster, port))
 
 

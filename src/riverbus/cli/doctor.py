@@ -10,8 +10,7 @@ from rich.padding import Padding
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, NoAnswer, Token, TokenFile
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.admin_client import Cluster, NoAnswer, with_cluster
 
 if TYPE_CHECKING:
     from riverbus.console.doctor import Finding
@@ -22,15 +21,9 @@ _INDENT = (0, 0, 0, 2)
 _MARKS = {"broken": ("✗", "bold red"), "warning": ("!", "bold yellow"), "note": ("·", "bold")}
 
 
+@with_cluster
 def doctor(
-    json: Annotated[bool, typer.Option("--json", help="Print the findings as JSON.")] = False,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
+    cluster: Cluster, json: Annotated[bool, typer.Option("--json", help="Print the findings as JSON.")] = False
 ) -> None:
     """Check all nodes and their machines, and name what is wrong, the worst first.
 
@@ -38,7 +31,6 @@ def doctor(
     """
     from riverbus.runtime.admin.checkup import examined
 
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     try:
         found = asyncio.run(examined(cluster.about))
     except NoAnswer as error:

@@ -10,8 +10,7 @@ from urllib.parse import urlencode
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, Token, TokenFile
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.admin_client import Cluster, with_cluster
 from riverbus.core.delivery.reports import shown
 from riverbus.core.observe.explain.answers import Brief, Following, Newest, RefusedTo, Timeline, described
 from riverbus.runtime.admin.answers import ByNode
@@ -19,7 +18,9 @@ from riverbus.runtime.admin.answers import ByNode
 T = TypeVar("T")
 
 
+@with_cluster
 def explain(
+    cluster: Cluster,
     channel: Annotated[str, typer.Argument(help="Channel or stream.")],
     id_: Annotated[
         str | None,
@@ -30,19 +31,11 @@ def explain(
         typer.Option(metavar="SUBSCRIBER", help="A client's name, id or address: what did it get, and why not all?"),
     ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Say where a past message went, or why a subscriber did not get it.
 
     All nodes are asked. They remember some minutes to hours: see journal.size.
     """
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     if id_ is not None and missing is not None:
         output.fail("ask about a message or about a subscriber: ID or --missing", code=output.USAGE)
     path = f"/api/explain?{urlencode({'channel': shown(channel)})}"

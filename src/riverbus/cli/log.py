@@ -7,28 +7,21 @@ from typing import Annotated
 import typer
 
 import riverbus
-from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Login, Password, PasswordFile, Url, User, run
+from riverbus.cli.client_options import DEADLINE_S, Json, Target, run, with_target
 from riverbus.cli.messages import print_message
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
 
 
+@with_target
 def log(
+    target: Target,
     channel: Annotated[str, typer.Argument(help="Channel to read.")],
     first: Annotated[str, typer.Option(metavar="ID", help="Begin with this id. `(ID` begins just after it.")] = "-",
     last: Annotated[str, typer.Option(metavar="ID", help="End with this id.")] = "+",
     limit: Annotated[int | None, typer.Option(min=1, help="Print at most this many messages.")] = None,
     reverse: Annotated[bool, typer.Option("--reverse", help="Print the newest first.")] = False,
     json: Json = False,
-    url: Url = URL_DEFAULT,
-    user: User = None,
-    password: Password = None,
-    password_file: PasswordFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Print a channel's history, the oldest message first."""
-    target = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(url)
     run(target, _print(target.url, channel, first, last, limit, reverse, json))
 
 

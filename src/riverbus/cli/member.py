@@ -14,19 +14,7 @@ from typing import Annotated
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import (
-    DATA_DEFAULT,
-    Admin,
-    Cluster,
-    Credentials,
-    Data,
-    Token,
-    TokenFile,
-    Wait,
-    end_with,
-    node_numbers,
-)
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.admin_client import Cluster, Wait, end_with, node_numbers, with_cluster
 from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode
 
 _COLUMNS = ("node", "wants", "shards", "leads", "link", "address", "release")
@@ -43,7 +31,9 @@ class Change(StrEnum):
     DEMOTE = "demote"
 
 
+@with_cluster
 def member(
+    cluster: Cluster,
     change: Annotated[
         Change,
         typer.Argument(metavar="list|add|remove|replace|promote|demote", case_sensitive=False, show_default=False),
@@ -52,13 +42,6 @@ def member(
     learner: Annotated[bool, typer.Option("--learner", help="With add: nodes that never vote.")] = False,
     wait: Wait = "10m",
     json: Json = False,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Show or change who belongs to the cluster.
 
@@ -70,7 +53,6 @@ def member(
 
     You may repeat a command. Repeat replace only while the node runs: otherwise its new disk counts as lost, too.
     """
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     if change is Change.LIST and nodes:
         output.fail("`riverbus member list` names all nodes: it takes none", code=output.USAGE)
     if learner and change is not Change.ADD:
@@ -156,21 +138,15 @@ def _trouble(member: MemberAnswer) -> str:
     return member["trouble"] or ("" if member["is_linked"] else "no link")
 
 
+@with_cluster
 def drain(
+    cluster: Cluster,
     name: Annotated[str, typer.Argument(metavar="NODE", show_default=False)],
     end: Annotated[bool, typer.Option("--end", help="It may lead again.")] = False,
     wait: Wait = "10m",
     json: Json = False,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Let a node lead no shard, for work on its machine. It stays a member and serves clients."""
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     numbers = node_numbers([name])
     if len(numbers) != 1:
         output.fail("drain one node after the other", code=output.USAGE)
@@ -187,21 +163,15 @@ def drain(
     end_with(left, "member list")
 
 
+@with_cluster
 def transfer(
+    cluster: Cluster,
     shard: Annotated[int, typer.Argument(min=0, show_default=False)],
     node: Annotated[str, typer.Argument(metavar="NODE|auto", show_default=False)],
     wait: Wait = "10m",
     json: Json = False,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Choose the node that leads a shard, or with `auto` leave it to the cluster again."""
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     if node.lower() != "auto" and not node.isdecimal():
         output.fail(f"{node!r} is neither a node's number nor auto", code=output.USAGE)
     wanted = None if node.lower() == "auto" else int(node)

@@ -1,6 +1,6 @@
 """What the options of all commands share: TLS, files with secrets, and values with units.
 
-Typer has no groups of options. So a shared option is an annotated type, and each command lists those that it takes.
+Typer has no groups of options, but reads a command's options from its signature. So `with_options` extends that.
 """
 
 from __future__ import annotations
@@ -8,8 +8,10 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Callable
+from functools import wraps
+from inspect import Signature, signature
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypeVar
 
 import typer
 
@@ -18,11 +20,27 @@ from riverbus.cli import output
 from riverbus.text_files import read_text
 from riverbus.units import parse_bytes, parse_duration, parse_seconds
 
-TlsCa = Annotated[Path | None, typer.Option(help="Use TLS, and trust the authorities in this file.")]
-TlsCert = Annotated[
-    Path | None, typer.Option(help="For nodes that ask for one: the certificate to show, and perhaps its key.")
-]
-TlsKey = Annotated[Path | None, typer.Option(help="The key of --tls-cert, if it has a file of its own.")]
+R = TypeVar("R")
+
+
+def with_options(group: Callable[..., object]) -> Callable[[Callable[..., R]], Callable[..., R]]:
+    """A decorator that gives a command the parameters of `group` as further options, after its own.
+
+    The command's first parameter is no option: it gets what `group` makes of them. A group may have a group in turn.
+    """
+    shared = signature(group, eval_str=True).parameters
+
+    def decorate(command: Callable[..., R]) -> Callable[..., R]:
+        @wraps(command, updated=())
+        def with_group(**given: Any) -> R:
+            made = group(**{name: given.pop(name) for name in shared})
+            return command(made, **given)
+
+        _, *own = signature(command, eval_str=True).parameters.values()
+        vars(with_group)["__signature__"] = Signature([*own, *shared.values()])
+        return with_group
+
+    return decorate
 
 
 class TlsFiles(NamedTuple):
@@ -42,6 +60,16 @@ class TlsFiles(NamedTuple):
         self.check()
         with output.usage_errors("TLS: "):
             return client_context(*self) if any(self) else None
+
+
+def tls_options(
+    tls_ca: Annotated[Path | None, typer.Option(help="Use TLS, and trust the authorities in this file.")] = None,
+    tls_cert: Annotated[
+        Path | None, typer.Option(help="For nodes that ask for one: the certificate to show, and perhaps its key.")
+    ] = None,
+    tls_key: Annotated[Path | None, typer.Option(help="The key of --tls-cert, if it has a file of its own.")] = None,
+) -> TlsFiles:
+    return TlsFiles(tls_ca, tls_cert, tls_key)
 
 
 def source_of(value: str, flag: str, *variables: str) -> str:

@@ -15,29 +15,22 @@ import typer
 
 import riverbus
 from riverbus.cli import output
-from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Login, Password, PasswordFile, Url, User, run
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.client_options import DEADLINE_S, Json, Target, run, with_target
 from riverbus.messages import MessageId
 
 IN_FLIGHT = 256  # messages published together; the input may be larger than memory
 READ_BYTES = 65_536
 
 
+@with_target
 def pub(
+    target: Target,
     channel: Annotated[str, typer.Argument(help="Channel to publish to.")],
     message: Annotated[str | None, typer.Argument(help="By default, each line of standard input.")] = None,
     count: Annotated[int, typer.Option(min=1, help="Publish each message this many times.")] = 1,
     json: Json = False,
-    url: Url = URL_DEFAULT,
-    user: User = None,
-    password: Password = None,
-    password_file: PasswordFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Publish, and print each message's id once a majority of the nodes has it on disk."""
-    target = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(url)
     batches = _batches_of_input() if message is None else iter([[os.fsencode(message)]])
     run(target, _publish(target.url, channel, batches, count, json))
 

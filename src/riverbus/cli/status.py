@@ -13,8 +13,7 @@ from rich.panel import Panel
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, Credentials, Endpoint, Token, TokenFile, ask, shaped
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.admin_client import Cluster, Credentials, Endpoint, ask, shaped, with_credentials
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.status import GatewayStatus, ShardStatus, Status
 from riverbus.runtime.config.units import format_bytes
@@ -23,7 +22,9 @@ ADMIN_DEFAULT = "127.0.0.1:9601"
 _COLUMNS = ("shard", "role", "leader", "term", "commit", "applied", "channels", "messages", "bytes")
 
 
+@with_credentials
 def status(
+    credentials: Credentials,
     admin: Annotated[
         str | None,
         typer.Option(
@@ -37,17 +38,11 @@ def status(
         typer.Option(envvar="RIVERBUS_NODE_DATA", help="Instead of --admin: a node's data directory."),
     ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print JSON: an object, or a list for several nodes.")] = False,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Show whether nodes are ready, who leads which shard, and how far each replica has come.
 
     If one of several nodes doesn't answer, the others are still shown, and the exit code is 1.
     """
-    credentials = Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file)
     if data is not None and admin is None:
         cluster = Cluster(credentials, data)
     else:

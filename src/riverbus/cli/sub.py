@@ -9,16 +9,17 @@ import typer
 
 import riverbus
 from riverbus.cli import output
-from riverbus.cli.client_options import DEADLINE_S, URL_DEFAULT, Json, Login, Password, PasswordFile, Url, User, run
+from riverbus.cli.client_options import DEADLINE_S, Json, Target, run, with_target
 from riverbus.cli.messages import print_gap, print_message
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
 from riverbus.client.subscription import Subscription
 from riverbus.client.values import Gap, Message
 
 LOSS_S = 1.0  # a change to another node takes less
 
 
+@with_target
 def sub(
+    target: Target,
     channels: Annotated[list[str], typer.Argument(metavar="CHANNEL...", help="Channels, or patterns with --pattern.")],
     since: Annotated[
         str | None, typer.Option(metavar="ID", help="Begin after the message with this id. 0-0: begin with the oldest.")
@@ -26,16 +27,8 @@ def sub(
     pattern: Annotated[bool, typer.Option("--pattern", help="Take the names as patterns, like PSUBSCRIBE.")] = False,
     count: Annotated[int | None, typer.Option(min=1, help="Stop after this many messages.")] = None,
     json: Json = False,
-    url: Url = URL_DEFAULT,
-    user: User = None,
-    password: Password = None,
-    password_file: PasswordFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Subscribe, and print each message until Ctrl-C. If the node dies, it goes on at another one, without a gap."""
-    target = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(url)
     if pattern and since is not None:
         output.fail("a pattern is live only: --since needs channels", code=output.USAGE)
     # Ctrl-C is the normal end.

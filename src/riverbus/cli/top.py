@@ -21,8 +21,7 @@ import typer
 from rich.live import Live
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, NoAnswer, Token, TokenFile
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.admin_client import Cluster, NoAnswer, with_cluster
 from riverbus.runtime.config.units import parse_duration
 
 if TYPE_CHECKING:
@@ -33,17 +32,12 @@ ROWS = 50
 _RATES_S = 1.1  # clients' rates are those between two questions that are a second apart
 
 
+@with_cluster
 def top(
+    cluster: Cluster,
     interval: Annotated[str, typer.Option(metavar="TIME", help="Refresh so often.")] = "2s",
     once: Annotated[bool, typer.Option("--once", help="Print it once, and end.")] = False,
     json: Annotated[bool, typer.Option("--json", help="Print a line of JSON for each refresh.")] = False,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Show nodes, the busiest channels and clients, slow subscribers, drops and consumer groups, live.
 
@@ -52,7 +46,6 @@ def top(
     """
     from riverbus.cli.top_screen import Screen
 
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     with output.usage_errors("--interval: "):
         interval_s = max(0.2, parse_duration(interval) / 1000)
     if json or once or not output.is_terminal() or not sys.stdin.isatty():

@@ -14,8 +14,8 @@ import typer
 
 from riverbus import limits
 from riverbus.cli import output
-from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, Token, TokenFile
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey, as_seconds
+from riverbus.cli.admin_client import Cluster, with_cluster
+from riverbus.cli.options import as_seconds
 from riverbus.cli.trace_file import write
 from riverbus.cli.trace_records import NodeTrace, align
 from riverbus.cli.trace_summary import lines
@@ -27,7 +27,9 @@ _SIGN_S = 1.0  # nodes end a trace when nobody asks for it
 _TRIES = 5  # for a part of a node's records
 
 
+@with_cluster
 def trace(
+    cluster: Cluster,
     seconds: Annotated[
         float,
         typer.Option(metavar="TIME", parser=as_seconds, help=f"How long to record, up to {limits.TRACE_S_MAX:.0f}."),
@@ -35,19 +37,11 @@ def trace(
     file: Annotated[
         Path, typer.Option("--output", "-o", metavar="FILE", help="Ends in .gz: the file is compressed.")
     ] = Path("trace.json"),
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Record what all nodes do, and show where their time goes.
 
     ui.perfetto.dev and speedscope open the file. Ctrl-C ends the recording early.
     """
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     if not 0 < seconds <= limits.TRACE_S_MAX:
         output.fail(f"--seconds: more than 0, and up to {limits.TRACE_S_MAX:.0f}", code=output.USAGE)
     given = {"name": secrets.token_hex(8)}

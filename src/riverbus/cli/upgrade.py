@@ -8,19 +8,7 @@ from typing import Annotated
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import (
-    DATA_DEFAULT,
-    Admin,
-    Cluster,
-    Credentials,
-    Data,
-    Token,
-    TokenFile,
-    Wait,
-    end_with,
-    node_numbers,
-)
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
+from riverbus.cli.admin_client import Cluster, Wait, end_with, node_numbers, with_cluster
 from riverbus.runtime.admin.answers import Upgrade
 
 
@@ -29,7 +17,9 @@ class Step(StrEnum):
     FINALIZE = "finalize"
 
 
+@with_cluster
 def upgrade(
+    cluster: Cluster,
     step: Annotated[Step, typer.Argument(metavar="status|finalize", case_sensitive=False, show_default=False)],
     without: Annotated[
         list[str] | None,
@@ -37,19 +27,11 @@ def upgrade(
     ] = None,
     wait: Wait = "10m",
     json: Annotated[bool, typer.Option("--json", help="Print the state of the upgrade as JSON.")] = False,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Show which releases the nodes run, or finish an upgrade.
 
     finalize: use what only the new release has. All nodes must run it, and none can go back to the old one any more.
     """
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     if without and step is Step.STATUS:
         output.fail("--without goes with finalize", code=output.USAGE)
     if step is Step.STATUS:
