@@ -7,8 +7,7 @@ import httpx
 import msgspec
 import pytest
 
-from riverbus.cli.member import Change
-from riverbus.cli.upgrade import Step
+from riverbus.cli.changes import Change, Step
 from riverbus.core.delivery.reports import text_of
 from riverbus.core.model.status import Status
 from riverbus.runtime.admin.answers import ByNode

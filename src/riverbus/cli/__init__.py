@@ -1,4 +1,4 @@
-"""The command line: `riverbus COMMAND`, one file a command; main.py joins them, output.py says how they speak."""
+"""The command line: `riverbus COMMAND`, one file a subject; main.py joins them, output.py says how they speak."""
 
 from __future__ import annotations
 

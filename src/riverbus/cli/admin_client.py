@@ -47,33 +47,12 @@ Data = Annotated[
 Admin = Annotated[
     str | None, typer.Option(metavar="HOST:PORT,...", help="Instead of --data: admin addresses of any nodes.")
 ]
-Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
-
-
-def node_numbers(words: Sequence[str]) -> list[int]:
-    """Nodes, as people write them. Ends the command if one is no number."""
-    found = []
-    for word in filter(None, ",".join(words).split(",")):
-        node, _, disk = word.partition(".")
-        if not word.isdecimal() or not word.isascii():
-            is_disk = f"{node}{disk}".isdecimal() and disk
-            hint = f"this is a disk of node {node}: say {node}" if is_disk else "name nodes as in: 2 3"
-            output.fail(f"{word!r} is no node's number; {hint}", code=output.USAGE)
-        found.append(int(word))
-    return found
 
 
 def patience_of(wait: str) -> float:
     """Reads --wait as seconds. Ends the command if the option is wrong."""
     with output.usage_errors("--wait: "):
         return parse_duration(wait) / 1000
-
-
-def end_with(left: str, command: str) -> None:
-    """End a command whose change has happened. `left`: what the cluster still has to do, which `command` shows."""
-    if left:
-        output.errors.print(f"{left}: this goes on by itself; `riverbus {command}` shows it")
-        raise typer.Exit(output.GOES_ON)
 
 
 @dataclass(frozen=True, repr=False)

@@ -7,18 +7,18 @@ written under another name until it is whole, and none is ever replaced.
 from __future__ import annotations
 
 import atexit
-import math
 import os
 import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from io import BytesIO
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO
+from typing import TYPE_CHECKING, Annotated, BinaryIO, NamedTuple
 
 import typer
 
@@ -47,31 +47,32 @@ Progress = Annotated[
 ]
 
 
+@dataclass(eq=False)
 class _Meter:
     """Prints a line after the first MiB, and then one every few seconds."""
 
-    def __init__(self, verb: str, is_wanted: bool | None, total: int = 0) -> None:
-        self._verb = verb
-        self._total = total
-        self._done = 0
-        self._next_at = 0.0 if (sys.stderr.isatty() if is_wanted is None else is_wanted) else math.inf
+    verb: str
+    is_wanted: bool | None  # None: if standard error is a terminal
+    total: int = 0
+    done: int = 0
+    next_at: float = 0.0
 
     def add(self, size: int, shard: int | None = None, shards: int = 0) -> None:
-        self._done += size
-        if self._done >= _MIB and (now := time.monotonic()) >= self._next_at:
-            self._next_at = now + _PROGRESS_S
-            total = f" of {self._total // _MIB}" if self._total else ""
+        self.done += size
+        if self.done >= _MIB and (now := time.monotonic()) >= self.next_at:
+            self.next_at = now + _PROGRESS_S
+            total = f" of {self.total // _MIB}" if self.total else ""
             done = "" if shard is None else f", {shard} of {shards} shards done"
-            output.errors.print(f"{self._verb} {self._done // _MIB}{total} MiB{done}")
+            if sys.stderr.isatty() if self.is_wanted is None else self.is_wanted:
+                output.errors.print(f"{self.verb} {self.done // _MIB}{total} MiB{done}")
 
 
-class _Metered:
-    def __init__(self, source: BinaryIO, meter: _Meter) -> None:
-        self._source = source
-        self._meter = meter
+class _Metered(NamedTuple):
+    source: BinaryIO
+    meter: _Meter
 
     def read(self, size: int) -> bytes:
-        self._meter.add(len(data := self._source.read(size)))
+        self.meter.add(len(data := self.source.read(size)))
         return data
 
 
@@ -114,18 +115,18 @@ def _sizes(reader: BackupReader, meter: _Meter) -> Iterator[dict[str, int]]:
         yield {"shard": section.shard, "entry": section.index, "bytes": size}
 
 
+@dataclass(eq=False)
 class _Copied:
     """Writes what is read from a source to a target, too. So it is checked on its way.
 
     A file is synced again and again: one flush at the end would stall the log of a node that uses the same disk.
     """
 
-    def __init__(self, chunks: Iterator[bytes], target: BinaryIO, is_file: bool) -> None:
-        self._chunks = chunks
-        self._chunk = BytesIO()
-        self._target = target
-        self._is_file = is_file
-        self._unsynced = 0
+    _chunks: Iterator[bytes]
+    _target: BinaryIO
+    _is_file: bool
+    _chunk: BytesIO = field(default_factory=BytesIO)
+    _unsynced: int = 0
 
     def read(self, size: int) -> bytes:
         data = self._chunk.read(size)
@@ -316,7 +317,4 @@ def _print(json: bool, line: str, rows: Sequence[Mapping[str, object]], **facts:
         output.print_json({**facts, "shards": rows})
         return
     output.say(line)
-    table = output.table(*rows[0], right=rows[0])
-    for row in rows:
-        table.add_row(*map(str, row.values()))
-    output.console().print(table)
+    output.print_table(rows[0], (map(str, row.values()) for row in rows), right=rows[0])

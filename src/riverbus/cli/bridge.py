@@ -11,6 +11,8 @@ import os
 import re
 import signal
 import socket
+from collections.abc import Container
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -32,6 +34,7 @@ OPEN = "the bridge is open: clients can move, one by one, in any order"
 NOT_MOVED = "the bridge does not move hashes, sets, sorted sets, lists or strings"
 CLIENTS_SHOWN = 5
 CHANNELS_SHOWN = 20
+_WAYS = (("Riverbus", "to_riverbus"), ("Redis", "to_redis"))
 
 
 @with_login
@@ -138,13 +141,13 @@ async def _mirror(plan: Plan, ours: Target, theirs: Target, every_s: float, json
         raise typer.Exit(output.FAILED)
 
 
+@dataclass(eq=False)
 class Reporter:
     """Prints reports."""
 
-    def __init__(self, mirror: Mirror, json: bool) -> None:
-        self._mirror = mirror
-        self._json = json
-        self._said: set[str] = set()  # the lines of the last report, without its first one
+    _mirror: Mirror
+    _json: bool
+    _said: Container[str] = ()  # the lines of the last report, without its first one
 
     async def print_for_ever(self, every_s: float) -> None:
         await self._mirror.wait_started()
@@ -161,17 +164,14 @@ class Reporter:
         if self._json:
             output.print_json(report | {"is_last": is_last})
             return bool(report["is_clean"])
-        output.write_line(f"{report['at'][11:19]}  {_counts(report)}".encode())
-        said = list(_remarks(report))
+        counts = "; ".join(_way(title, report[key]) for title, key in _WAYS)
+        output.write_line(f"{report['at'][11:19]}  {counts}".encode())
+        said = _remarks(report)
         for remark in said:
             if is_last or remark not in self._said:
                 output.write_line(f"          {remark}".encode())
         self._said = set(said)
         return bool(report["is_clean"])
-
-
-def _counts(report: dict[str, Any]) -> str:
-    return "; ".join(_way(title, report[key]) for title, key in (("Riverbus", "to_riverbus"), ("Redis", "to_redis")))
 
 
 def _way(title: str, way: dict[str, Any]) -> str:
@@ -185,7 +185,7 @@ def _remarks(report: dict[str, Any]) -> list[str]:
     found = [*report["problems"], NOT_MOVED]
     for name in map(output.printable_name, report.get("stream_and_channel", ())):
         found.append(f'{name} gets both XADD and PUBLISH: set streams = "apart" at Riverbus, or they share one log')
-    for title, key in (("Riverbus", "to_riverbus"), ("Redis", "to_redis")):
+    for title, key in _WAYS:
         way = report[key]
         for each in way["differences"][:CHANNELS_SHOWN]:
             channel = output.printable_name(each["channel"])

@@ -13,7 +13,7 @@ import riverbus
 from riverbus.cli import output
 from riverbus.cli.admin_client import patience_of
 from riverbus.cli.client_options import DEADLINE_S, Json, Target, run, with_target
-from riverbus.client.values import id_from
+from riverbus.client.values import id_from, name_from_bytes
 from riverbus.quoting import shell_word
 from riverbus.runtime.config.units import format_bytes
 
@@ -50,25 +50,22 @@ def channels(
 async def _list(url: str, pattern: str, sort: Sort, limit: int, json: bool) -> None:
     async with riverbus.connect(url, deadline=DEADLINE_S) as bus:
         command = ["BUS.CHANNELS", "MATCH", pattern, "SORT", sort.value, "LIMIT", limit]
-        rows = [_row(row) for row in await bus.execute(*command, is_read=True)]
-    if json:
-        for row in rows:
-            named = output.named("channel", row["name"].decode("utf-8", "surrogateescape"))
-            output.print_json(named | {figure: row[figure] for figure in _FIGURES})
+        replies = await bus.execute(*command, is_read=True)
+    rows = [{name.decode(): value for name, value in reply.items()} for reply in replies]
+    if output.is_terminal() and not json:
+        output.print_table(("channel", *_FIGURES), map(_cells, rows), right=_FIGURES)
         return
-    if not output.is_terminal():
-        for row in rows:
-            output.write_fields(row["name"].decode("utf-8", "surrogateescape"), *(row[figure] for figure in _FIGURES))
-        return
-    table = output.table("channel", *_FIGURES, right=_FIGURES)
     for row in rows:
-        figures = [str(row["messages"]), format_bytes(row["bytes"]), f"{row['rate']:.1f}/s", str(row["subscribers"])]
-        table.add_row(output.printable(row["name"]), *figures)
-    output.console().print(table)
+        name, figures = name_from_bytes(row["name"]), {figure: row[figure] for figure in _FIGURES}
+        if json:
+            output.print_json(output.named("channel", name) | figures)
+        else:
+            output.write_fields(name, *figures.values())
 
 
-def _row(reply: Any) -> dict[str, Any]:
-    return {name.decode(): value for name, value in reply.items()}
+def _cells(row: dict[str, Any]) -> list[str]:
+    figures = [str(row["messages"]), format_bytes(row["bytes"]), f"{row['rate']:.1f}/s", str(row["subscribers"])]
+    return [output.printable(row["name"]), *figures]
 
 
 @with_target
@@ -95,11 +92,8 @@ async def _erase(url: str, channel: str, ids: list[bytes], patience_s: float) ->
             what, them = ("message", "it") if count == 1 else ("messages", "them")
             output.say(f"{count} {what} erased: nobody gets {them} any more")
         else:
-            hint = (
-                f": `riverbus channels {shell_word(channel)}` lists channels by a pattern"
-                if set(channel) & set("*?[")
-                else ""
-            )
+            listing = f": `riverbus channels {shell_word(channel)}` lists channels by a pattern"
+            hint = listing if set(channel) & set("*?[") else ""
             output.say(f"the channel {channel!r} has no such messages, or none any more{hint}")
         begun_at = time.monotonic()
         has_said = False

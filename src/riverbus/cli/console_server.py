@@ -5,7 +5,8 @@ So the console has one address, whichever node answers, and a node needs no oper
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import ssl
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import httpx
@@ -14,6 +15,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from riverbus.cli import output
+from riverbus.cli.dev_node import CHANGES, Node
 from riverbus.console import static_files
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.operating import BODY_BYTES_MAX
@@ -69,7 +72,7 @@ class ConsoleServer:
         async for part in request.stream():
             body += part
             if len(body) > BODY_BYTES_MAX:
-                return refused(413, f"the request is longer than {BODY_BYTES_MAX} bytes")
+                return _refused(413, f"the request is longer than {BODY_BYTES_MAX} bytes")
         for client, url, token in sorted(self._upstreams(), key=lambda each: each.url != self._last):
             said = request.headers.get("authorization") if token is None else token and f"Bearer {token}"
             try:
@@ -84,12 +87,58 @@ class ConsoleServer:
             except httpx.HTTPError:  # it may have carried the request out
                 if request.method == "GET":
                     continue
-                return refused(503, "the node ended before it answered: this may be done, or not")
+                return _refused(503, "the node ended before it answered: this may be done, or not")
             self._last = url
             kept = {name: value for name, value in answer.headers.items() if name in _PASSED_ON}
             return Response(answer.content, answer.status_code, kept)
-        return refused(503, "no node answers")
+        return _refused(503, "no node answers")
 
 
-def refused(status: int, reason: str) -> Response:
+def _refused(status: int, reason: str) -> Response:
     return JSONResponse({"reasons": [reason]}, status)
+
+
+class DevConsole(ConsoleServer):
+    """The console of `riverbus dev`: it also says which processes there are, and kills, pauses and starts them.
+
+    Only who has the operator's token may do so. The console goes on when a node is taken away, because others answer.
+    `tls`: nodes are asked by HTTPS.
+    """
+
+    def __init__(self, nodes: list[Node], guard: Guard, tls: ssl.SSLContext | None) -> None:
+        self._nodes = nodes
+        self._scheme = "http" if tls is None else "https"
+        self._client = httpx.AsyncClient(timeout=ANSWER_S, verify=tls or False, trust_env=False)
+        routes = [Route("/api/dev", self._processes), Route("/api/dev/{change}", self._change, methods=["POST"])]
+        super().__init__(guard, self._able, routes)
+
+    async def close(self) -> None:
+        await super().close()
+        await self._client.aclose()
+
+    def _able(self) -> Iterator[Upstream]:
+        for state in ("running", "starting"):
+            for node in self._nodes:
+                if node.state == state:
+                    yield Upstream(self._client, f"{self._scheme}://{node.admin}")
+
+    async def _processes(self, request: Request) -> Response:
+        return self._guard.refusal(request, False) or self._state()
+
+    def _state(self) -> Response:
+        return JSONResponse({"nodes": {str(node.id): {"state": node.state} for node in self._nodes}})
+
+    async def _change(self, request: Request) -> Response:
+        if (refusal := self._guard.refusal(request, True)) is not None:
+            return refusal
+        change = request.path_params["change"]
+        try:
+            name = (await request.json())["node"]
+        except (ValueError, KeyError, TypeError):
+            name = None
+        node = next((node for node in self._nodes if str(node.id) == name), None)
+        if node is None or change not in CHANGES:
+            return _refused(400, f'name a node, {{"node": "1"}}, and what to do with it: {", ".join(CHANGES)}')
+        output.errors.print(f"node {node.id}: {change}, as somebody at the console wants it", style="dim")
+        node.change(change)
+        return self._state()

@@ -34,7 +34,7 @@ from riverbus.runtime.config.units import Address
 from riverbus.text_files import read_text
 
 if TYPE_CHECKING:
-    from riverbus.cli.dev_console import DevConsole
+    from riverbus.cli.console_server import DevConsole
     from riverbus.runtime.config.config import Config
     from riverbus.runtime.config.sections import Admin
     from riverbus.runtime.config.users import Tls
@@ -198,7 +198,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
         console = _console(nodes, token)
         login = f"#token={token}" if config.admin.operator_token is None else ""  # else whoever set it knows it
         url = f"http://{await console.start(console_at)}/{login}"
-        _introduce(members, config, revive_s, chat, url)
+        dev_summary.show(members, config, revive_s, chat, url)
         return await _watch(members, revive_s, stopping)
     finally:
         if console is not None:
@@ -208,7 +208,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
 
 
 def _console(members: list[Node], token: str) -> DevConsole:
-    from riverbus.cli.dev_console import DevConsole  # a tenth of a second, in which the nodes start already
+    from riverbus.cli.console_server import DevConsole  # a tenth of a second, in which the nodes start already
     from riverbus.runtime.admin.guards import Guard
 
     return DevConsole(members, Guard(members[0].token, token), members[0].tls)
@@ -235,39 +235,6 @@ async def _until_ready(members: list[Node]) -> list[str]:
         if waiting:
             await asyncio.sleep(POLL_S)
     return []
-
-
-def _introduce(members: list[Node], config: Config, revive_s: float, chat: str, console: str) -> None:
-    leads: dict[int, list[str]] = {node.id: [] for node in members}
-    for shard in members[0].ask("/status")[1]["shards"]:
-        leads.setdefault(shard["leader"], []).append(str(shard["shard"]))
-    redis, http = ("rediss" if config.tls.is_on else "redis"), ("https" if config.admin.tls.is_on else "http")
-    rows = [
-        dev_summary.Row(
-            node.id,
-            f"{redis}://{node.resp}",
-            f"{http}://{node.admin}/metrics",
-            0 if node.process is None else node.process.pid,
-            " ".join(leads[node.id]) or "none",
-            node.log,
-        )
-        for node in members
-        if node.http is None
-    ]
-    scheme = "https" if config.http.tls.is_on else "http"
-    edges = [
-        dev_summary.EdgeRow(
-            edge.id,
-            f"{redis}://{edge.resp}",
-            f"{scheme}://{edge.http}",
-            f"{http}://{edge.admin}/metrics",
-            edge.process.pid,
-            edge.log,
-        )
-        for edge in members
-        if edge.http is not None and edge.process is not None
-    ]
-    dev_summary.show(rows, edges, str(members[0].admin), revive_s, chat, console)
 
 
 async def _watch(members: list[Node], revive_s: float, stopping: asyncio.Task[bool]) -> int:

@@ -46,6 +46,10 @@ class Node:
         """What to type for it."""
         return str(self.id) if self.http is None else f"e{self.id}"
 
+    @property
+    def pid(self) -> int:
+        return 0 if self.process is None else self.process.pid
+
     def ask(self, path: str) -> tuple[int, Any]:
         """Like `admin_client.ask`, with any certificate: the process number in /status proves who answers."""
         return ask(self.admin, path, self.token, self.tls)
@@ -85,10 +89,9 @@ class Node:
 
     def unready(self) -> str:
         """Why the node is not ready; "" if it is. Another process may have had the port before, and answer."""
-        assert self.process is not None
         try:
             _, state = self.ask("/status")
-            if not isinstance(state, dict) or state.get("process") != self.process.pid:
+            if not isinstance(state, dict) or state.get("process") != self.pid:
                 return f"another process answers at {self.admin}"
             code, answer = self.ask("/readyz")
         except OSError as error:

@@ -113,11 +113,11 @@ def _print_newest(found: ByNode[Newest]) -> None:
     if not messages:
         output.errors.print("the nodes know no message of this channel")
     elif output.is_terminal():
-        table = output.table("id", "time", "bytes", "published by", "message")
+        rows = []
         for each in messages:
             who = "" if each.who is None else described(each.who)
-            table.add_row(each.id, _clock(each.at_ms), str(each.bytes), who, output.printable(each.text.encode()))
-        output.console().print(table)
+            rows.append((each.id, _clock(each.at_ms), str(each.bytes), who, output.printable(each.text.encode())))
+        output.print_table(("id", "time", "bytes", "published by", "message"), rows)
     else:
         for message in messages:
             output.write_line(message.id.encode())

@@ -12,26 +12,22 @@ from riverbus.cli import output
 from riverbus.cli.backup import backup_commands, restore, salvage
 from riverbus.cli.bench import bench
 from riverbus.cli.bridge import bridge
+from riverbus.cli.changes import drain, member, transfer, upgrade
 from riverbus.cli.channels import channels, erase
 from riverbus.cli.config import config_commands
 from riverbus.cli.conformance import conformance
 from riverbus.cli.console import console
 from riverbus.cli.dev import dev
 from riverbus.cli.doctor import doctor
-from riverbus.cli.edge import edge
 from riverbus.cli.explain import explain
 from riverbus.cli.fuzz import fuzz
 from riverbus.cli.init import init
-from riverbus.cli.log import log
-from riverbus.cli.member import drain, member, transfer
-from riverbus.cli.pub import pub
-from riverbus.cli.serve import serve
+from riverbus.cli.messages import log, pub, sub
+from riverbus.cli.serve import edge, serve
 from riverbus.cli.sim import sim
 from riverbus.cli.status import status
-from riverbus.cli.sub import sub
 from riverbus.cli.top import top
 from riverbus.cli.trace import trace
-from riverbus.cli.upgrade import upgrade
 from riverbus.messages import BusError
 
 _PANELS = {  # the panels of --help

@@ -1,16 +1,168 @@
-"""Prints messages and gaps for `sub` and `log`."""
+"""`riverbus pub`, `sub` and `log` publish messages, print them as they are published, and print a channel's history.
+
+`pub` without a message publishes each line of standard input. `sub` goes on when its node fails.
+"""
 
 from __future__ import annotations
 
-from typing import Any
+import asyncio
+import os
+import sys
+from codecs import BOM_UTF8
+from collections.abc import Iterator
+from io import BufferedReader
+from itertools import chain, islice, repeat
+from typing import Annotated, Any, cast
 
+import typer
 from rich.text import Text
 
+import riverbus
 from riverbus.cli import output
+from riverbus.cli.client_options import DEADLINE_S, Json, Target, run, with_target
+from riverbus.client.subscription import Subscription
 from riverbus.client.values import Gap, Message
+from riverbus.messages import MessageId
+
+IN_FLIGHT = 256  # messages published together; the input may be larger than memory
+READ_BYTES = 65_536
+LOSS_S = 1.0  # a change to another node takes less
 
 
-def print_message(message: Message, json: bool) -> None:
+@with_target
+def pub(
+    target: Target,
+    channel: Annotated[str, typer.Argument(help="Channel to publish to.")],
+    message: Annotated[str | None, typer.Argument(help="By default, each line of standard input.")] = None,
+    count: Annotated[int, typer.Option(min=1, help="Publish each message this many times.")] = 1,
+    json: Json = False,
+) -> None:
+    """Publish, and print each message's id once a majority of the nodes has it on disk."""
+    batches = _batches_of_input() if message is None else iter([[os.fsencode(message)]])
+    run(target, _publish(target.url, channel, batches, count, json))
+
+
+def _batches_of_input() -> Iterator[list[bytes]]:
+    """Each batch has the lines of one read, so that lines from a slow pipe are published at once."""
+    rest, mark = b"", BOM_UTF8
+    while chunk := cast(BufferedReader, sys.stdin.buffer).read1(READ_BYTES):
+        *lines, rest = (rest + chunk).removeprefix(mark).split(b"\n")
+        if lines:
+            mark = b""
+            yield [line.removesuffix(b"\r") for line in lines]
+    if rest:
+        yield [rest]
+
+
+async def _publish(url: str, channel: str, batches: Iterator[list[bytes]], count: int, json: bool) -> None:
+    async with riverbus.connect(url, deadline=DEADLINE_S) as bus:
+        while (lines := await asyncio.to_thread(next, batches, None)) is not None:
+            payloads = chain.from_iterable(repeat(line, count) for line in lines)
+            while group := list(islice(payloads, IN_FLIGHT)):
+                results = await asyncio.gather(*(bus.publish(channel, each) for each in group), return_exceptions=True)
+                for result in results:
+                    if isinstance(result, BaseException):
+                        raise result
+                    _print_id(channel, result, json)
+
+
+def _print_id(channel: str, id_: MessageId, json: bool) -> None:
+    if json:
+        output.print_json({**output.named("channel", channel), "id": str(id_)})
+    else:
+        output.write_line(str(id_).encode())
+
+
+@with_target
+def sub(
+    target: Target,
+    channels: Annotated[list[str], typer.Argument(metavar="CHANNEL...", help="Channels, or patterns with --pattern.")],
+    since: Annotated[
+        str | None, typer.Option(metavar="ID", help="Begin after the message with this id. 0-0: begin with the oldest.")
+    ] = None,
+    pattern: Annotated[bool, typer.Option("--pattern", help="Take the names as patterns, like PSUBSCRIBE.")] = False,
+    count: Annotated[int | None, typer.Option(min=1, help="Stop after this many messages.")] = None,
+    json: Json = False,
+) -> None:
+    """Subscribe, and print each message until Ctrl-C. If the node dies, it goes on at another one, without a gap."""
+    if pattern and since is not None:
+        output.fail("a pattern is live only: --since needs channels", code=output.USAGE)
+    # Ctrl-C is the normal end.
+    run(target, _subscribe(target.url, channels, since, pattern, count, json), interrupted_code=0)
+
+
+async def _subscribe(
+    url: str, names: list[str], since: str | None, is_pattern: bool, count: int | None, json: bool
+) -> None:
+    items: asyncio.Queue[Message | Gap] = asyncio.Queue(maxsize=1)
+
+    async def pump(subscription: Subscription[Message | Gap]) -> None:
+        async with subscription:
+            async for item in subscription:
+                await items.put(item)
+
+    async def show() -> None:
+        left = count
+        while left is None or left > 0:
+            item = await items.get()
+            if isinstance(item, Gap):
+                _print_gap(item, json)
+                continue
+            _print_message(item, json)
+            left = None if left is None else left - 1
+
+    async with riverbus.connect(url, deadline=DEADLINE_S) as bus:
+        if is_pattern:
+            subscriptions = [bus.subscribe(pattern=name, on_gap="yield") for name in names]
+        else:
+            subscriptions = [bus.subscribe(*names, since=since, on_gap="yield")]
+        tasks = [asyncio.create_task(pump(subscription)) for subscription in subscriptions]
+        tasks += [asyncio.create_task(show()), asyncio.create_task(_report_losses(subscriptions))]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                task.result()
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _report_losses(subscriptions: list[Subscription[Message | Gap]]) -> None:
+    """Report on standard error when no node can be reached, and when one can be reached again."""
+    is_lost = False
+    while True:
+        await asyncio.sleep(LOSS_S)
+        was_lost, is_lost = is_lost, not all(each.is_connected for each in subscriptions)
+        if is_lost and not was_lost:
+            output.errors.print("no node is in reach: trying again", style="yellow")
+        elif was_lost and not is_lost:
+            output.errors.print("a node is in reach again", style="yellow")
+
+
+@with_target
+def log(
+    target: Target,
+    channel: Annotated[str, typer.Argument(help="Channel to read.")],
+    first: Annotated[str, typer.Option(metavar="ID", help="Begin with this id. `(ID` begins just after it.")] = "-",
+    last: Annotated[str, typer.Option(metavar="ID", help="End with this id.")] = "+",
+    limit: Annotated[int | None, typer.Option(min=1, help="Print at most this many messages.")] = None,
+    reverse: Annotated[bool, typer.Option("--reverse", help="Print the newest first.")] = False,
+    json: Json = False,
+) -> None:
+    """Print a channel's history, the oldest message first."""
+    run(target, _print_history(target.url, channel, first, last, limit, reverse, json))
+
+
+async def _print_history(
+    url: str, channel: str, first: str, last: str, limit: int | None, reverse: bool, json: bool
+) -> None:
+    async with riverbus.connect(url, deadline=DEADLINE_S) as bus:
+        for message in await bus.history(channel, first, last, limit, reverse):
+            _print_message(message, json)
+
+
+def _print_message(message: Message, json: bool) -> None:
     """A terminal shows channel, id and payload. A pipe gets the payload alone."""
     if json:
         output.print_json(_fields(message))
@@ -22,7 +174,7 @@ def print_message(message: Message, json: bool) -> None:
         output.write_line(_payload(message))
 
 
-def print_gap(gap: Gap, json: bool) -> None:
+def _print_gap(gap: Gap, json: bool) -> None:
     """In JSON a gap is a line among the others; else it is a line on standard error."""
     where = output.printable_name(gap.channel or gap.pattern or "")
     if json:

@@ -58,6 +58,13 @@ def table(*titles: str, right: Container[str] = ()) -> Table:
     return Table(*columns, box=None, pad_edge=False)
 
 
+def print_table(titles: Iterable[str], rows: Iterable[Iterable[str]], right: Container[str] = ()) -> None:
+    drawn = table(*titles, right=right)
+    for row in rows:
+        drawn.add_row(*row)
+    console().print(drawn)
+
+
 def say(*lines: str) -> None:
     """Print lines for a person. A line break inside one of them is escaped."""
     for line in lines:

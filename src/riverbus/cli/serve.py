@@ -1,9 +1,10 @@
-"""`riverbus serve` runs one node until SIGINT or SIGTERM. A second signal ends it without further delay.
+"""`riverbus serve` and `edge` run a node or an edge until SIGINT or SIGTERM. A second signal ends it at once.
 
 Every flag sets a key of the configuration. The defaults are in runtime/config/sections.py. This file takes care of the
-node's process: signals, logs, Python's garbage collector and the exit code. The node itself is in runtime/node.py.
+process: signals, logs, Python's garbage collector and the exit code. The node itself is in runtime/node.py, and the
+edge in runtime/feeds/edge.py.
 
-The command imports the server's modules only when it runs, so that `riverbus pub` starts quickly.
+The commands import the server's modules only when they run, so that `riverbus pub` starts quickly.
 """
 
 from __future__ import annotations
@@ -81,9 +82,6 @@ def serve(
     config: ConfigFile = None,
 ) -> None:
     """Run a node. Without arguments it is a cluster of one that only this machine can reach."""
-    from riverbus.runtime.admin import logs
-    from riverbus.runtime.config.config import ConfigError, load
-
     node = {"id": node_id, "data": data, "cluster": cluster, "join": join, "secret_file": secret_file, "shards": shards}
     flags: dict[str, dict[str, Any]] = {
         "node": {**node, "workers": workers},
@@ -93,31 +91,39 @@ def serve(
         "peer": {"listen": peer},
         "tls": {"cert": tls_cert, "key": tls_key, "ca": tls_ca},
     }
-    given = {
-        section: {key: value for key, value in keys.items() if value is not None} for section, keys in flags.items()
-    }
+    _run_node(*_configured(config, flags, is_edge=False))
+
+
+def _configured(file: Path | None, flags: dict[str, Any], is_edge: bool) -> tuple[Config, Callable[[], Config]]:
+    """The configuration, and a function that reads it again. Sets up the log. Ends the command if it has an error."""
+    from riverbus.runtime.admin import logs
+    from riverbus.runtime.config.checks import edge_problems, node_problems
+    from riverbus.runtime.config.config import ConfigError, load
+    from riverbus.runtime.config.doubts import doubts, edge_doubts
 
     def read() -> Config:
-        return load(config, {section: keys for section, keys in given.items() if keys})
+        return load(file, _given(flags), check=edge_problems if is_edge else node_problems)
+
+    def with_warnings(config: Config) -> Config:
+        for warning in edge_doubts(config) if is_edge else doubts(config):
+            logs.get("process").warning("check the configuration", reason=warning)
+        return config
 
     try:
-        settings = read()
+        config = read()
     except ConfigError as error:
         output.fail(*error.problems, code=output.USAGE)
-    logs.configure(settings.log.level, settings.log.format)
-    run(_with_warnings(settings), lambda: _with_warnings(read()))
+    logs.configure(config.log.level, config.log.format)
+    return with_warnings(config), lambda: with_warnings(read())
 
 
-def _with_warnings(config: Config) -> Config:
-    from riverbus.runtime.admin import logs
-    from riverbus.runtime.config.doubts import doubts
-
-    for warning in doubts(config):
-        logs.get("process").warning("check the configuration", reason=warning)
-    return config
+def _given(flags: dict[str, Any]) -> dict[str, Any]:
+    """A tree of sections without the flags that are not set."""
+    tree = {key: _given(value) if isinstance(value, dict) else value for key, value in flags.items()}
+    return {key: value for key, value in tree.items() if value not in (None, {})}
 
 
-def run(config: Config, reread: Callable[[], Config]) -> None:
+def _run_node(config: Config, reread: Callable[[], Config]) -> None:
     """Run the node. If it can't start, or fails, log the reason and raise typer.Exit: 4 if it was removed, else 1."""
     from riverbus._native import LogError, RaftError
     from riverbus.runtime import collector
@@ -177,3 +183,75 @@ def run(config: Config, reread: Callable[[], Config]) -> None:
         reason = output.reason(error)
     log.critical("the node stops", reason=reason)
     raise typer.Exit(output.FAILED)
+
+
+def edge(
+    homes: Annotated[
+        str | None, typer.Option(metavar="HOST:PORT,...", help="The nodes' gateway.listen. Name several.")
+    ] = None,
+    secret_file: Annotated[
+        Path | None, typer.Option(help="File with a secret from the nodes' gateway.secret_file.")
+    ] = None,
+    homes_ca: Annotated[
+        Path | None, typer.Option(help="Authorities of the homes' certificates.", show_default="the system's")
+    ] = None,
+    plaintext: Annotated[
+        bool, typer.Option("--plaintext", help="Connect to homes without TLS, even beyond loopback.")
+    ] = False,
+    resp: Resp = None,
+    http: Http = None,
+    admin: Annotated[
+        str | None,
+        typer.Option(metavar=HOST_PORT, help="Address for health and metrics.", show_default="127.0.0.1:9601"),
+    ] = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+    tls_ca: TlsCa = None,
+    config: ConfigFile = None,
+) -> None:
+    """Run an edge: it holds clients' connections and no data, and keeps them when a node dies."""
+    from riverbus.runtime.config.config import ConfigError
+
+    flags = {
+        "gateway": {
+            "homes": homes,
+            "secret_file": secret_file,
+            "plaintext": plaintext or None,
+            "tls": {"ca": homes_ca},
+        },
+        "resp": {"listen": resp},
+        "http": {"listen": http},
+        "admin": {"listen": admin},
+        "tls": {"cert": tls_cert, "key": tls_key, "ca": tls_ca},
+    }
+    try:
+        uvloop.run(_run_edge(*_configured(config, flags, is_edge=True)))
+    except ConfigError as error:
+        output.fail(*error.problems, code=output.USAGE)
+
+
+async def _run_edge(config: Config, reread: Callable[[], Config]) -> None:
+    """Raises ConfigError. If the edge can't start, or fails, this logs the reason and raises typer.Exit."""
+    from riverbus.runtime import collector
+    from riverbus.runtime.admin import logs
+    from riverbus.runtime.feeds.edge import EdgeProcess
+    from riverbus.runtime.gateway import GatewayFailure
+
+    log, loop = logs.get("process"), asyncio.get_running_loop()
+    process = EdgeProcess(config, reread)
+
+    def leave(number: signal.Signals) -> None:
+        log.info("the edge stops", signal=number.name)
+        process.leave()
+
+    loop.set_exception_handler(process.on_loop_exception)
+    loop.add_signal_handler(signal.SIGHUP, process.reload)
+    for number in _STOPPING:
+        loop.add_signal_handler(number, leave, number)
+    try:
+        await process.run(collector.settle)
+    except (OSError, GatewayFailure) as error:
+        log.critical("the edge stops", reason=output.reason(error))
+        raise typer.Exit(output.FAILED) from None
+    finally:
+        await process.close()

@@ -51,7 +51,7 @@ def top(
     if json or once or not output.is_terminal() or not sys.stdin.isatty():
         _print(cluster, Screen(), interval_s, once or not json, json)
     else:
-        _Watching(cluster, Screen(), interval_s).run()
+        _watch(cluster, Screen(), interval_s)
 
 
 def _facts_of(cluster: Cluster) -> Facts:
@@ -79,43 +79,37 @@ def _print(cluster: Cluster, screen: Screen, interval_s: float, is_once: bool, a
         output.fail(*error.args)
 
 
-class _Watching:
-    def __init__(self, cluster: Cluster, screen: Screen, interval_s: float) -> None:
-        self._cluster = cluster
-        self._interval_s = interval_s
-        self._screen = screen
-        self._news, self._announce = os.pipe()  # a byte for each refresh
-        self._has_ended = threading.Event()
+def _watch(cluster: Cluster, screen: Screen, interval_s: float) -> None:
+    news, announce = os.pipe()  # a byte for each refresh
+    has_ended = threading.Event()
 
-    def run(self) -> None:
-        thread = threading.Thread(target=self._ask, name="asks the nodes", daemon=True)
-        thread.start()
-        console = output.console()
-        with (
-            _keyboard() as keys,
-            Live(console=console, screen=True, auto_refresh=False) as live,
-            suppress(KeyboardInterrupt),
-        ):
-            is_wanted = True
-            while is_wanted:
-                live.update(self._screen.drawn(console.width, console.height), refresh=True)
-                ready, _, _ = select.select([keys, self._news], [], [])
-                if self._news in ready:
-                    os.read(self._news, 64)
-                if keys in ready:
-                    is_wanted = self._screen.press(os.read(keys, 64).decode(errors="ignore") or "q")  # EOF quits
-        self._has_ended.set()
-
-    def _ask(self) -> None:
+    def ask() -> None:
         pause_s = _RATES_S
-        while not self._has_ended.is_set():
+        while not has_ended.is_set():
             try:
-                self._screen.show(_facts_of(self._cluster))
+                screen.show(_facts_of(cluster))
             except NoAnswer as error:
-                self._screen.miss("; ".join(error.args))
-            os.write(self._announce, b".")
-            self._has_ended.wait(pause_s)
-            pause_s = self._interval_s
+                screen.miss("; ".join(error.args))
+            os.write(announce, b".")
+            has_ended.wait(pause_s)
+            pause_s = interval_s
+
+    threading.Thread(target=ask, name="asks the nodes", daemon=True).start()
+    console = output.console()
+    with (
+        _keyboard() as keys,
+        Live(console=console, screen=True, auto_refresh=False) as live,
+        suppress(KeyboardInterrupt),
+    ):
+        is_wanted = True
+        while is_wanted:
+            live.update(screen.drawn(console.width, console.height), refresh=True)
+            ready, _, _ = select.select([keys, news], [], [])
+            if news in ready:
+                os.read(news, 64)
+            if keys in ready:
+                is_wanted = screen.press(os.read(keys, 64).decode(errors="ignore") or "q")  # EOF quits
+    has_ended.set()
 
 
 @contextmanager

@@ -64,8 +64,7 @@ def trace(
     align(traces)
     count = write(file, traces)
     output.say(f"{file}: {count} events of {len(traces)} nodes, for ui.perfetto.dev", "")
-    for line in lines(traces):
-        output.say(line)
+    output.say(*lines(traces))
 
 
 def _wait(cluster: Cluster, given: Mapping[str, object], seconds: float) -> None:

@@ -106,9 +106,13 @@ def _slice(name: str, track: int, start: int, end: int, arguments: Event) -> Eve
     }
 
 
-def _slices(trace: NodeTrace) -> Iterator[Event]:
+def work_of(trace: NodeTrace) -> list[Record]:
     work = [record for step in NAMES for record in trace.by_step[step]]
-    for record in sorted(work, key=lambda record: (record.start, -record.duration)):
+    return sorted(work, key=lambda record: (record.start, -record.duration))
+
+
+def _slices(trace: NodeTrace) -> Iterator[Event]:
+    for record in work_of(trace):
         name = NAMES[Step(record.step)]
         if record.step == Step.MESSAGES:
             name = f"{name} {name_of(record.a)}"

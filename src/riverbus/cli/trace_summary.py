@@ -14,7 +14,7 @@ from math import ceil
 from statistics import fmean, median, median_high
 from typing import NamedTuple
 
-from riverbus.cli.trace_file import NAMES
+from riverbus.cli.trace_file import NAMES, work_of
 from riverbus.cli.trace_records import NodeTrace, Round, enclosing, last_before, next_after, rounds, trips
 from riverbus.runtime.tracing.records import Record, Step
 
@@ -34,10 +34,7 @@ _LEGS = (
 
 def shares(trace: NodeTrace) -> dict[str, float]:
     """Parts of the event loop's time by what it did itself, without the slices inside. The largest first."""
-    work = sorted(
-        (record for step in NAMES for record in trace.by_step[step]),
-        key=lambda record: (record.start, -record.duration),
-    )
+    work = work_of(trace)
     if not work:
         return {}
     spent: Counter[str] = Counter()

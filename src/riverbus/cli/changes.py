@@ -1,10 +1,12 @@
-"""`riverbus member ...`, `riverbus transfer` and `riverbus drain`: who belongs to the cluster, and who leads.
+"""`riverbus member`, `transfer`, `drain` and `upgrade`: who belongs to the cluster, who leads, and at which level.
 
 A command has happened when a node has answered. Then it waits until all shards have followed, and shows how far they
-are. If it does not wait so long, the shards go on by themselves.
+are. If it does not wait so long, the shards go on by themselves. After an upgrade's last step there is no way back.
 """
 
 from __future__ import annotations
+
+from riverbus.cli.admin_client import Cluster, with_cluster
 
 from collections.abc import Sequence
 from enum import StrEnum
@@ -14,11 +16,18 @@ from typing import Annotated
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, Wait, end_with, node_numbers, with_cluster
 from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode
+from enum import StrEnum
+from typing import Annotated
+
+import typer
+
+from riverbus.cli import output
+from riverbus.runtime.admin.answers import Upgrade
 
 _COLUMNS = ("node", "wants", "shards", "leads", "link", "address", "release")
 
+Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
 Json = Annotated[bool, typer.Option("--json", help="Print the members as JSON.")]
 
 
@@ -41,7 +50,8 @@ def member(
     nodes: Annotated[list[str] | None, typer.Argument(metavar="NODE...", show_default=False)] = None,
     learner: Annotated[bool, typer.Option("--learner", help="With add: nodes that never vote.")] = False,
     wait: Wait = "10m",
-    json: Json = False,
+    json: Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
+Json = False,
 ) -> None:
     """Show or change who belongs to the cluster.
 
@@ -62,7 +72,7 @@ def member(
         return
     if not nodes:
         output.fail(f"name the nodes: riverbus member {change} 4", code=output.USAGE)
-    numbers = node_numbers(nodes)
+    numbers = _node_numbers(nodes)
     given = {"nodes": numbers, "learner": learner} if change is Change.ADD else {"nodes": numbers}
     found, left = cluster.change(
         f"/members/{change}", MembersAnswer, given, wait, "/members", partial(_progress, numbers)
@@ -71,22 +81,22 @@ def member(
     roles = [member["wants"] for member in found["members"]]
     if (voters := roles.count("voter")) % 2 == 0 and "invited" not in roles:
         output.errors.print(f"{voters} voters survive the loss of {voters // 2 - 1}, no more than {voters - 1} would")
-    end_with(left, "member list")
+    _end_with(left, "member list")
 
 
 def _show(found: MembersAnswer, json: bool) -> None:
     if json:
         output.print_json(found)
         return
-    table = output.table(*_COLUMNS)
+    rows = []
     for member in found["members"]:
         there = member["votes_in"] if member["wants"] == "voter" else member["learns_in"]
         states = [name for name, is_so in (("drained", member["is_drained"]), ("away", member["is_away"])) if is_so]
         leads = ",".join(map(str, member["leads"]))
         link = "up" if member["is_linked"] else "down"
         cells = (member["name"], " ".join([member["wants"], *states]), f"{there}/{found['shards']}", leads, link)
-        table.add_row(*cells, member["address"], member["release"])
-    output.console().print(table)
+        rows.append((*cells, member["address"], member["release"]))
+    output.print_table(_COLUMNS, rows)
     for member in found["members"]:
         for shard in member["is_to_lead"]:
             output.say(f"node {member['name']} is to lead shard {shard}: `riverbus transfer {shard} auto` ends that")
@@ -124,11 +134,11 @@ def _progress(asked: Sequence[int], found: MembersAnswer) -> str:
         refused = [_refused(each) for each in found.get("visitors", []) if each["node"] in (0, *invited)]
         waits = f"waiting for node {', '.join(invited.values())} to come up with an empty directory"
         return "; ".join([waits, *refused])
-    if found["shards_done"] == found["shards"]:
+    if not (following := _following(found)):
         return ""
     listed = [] if found["is_removed"] else found["members"]  # all others leave a node that was removed
     troubles = [f"; node {member['name']}: {_trouble(member)}" for member in listed if _trouble(member)]
-    return f"{found['shards_done']} of {found['shards']} shards have followed{''.join(troubles)}"
+    return following + "".join(troubles)
 
 
 def _trouble(member: MemberAnswer) -> str:
@@ -144,10 +154,11 @@ def drain(
     name: Annotated[str, typer.Argument(metavar="NODE", show_default=False)],
     end: Annotated[bool, typer.Option("--end", help="It may lead again.")] = False,
     wait: Wait = "10m",
-    json: Json = False,
+    json: Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
+Json = False,
 ) -> None:
     """Let a node lead no shard, for work on its machine. It stays a member and serves clients."""
-    numbers = node_numbers([name])
+    numbers = _node_numbers([name])
     if len(numbers) != 1:
         output.fail("drain one node after the other", code=output.USAGE)
     [node] = numbers
@@ -160,7 +171,7 @@ def drain(
         "/members/drain", MembersAnswer, {"nodes": [node], "end": end}, wait, "/members", progress
     )
     _show(found, json)
-    end_with(left, "member list")
+    _end_with(left, "member list")
 
 
 @with_cluster
@@ -169,7 +180,8 @@ def transfer(
     shard: Annotated[int, typer.Argument(min=0, show_default=False)],
     node: Annotated[str, typer.Argument(metavar="NODE|auto", show_default=False)],
     wait: Wait = "10m",
-    json: Json = False,
+    json: Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
+Json = False,
 ) -> None:
     """Choose the node that leads a shard, or with `auto` leave it to the cluster again."""
     if node.lower() != "auto" and not node.isdecimal():
@@ -186,4 +198,74 @@ def transfer(
 
     found, left = cluster.change(f"/shards/{shard}/leader", MembersAnswer, {"node": wanted}, wait, "/members", progress)
     _show(found, json)
-    end_with(left, "member list")
+    _end_with(left, "member list")
+
+
+class Step(StrEnum):
+    STATUS = "status"
+    FINALIZE = "finalize"
+
+
+@with_cluster
+def upgrade(
+    cluster: Cluster,
+    step: Annotated[Step, typer.Argument(metavar="status|finalize", case_sensitive=False, show_default=False)],
+    without: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NODE", help="With finalize: a node that is down, and may stay so."),
+    ] = None,
+    wait: Wait = "10m",
+    json: Annotated[bool, typer.Option("--json", help="Print the state of the upgrade as JSON.")] = False,
+) -> None:
+    """Show which releases the nodes run, or finish an upgrade.
+
+    finalize: use what only the new release has. All nodes must run it, and none can go back to the old one any more.
+    """
+    if without and step is Step.STATUS:
+        output.fail("--without goes with finalize", code=output.USAGE)
+    if step is Step.STATUS:
+        _show_upgrade(cluster.ask("GET", "/upgrade", Upgrade), json)
+        return
+    given = {"without": _node_numbers(without or [])}
+    found, left = cluster.change("/upgrade", Upgrade, given, wait, "/upgrade", _following)
+    _show_upgrade(found, json)
+    _end_with(left, "upgrade status")
+
+
+def _following(found: MembersAnswer | Upgrade) -> str:
+    is_done = found["shards_done"] == found["shards"]
+    return "" if is_done else f"{found['shards_done']} of {found['shards']} shards have followed"
+
+
+def _show_upgrade(found: Upgrade, json: bool) -> None:
+    if json:
+        output.print_json(found)
+        return
+    rows = []
+    for row in found["members"]:
+        levels = "-".join(map(str, sorted(set(row["levels"]))))
+        rows.append((row["name"], row["release"] or "older", levels, "up" if row["is_linked"] else "down"))
+    output.print_table(("node", "release", "levels", "link"), rows)
+    output.say(f"level in force: {found['level']}", f"next: {found['next']}")
+
+
+def _node_numbers(words: Sequence[str]) -> list[int]:
+    """Nodes, as people write them. Ends the command if one is no number."""
+    found = []
+    for word in filter(None, ",".join(words).split(",")):
+        node, _, disk = word.partition(".")
+        if not word.isdecimal() or not word.isascii():
+            is_disk = f"{node}{disk}".isdecimal() and disk
+            hint = f"this is a disk of node {node}: say {node}" if is_disk else "name nodes as in: 2 3"
+            output.fail(f"{word!r} is no node's number; {hint}", code=output.USAGE)
+        found.append(int(word))
+    return found
+
+
+def _end_with(left: str, command: str) -> None:
+    """End a command whose change has happened. `left`: what the cluster still has to do, which `command` shows."""
+    if left:
+        output.errors.print(f"{left}: this goes on by itself; `riverbus {command}` shows it")
+        raise typer.Exit(output.GOES_ON)
+
+
