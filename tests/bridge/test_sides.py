@@ -25,7 +25,7 @@ async def test_a_channel_has_one_command_under_way(size: int, count: int) -> Non
     payloads = [b"%*d" % (size, number) for number in range(count)]
     bus: Any = SimpleNamespace(publish_many=publish_many)
     nobody: Any = None
-    side = RiverbusSide(nobody, bus, (b"*",), Direction(), nobody)
+    side = RiverbusSide(nobody, (b"*",), Direction(), nobody, bus)
     for payload in payloads:
         side.send(side.direction.echoes.expect(b"news", payload, 0.0))
     side.activate()

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 import redis.asyncio as redis
 
-from riverbus.bridge.mirror import TRIMMED
-from riverbus.bridge.streams import REDIS, RIVERBUS, Stream, Streams
+from riverbus.bridge.streams import REDIS, RIVERBUS, TRIMMED, Stream, Streams
 from tests.bridge.scene import Scene
 from tests.kit.cluster import until
 from tests.kit.plugin import variation
@@ -182,7 +181,7 @@ async def test_trimming_spares_what_the_other_side_has_and_is_not_copied_yet() -
         return [[b"9-0" if side == REDIS else b"1-0", [b"n", b"1"]]]
 
     nobody: Any = None
-    streams, stream = Streams(nobody, nobody, 0, (), nobody), Stream(b"3-0")
+    streams, stream = Streams(nobody, 0, (), nobody), Stream(b"3-0")
     streams._call = call
     stream.first = [b"1-0", b"1-0"]
     for read in (b"3-0", b"12-0", b"13-0"):

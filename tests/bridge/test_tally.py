@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus.bridge.tally import Tally
+from riverbus.bridge.streams import Tally
 
 STEPS = st.lists(
     st.tuples(st.sampled_from(["add", "copy", "trim", "delete", "info", "ask", "answer"]), st.integers(1, 5)),

@@ -12,6 +12,7 @@ the client's message, and then takes the message for the copy.
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass
 
 COPY_BYTES = 400  # memory of a copy besides its payload
 
@@ -19,30 +20,25 @@ OVERTAKEN_S = 2.0  # a copy is lost if later ones of its channel came back so lo
 SILENT_S = 30.0  # a copy is also lost if nothing came back for so long: a busy subscription may be late
 
 
+@dataclass(slots=True, eq=False)
 class Copy:
     """A message that was heard on one side and is due on the other."""
 
-    __slots__ = ("accepted_at", "channel", "heard_at", "is_sent", "is_settled", "number", "payload", "size")
-
-    def __init__(self, channel: bytes, payload: bytes, heard_at: float, number: int) -> None:
-        self.channel = channel
-        self.payload = payload
-        self.size = len(payload) + COPY_BYTES
-        self.heard_at = heard_at
-        self.number = number  # order in which the messages were heard
-        self.accepted_at: float | None = None  # when the other side answered the publish
-        self.is_sent = False  # this bridge has sent it
-        self.is_settled = False  # nothing is left to do: the echo came, or the copy was given up
+    channel: bytes
+    payload: bytes
+    heard_at: float
+    number: int  # order in which the messages were heard
+    accepted_at: float | None = None  # when the other side answered the publish
+    is_sent: bool = False  # this bridge has sent it
+    is_settled: bool = False  # nothing is left to do: the echo came, or the copy was given up
 
 
+@dataclass(slots=True, eq=False)
 class _Channel:
     """The copies of one channel that are due."""
 
-    __slots__ = ("due", "newest")
-
-    def __init__(self) -> None:
-        self.due = 0
-        self.newest = -1  # number of the newest copy that this bridge sent and whose echo came
+    due: int = 0
+    newest: int = -1  # number of the newest copy that this bridge sent and whose echo came
 
 
 class Echoes:
@@ -65,7 +61,7 @@ class Echoes:
             counts = self._channels[channel] = _Channel()
         counts.due += 1
         self.due += 1
-        self.bytes += copy.size
+        self.bytes += len(payload) + COPY_BYTES
         return copy
 
     def recognise(self, channel: bytes, payload: bytes, is_publishing: bool) -> Copy | None:
@@ -99,7 +95,7 @@ class Echoes:
         if not counts.due:
             del self._channels[copy.channel]
         self.due -= 1
-        self.bytes -= copy.size
+        self.bytes -= len(copy.payload) + COPY_BYTES
 
     def on_accepted(self, copy: Copy, now: float) -> None:
         """The publish was answered. From now on the echo can be late."""

@@ -77,8 +77,7 @@ class Lock:
     async def take(self) -> bool:
         """Take the lock, or renew it. False: another bridge has it. Raises what `Dialer.dial` and a call raise."""
         begun_at = monotonic()
-        _, value, ttl_ms = await self._run((b"WATCH", self.key), (b"GET", self.key), (b"PTTL", self.key))
-        found = _read(value, ttl_ms, begun_at)
+        found = await self._read(self.key, (b"WATCH", self.key))
         if found is not None and found.id != self.id:
             self.before = found
             if found.is_held and found.age_s < STALE_S:
@@ -96,10 +95,18 @@ class Lock:
         found = await self._read(_key(name))
         return found is not None and found.is_held and found.age_s < STALE_S
 
-    async def _read(self, key: bytes) -> Record | None:
-        begun_at = monotonic()
-        value, ttl_ms = await self._run((b"GET", key), (b"PTTL", key))
-        return _read(value, ttl_ms, begun_at)
+    async def _read(self, key: bytes, *before: tuple[bytes, ...]) -> Record | None:
+        """The commands `before` are sent together with those that read."""
+        asked_at = monotonic()
+        *_, value, ttl_ms = await self._run(*before, (b"GET", key), (b"PTTL", key))
+        if not isinstance(value, bytes) or not isinstance(ttl_ms, int):
+            return None
+        try:
+            found = msgspec.json.decode(value, type=Record)
+        except msgspec.DecodeError:
+            return None  # somebody else's key
+        age_s = max(0.0, (KEPT_MS - ttl_ms) / 1000)
+        return msgspec.structs.replace(found, age_s=age_s, deaf_since=asked_at - age_s - found.deaf_s)
 
     async def release(self) -> None:
         """Let another bridge take the lock at once."""
@@ -133,14 +140,3 @@ class Lock:
 
 def _key(name: str) -> bytes:
     return f"riverbus:bridge:{name}".encode()
-
-
-def _read(value: object, ttl_ms: object, asked_at: float) -> Record | None:
-    if not isinstance(value, bytes) or not isinstance(ttl_ms, int):
-        return None
-    try:
-        found = msgspec.json.decode(value, type=Record)
-    except msgspec.DecodeError:
-        return None  # somebody else's key
-    age_s = max(0.0, (KEPT_MS - ttl_ms) / 1000)
-    return msgspec.structs.replace(found, age_s=age_s, deaf_since=asked_at - age_s - found.deaf_s)

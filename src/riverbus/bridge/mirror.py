@@ -8,18 +8,19 @@ is due, so it loses nothing when it takes over.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Container
 from contextlib import suppress
 from dataclasses import replace
+from fnmatch import fnmatchcase
 from time import monotonic
 from typing import Any, NamedTuple
 
 from riverbus.bridge.lock import RENEW_S, STALE_S, Lock
 from riverbus.bridge.redis_clients import RedisClients, bridges, count_listened
 from riverbus.bridge.redis_servers import BRIDGES, RedisServers
-from riverbus.bridge.shared_names import SharedNames
 from riverbus.bridge.sides import RedisSide, RiverbusSide
-from riverbus.bridge.streams import REDIS, Streams
+from riverbus.bridge.streams import Streams
 from riverbus.bridge.verdict import Direction, Results, name_as_text
 from riverbus.client.address import Address
 from riverbus.client.bus import Bus
@@ -44,11 +45,13 @@ CLIENTS_COST = 100  # CLIENT LIST may take a hundredth of Redis' time
 # Why messages are missing.
 GONE = "gaps: Riverbus had dropped messages before the bridge read them"
 NO_ROOM = "dropped: Riverbus took no messages for too long"
-TRIMMED = "trimmed or deleted before the bridge read them"
 UNHEARD = "published, and not seen again"
 UNSENT = "not published before the bridge ended"
 
 Unavailable = (ConnectionError, TimeoutError, ConnectionLost, BusError)
+SAMPLED_MAX = 256  # channels between two checks
+SHARED_SHOWN_MAX = 5
+RULES_S = 1.0  # a Riverbus that does not answer must not hold up the polls of Redis
 
 
 class Plan(NamedTuple):
@@ -77,14 +80,13 @@ class Mirror:
             SocketDialer(redis), patterns, results.to_redis, self._on_redis_message, self._on_redis_connection
         )
         self.riverbus = RiverbusSide(
-            SocketDialer(riverbus), self._bus, patterns, results.to_riverbus, self._on_riverbus_message
+            SocketDialer(riverbus), patterns, results.to_riverbus, self._on_riverbus_message, self._bus
         )
-        self._listeners = (self.redis.listener, self.riverbus.listener)
         self.lock = Lock(SocketDialer(riverbus), plan.name, location)
         self._streams: Streams | None = None
         if plan.streams:
             dialers = SocketDialer(redis), AnyNodeDialer(riverbus)
-            self._streams = Streams(*dialers, plan.database, plan.streams, self._on_entries_missing)
+            self._streams = Streams(dialers, plan.database, plan.streams, (results.to_redis, results.to_riverbus))
         self._streaming: asyncio.Task[None] | None = None  # while this bridge publishes
         self._servers = RedisServers(redis)
         self._clients = RedisClients(plan.quiet_s)
@@ -135,7 +137,7 @@ class Mirror:
 
     def _pace(self) -> None:
         """Riverbus keeps what the bridge does not read. Redis would not."""
-        connection = self.riverbus.listener.connection
+        connection = self.riverbus.connection
         if connection is not None:
             held = self.redis.direction.echoes.bytes
             if held > BRIDGE_HELD_HIGH_BYTES:
@@ -147,14 +149,14 @@ class Mirror:
 
     async def run(self) -> None:
         """Runs until `stop` is called. Raises BusError if a side can't be reached, or refuses the bridge."""
-        tasks = [asyncio.create_task(self.redis.listener.run())]
+        tasks = [asyncio.create_task(self.redis.run())]
         try:
-            await self.redis.listener.wait(FIRST_S)
+            await self.redis.wait(FIRST_S)
             is_first = await self._begin()
-            tasks.append(asyncio.create_task(self.riverbus.listener.run()))
-            await self.riverbus.listener.wait(FIRST_S)
+            tasks.append(asyncio.create_task(self.riverbus.run()))
+            await self.riverbus.wait(FIRST_S)
             if not is_first:  # the other bridge publishes these, and their echoes may have passed
-                self.riverbus.forget(self.riverbus.listener.connected_at)
+                self.riverbus.forget(self.riverbus.connected_at)
             tasks.append(asyncio.create_task(self._poll_clients()))
             while not self._is_stopping:
                 self._change.clear()
@@ -192,7 +194,7 @@ class Mirror:
                             raise
                         await backoff.wait()
         name = self.lock.heard_as = self.lock.heard_as or durable_name
-        self.riverbus.listener.dialer = SocketDialer(replace(self._plan.riverbus, client_name=name))
+        self.riverbus.dialer = SocketDialer(replace(self._plan.riverbus, client_name=name))
         return is_first
 
     async def wait_started(self) -> None:
@@ -208,8 +210,8 @@ class Mirror:
 
     def _on_redis_connection(self) -> None:
         """The connection to Redis has begun or ended."""
-        if self.redis.listener.connection is None and self._is_publishing and not self._is_stopping:
-            self.lock.deaf_since = self.redis.listener.alive_at
+        if self.redis.connection is None and self._is_publishing and not self._is_stopping:
+            self.lock.deaf_since = self.redis.alive_at
             self._pause()
         self._change.set()
 
@@ -217,7 +219,7 @@ class Mirror:
         """A bridge that can't hear Redis gives the lock to one that can."""
         try:
             async with asyncio.timeout(STALE_S - RENEW_S):
-                if self.redis.listener.connection is None:
+                if self.redis.connection is None:
                     await self.lock.release()
                     is_holder = False
                 else:
@@ -226,7 +228,7 @@ class Mirror:
             if isinstance(error, Refused) and not self._has_published:
                 raise ValueError(f"Riverbus refuses the key {self.lock.key.decode()}: {error}") from None
             is_holder = self._is_publishing and not self.lock.is_stale
-        connection = self.redis.listener.connection
+        connection = self.redis.connection
         if not is_holder or connection is None:
             self._pause()
         elif not self._is_publishing:
@@ -244,12 +246,12 @@ class Mirror:
         if before is not None and before.age_s < HANDOVER_S:
             await asyncio.sleep(HANDOVER_S)
         await self._check_circles(connection)
-        if self.redis.listener.connection is not connection:
+        if self.redis.connection is not connection:
             return  # it was lost meanwhile: the lock is checked again
         now = monotonic()
         deaf_since = self.lock.deaf_since if before is None else before.deaf_since
-        if deaf_since is not None and deaf_since < self.redis.listener.connected_at:
-            self.results.on_blind(deaf_since, self.redis.listener.connected_at, now)
+        if deaf_since is not None and deaf_since < self.redis.connected_at:
+            self.results.on_blind(deaf_since, self.redis.connected_at, now)
         self.lock.before = self.lock.deaf_since = None
         self._is_publishing = self._has_published = True
         self.redis.activate()
@@ -270,17 +272,13 @@ class Mirror:
     def _tidy(self) -> None:
         now = monotonic()
         for side in (self.redis, self.riverbus):
-            if self._is_publishing and side.listener.connection is not None and not side.listener.connection.is_paused:
-                for copy in side.direction.echoes.give_up_lost(now, side.listener.connected_at):
+            if self._is_publishing and side.connection is not None and not side.connection.is_paused:
+                for copy in side.direction.echoes.give_up_lost(now, side.connected_at):
                     side.direction.on_missing(copy.channel, UNHEARD)
             elif self.lock.before is not None:
                 side.forget(now - STANDBY_S)
         self.redis.send_waiting()
         self._pace()
-
-    def _on_entries_missing(self, side: int, stream: bytes, count: int) -> None:
-        direction = self.results.to_redis if side == REDIS else self.results.to_riverbus
-        direction.on_missing(stream, TRIMMED, count)
 
     # --- what is said -------------------------------------------------------------------------------------------------
 
@@ -297,11 +295,9 @@ class Mirror:
         return report
 
     def _problems(self) -> list[str]:
-        found = [
-            f"{listener.title} is not heard: {listener.problem}" for listener in self._listeners if listener.problem
-        ]
-        if self.riverbus.problem:
-            found.append(f"Riverbus takes no messages: {self.riverbus.problem}")
+        found = [f"{side.title} is not heard: {side.problem}" for side in (self.redis, self.riverbus) if side.problem]
+        if self.riverbus.refusal:
+            found.append(f"Riverbus takes no messages: {self.riverbus.refusal}")
         if self._streaming is not None and self._streams is not None and self._streams.problem:
             found.append(f"streams are not mirrored: {self._streams.problem}")
         if self._streams is not None:
@@ -314,7 +310,7 @@ class Mirror:
         period_s = min(CLIENTS_S, max(POLL_S, self._plan.quiet_s))
         while True:
             cost_s = 0.0
-            if (connection := self.redis.listener.connection) is not None:
+            if (connection := self.redis.connection) is not None:
                 survey = await self._servers.survey(connection)
                 found, cost_s = self._clients.take(survey, monotonic()), survey.cost_s
                 if not survey.clients:
@@ -338,11 +334,11 @@ class Mirror:
             await self._streams.finish(FINISH_S)
             await self._check_lock()
         if self._is_publishing:
-            self._is_leaving, self.lock.deaf_since = True, self.redis.listener.alive_at
+            self._is_leaving, self.lock.deaf_since = True, self.redis.alive_at
             await _until(lambda: not self.riverbus.direction.echoes.due, FINISH_S)
             self._give_up(self.riverbus.direction)
             await self._check_lock()
-            await self.riverbus.listener.end(FINISH_S / 2)
+            await self.riverbus.end(FINISH_S / 2)
             await _until(lambda: not self.redis.direction.echoes.due, FINISH_S)
             self._give_up(self.redis.direction)
         with suppress(*Unavailable):
@@ -358,3 +354,48 @@ async def _until(is_done: Callable[[], bool], timeout_s: float) -> None:
         if is_done():
             return
         await asyncio.sleep(POLL_S)
+
+
+class SharedNames:
+    """Finds names that are both a stream and a channel at Redis, and would be one log at Riverbus.
+
+    It samples the channels that the bridge hears. Without the right to TYPE, it knows only the streams that are
+    mirrored.
+    """
+
+    def __init__(self, bus: Bus) -> None:
+        self.found: list[bytes] = []
+        self._bus = bus
+        self._heard: set[bytes] = set()
+        self._rules: list[dict[bytes, Any]] = []
+
+    def on_message(self, channel: bytes) -> None:
+        if len(self._heard) < SAMPLED_MAX:
+            self._heard.add(channel)
+
+    async def check(self, redis: Connection, mirrored: Container[bytes]) -> None:
+        heard, self._heard = list(self._heard), set()
+        asked = (redis.call(encode_command(b"TYPE", name)) for name in heard)
+        types = await asyncio.gather(*asked, return_exceptions=True)
+        names = {name for name, type_ in zip(heard, types, strict=True) if type_ == b"stream" or name in mirrored}
+        if names or self.found:
+            with suppress(BusError, TimeoutError):
+                async with asyncio.timeout(RULES_S):
+                    self._rules = await self._bus.execute("BUS.RULE", "LIST", is_read=True)
+            self.found = sorted(self._undecided(names.union(self.found)))[:SHARED_SHOWN_MAX]
+
+    def _undecided(self, names: set[bytes]) -> set[bytes]:
+        """Those whose rule does not say `streams`."""
+        found: set[bytes] = set()
+        for rule in self._rules:
+            pattern = re.sub(rb"\\([*?[\\])|\\", _escaped, rule[b"pattern"].replace(b"[^", b"[!"))
+            matching = {name for name in names if fnmatchcase(name, pattern)}
+            names = names - matching
+            if b"streams" not in rule:
+                found |= matching
+        return found | names
+
+
+def _escaped(escape: re.Match[bytes]) -> bytes:
+    """fnmatch has brackets where Redis' patterns have a backslash."""
+    return b"[%b]" % escape[1] if escape[1] else b""

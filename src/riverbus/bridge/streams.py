@@ -5,25 +5,26 @@ behind the newest entry that both sides have, so it keeps nothing on disk.
 
 If both sides write to one stream, an entry may come too late for its id. It then gets a new one on the other side.
 A group's offset follows the one at Redis until somebody reads the group at Riverbus. Entries that a side drops before
-the bridge has read them are counted as missing (tally.py).
+the bridge has read them are counted as missing (`Tally`).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from bisect import bisect_right
+from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from time import monotonic
-from typing import Any
+from typing import Any, NamedTuple
 
 from riverbus.bridge.redis_servers import is_redis_cluster
-from riverbus.bridge.tally import Tally
-from riverbus.bridge.verdict import name_as_text
+from riverbus.bridge.verdict import Direction, name_as_text
 from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command, reply_error
 from riverbus.client.dialer import Dialer
 from riverbus.client.values import ConnectionLost, Refused, id_from_bytes
-from riverbus.messages import BusError
+from riverbus.messages import ID_MIN, BusError, MessageId
 
 REDIS, RIVERBUS = SIDES = (0, 1)
 READ_COUNT = 256  # entries of each stream that are read and copied together
@@ -36,9 +37,77 @@ NO_SUCH_KEY = "no such key"
 _NO_STREAM = {b"entries-added": 0, b"length": 0, b"last-generated-id": b"0-0"}
 _SHOWN_BY = {b"STREAM": "the trimmed entries", b"GROUPS": "the consumer groups"}
 OTHER_NODES = "streams at other nodes of a Redis Cluster are not mirrored"
+TRIMMED = "trimmed or deleted before the bridge read them"
 UNFINISHED = "the bridge ended before all entries were mirrored"
 
 Entry = list[Any]  # id; then a list of names and values in turn
+
+
+class _Added(NamedTuple):
+    until: MessageId
+    entries: int
+
+
+class Tally:
+    """Counts the entries of a stream that were trimmed or deleted before the bridge had read them.
+
+    Ids don't show a gap. But XINFO STREAM says how many entries were ever added, up to which id. Once the bridge has
+    read all that is left up to that id, the difference to its own count is known. It rises by each entry that was
+    missed.
+
+    It is for one side. `written` has the ids that the bridge has written there, and has not read again.
+    """
+
+    def __init__(self, written: set[bytes], read_until: bytes) -> None:
+        self._written = written
+        self._read = 0
+        self._read_until = id_from_bytes(read_until)
+        self._unread: int | None = None  # the difference; None until it is known once
+        self._due: list[_Added] = []  # not compared yet: the oldest and the newest
+        self._asked_after: _Added | None = None
+
+    @property
+    def is_settled(self) -> bool:
+        return not self._due
+
+    def on_info(self, added: int, length: int, last_id: bytes) -> int:
+        """From an XINFO STREAM that is newer than all entries which `on_read` has got. Returns how many were missed."""
+        if self._unread is None and self._read_until == ID_MIN:
+            self._unread = added - length  # these were gone before the bridge came
+        due = _Added(id_from_bytes(last_id), added)
+        if due.until <= self._read_until:
+            self._due.clear()
+            return self._compare(due, self._read)
+        self._due[1:] = [due]
+        return 0
+
+    def on_ask(self) -> bool:
+        """An XREAD is sent. True if `on_read` has to hear of it even if it finds nothing.
+
+        Only such a one shows that the rest is gone: an earlier one may still bring entries that XINFO no longer saw.
+        """
+        self._asked_after = self._due[-1] if self._due else None
+        return bool(self._due)
+
+    def on_read(self, ids: Sequence[bytes]) -> int:
+        """What that XREAD has found, perhaps nothing. Returns how many entries were missed."""
+        before, missed = self._read, 0
+        self._read += len(ids)
+        if ids:
+            self._read_until = id_from_bytes(ids[-1])
+        elif self._asked_after is not None and self._asked_after in self._due:
+            self._read_until = max(self._read_until, self._asked_after.until)
+        while self._due and self._due[0].until <= self._read_until:
+            due = self._due.pop(0)
+            missed += self._compare(due, before + bisect_right(ids, due.until, key=id_from_bytes))
+        return missed
+
+    def _compare(self, added: _Added, read: int) -> int:
+        own = {id_ for id_ in self._written if id_from_bytes(id_) <= added.until}  # the other side has these
+        self._written -= own
+        before, self._unread = self._unread, added.entries - read
+        # The difference falls if the stream was deleted.
+        return 0 if before is None else max(0, self._unread - before - len(own))
 
 
 class Stream:
@@ -56,17 +125,14 @@ class Stream:
         self.are_groups_mirrored = False
 
 
+@dataclass(eq=False)
 class Streams:
-    def __init__(
-        self,
-        redis: Dialer,
-        riverbus: Dialer,
-        database: int,
-        globs: tuple[bytes, ...],
-        on_missing: Callable[[int, bytes, int], None],
-    ) -> None:
-        """`on_missing` gets a side, a stream, and the number of entries that the side will never get."""
-        self._on_missing = on_missing
+    _dialers: tuple[Dialer, Dialer]
+    _database: int
+    _globs: tuple[bytes, ...]
+    _directions: tuple[Direction, Direction]  # they count the entries that their side will never get
+
+    def __post_init__(self) -> None:
         self.mirrored = [0, 0]  # entries written to Redis and to Riverbus
         self.renumbered = 0
         self.refused: dict[bytes, str] = {}  # streams that are not mirrored, or not to their end, and why
@@ -74,9 +140,6 @@ class Streams:
         self.problem = "not connected yet"
         self.attempted = asyncio.Event()  # the first attempt to connect has succeeded or failed
         self.news_at = float("-inf")  # when an entry came from Redis
-        self._dialers = (redis, riverbus)
-        self._database = database
-        self._globs = globs
         self._is_cluster = False
         self._streams: dict[bytes, Stream] = {}
         self._servers: list[Connection] = []  # for commands that are answered at once
@@ -243,7 +306,7 @@ class Streams:
                 own.difference_update(ids)
                 stream.read[source] = ids[-1]
             if missed := stream.tallies[source].on_read(ids):
-                self._on_missing(target, key, missed)
+                self._directions[target].on_missing(key, TRIMMED, missed)
             stream.copied.notify_all()
 
     async def _write(self, side: int, key: bytes, entries: list[Entry]) -> list[bytes]:
@@ -320,7 +383,7 @@ class Streams:
                     continue
                 counts = info[b"entries-added"], info[b"length"], info[b"last-generated-id"]
                 if missed := stream.tallies[side].on_info(*counts):
-                    self._on_missing(1 - side, key, missed)
+                    self._directions[1 - side].on_missing(key, TRIMMED, missed)
                 stream.copied.notify_all()
 
     async def _trim(self, key: bytes, stream: Stream) -> None:

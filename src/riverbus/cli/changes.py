@@ -6,8 +6,6 @@ are. If it does not wait so long, the shards go on by themselves. After an upgra
 
 from __future__ import annotations
 
-from riverbus.cli.admin_client import Cluster, with_cluster
-
 from collections.abc import Sequence
 from enum import StrEnum
 from functools import partial
@@ -16,14 +14,8 @@ from typing import Annotated
 import typer
 
 from riverbus.cli import output
-from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode
-from enum import StrEnum
-from typing import Annotated
-
-import typer
-
-from riverbus.cli import output
-from riverbus.runtime.admin.answers import Upgrade
+from riverbus.cli.admin_client import Cluster, with_cluster
+from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode, Upgrade
 
 _COLUMNS = ("node", "wants", "shards", "leads", "link", "address", "release")
 
@@ -50,8 +42,7 @@ def member(
     nodes: Annotated[list[str] | None, typer.Argument(metavar="NODE...", show_default=False)] = None,
     learner: Annotated[bool, typer.Option("--learner", help="With add: nodes that never vote.")] = False,
     wait: Wait = "10m",
-    json: Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
-Json = False,
+    json: Json = False,
 ) -> None:
     """Show or change who belongs to the cluster.
 
@@ -154,8 +145,7 @@ def drain(
     name: Annotated[str, typer.Argument(metavar="NODE", show_default=False)],
     end: Annotated[bool, typer.Option("--end", help="It may lead again.")] = False,
     wait: Wait = "10m",
-    json: Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
-Json = False,
+    json: Json = False,
 ) -> None:
     """Let a node lead no shard, for work on its machine. It stays a member and serves clients."""
     numbers = _node_numbers([name])
@@ -180,8 +170,7 @@ def transfer(
     shard: Annotated[int, typer.Argument(min=0, show_default=False)],
     node: Annotated[str, typer.Argument(metavar="NODE|auto", show_default=False)],
     wait: Wait = "10m",
-    json: Wait = Annotated[str, typer.Option(metavar="TIME", help="Wait so long until it is done; 0s: don't.")]
-Json = False,
+    json: Json = False,
 ) -> None:
     """Choose the node that leads a shard, or with `auto` leave it to the cluster again."""
     if node.lower() != "auto" and not node.isdecimal():
@@ -267,5 +256,3 @@ def _end_with(left: str, command: str) -> None:
     if left:
         output.errors.print(f"{left}: this goes on by itself; `riverbus {command}` shows it")
         raise typer.Exit(output.GOES_ON)
-
-

@@ -13,9 +13,8 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 
 import riverbus
-from riverbus.console.groups import claim_of
 from riverbus.console.pulse import Pulse
-from riverbus.console.reports import add_reports
+from riverbus.console.reports import add_reports, claim_of
 from riverbus.console.signs import REPLICAS
 from riverbus.core.cluster.changes import Edit
 from riverbus.core.delivery.reports import NodeReport, joined

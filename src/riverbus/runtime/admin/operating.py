@@ -81,7 +81,7 @@ class Operated(Protocol):
         ...
 
     async def claim(self, given: Mapping[str, str]) -> bool:
-        """See console/groups.py. False: the entry is not pending. Raises ValueError, BusError."""
+        """See console/reports.py. False: the entry is not pending. Raises ValueError, BusError."""
         ...
 
     async def backup(self) -> AsyncGenerator[bytes, None]:
