@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import redis.asyncio as redis
 
-from riverbus.bridge.prepare import Mover, parse_mover, prepare
+from riverbus.cli.bridge import Mover, parse_mover, prepare
 from riverbus.client.address import parse_url
 from riverbus.messages import NotAccepted
 from tests.bridge.scene import Listener, Scene

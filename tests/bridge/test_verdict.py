@@ -6,8 +6,7 @@ from contextlib import AsyncExitStack
 import pytest
 import redis.asyncio as redis
 
-from riverbus.bridge.redis_clients import CollectionUse
-from riverbus.bridge.redis_servers import Survey, cluster_nodes
+from riverbus.bridge.redis_clients import CollectionUse, Survey, cluster_nodes
 from riverbus.bridge.verdict import Results
 from riverbus.client.address import parse_url
 from tests.kit.cluster import running, until

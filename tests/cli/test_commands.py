@@ -216,7 +216,7 @@ def test_an_error_is_words_on_standard_error_and_a_code(arguments: list[str], co
 def test_a_port_where_nobody_listens_is_named_at_once(words: list[str]) -> None:
     """The command gets an hour to find a node, so it would hang if it tried again."""
     port = free_port_range(1)
-    script = "import riverbus.cli.client_options as o; o.DEADLINE_S += 3600; from riverbus.cli.main import main; main()"
+    script = "import riverbus.cli.options as o; o.DEADLINE_S += 3600; from riverbus.cli.main import main; main()"
     command = [sys.executable, "-c", script, *words, "--url", f"redis://127.0.0.1:{port}"]
     done = subprocess.run(command, capture_output=True, timeout=processes.DEADLINE_S, env=processes.environment())
     assert done.stderr == b"riverbus: no node was reached: 127.0.0.1:%d: Connection refused\n" % port

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from riverbus.cli import doctor, output
+from riverbus.cli import output, status
 from riverbus.console.doctor import examine
 from riverbus.core.sessions.clients import GapReport
 from riverbus.runtime.admin.checkup import Examined
@@ -17,5 +17,5 @@ def test_the_name_of_a_channel_cannot_control_the_terminal_or_forge_a_line(
 ) -> None:
     monkeypatch.setattr(output, "is_terminal", lambda: is_terminal)
     findings = examine(change(HEALTHY, gaps=[GapReport(60, "\x1b[2J\nbroken\t", 400, "x")]))
-    doctor._show(Examined(findings, ["1"], []))
+    status._show_findings(Examined(findings, ["1"], []))
     assert r"subscribers of \x1b[2J\nbroken\t came" in capsys.readouterr().out

@@ -2,7 +2,7 @@
 
 import pytest
 
-from riverbus.cli.client_options import Login
+from riverbus.cli.options import Login
 from tests.cli.test_options import COMMANDS, run
 from tests.kit.processes import node
 

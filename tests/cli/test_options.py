@@ -9,9 +9,8 @@ import pytest
 from typer.main import get_command
 from typer.testing import CliRunner
 
-from riverbus.cli.client_options import Login
 from riverbus.cli.main import app
-from riverbus.cli.options import TlsFiles
+from riverbus.cli.options import Login, TlsFiles
 from riverbus.client.address import parse_url
 from tests.kit.processes import node, read_line, riverbus, serving
 from tests.runtime.certificates import Authority

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import riverbus as client
-from riverbus.cli.trace_records import NodeTrace, align, trips
-from riverbus.cli.trace_summary import tail
+from riverbus.cli.trace import tail
+from riverbus.cli.trace_file import NodeTrace, align, trips
 from riverbus.runtime.tracing.records import PACKED, Record, Step
 from tests.cli.trace_format import check
 from tests.kit.processes import dev, riverbus

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from riverbus.cli.doctor import exit_code
+from riverbus.cli.status import exit_code
 from riverbus.console.doctor import examine
 from riverbus.console.facts import Facts, Held
 from riverbus.console.signs import APP_RULE, CHANGE, REPLICAS, UPGRADE

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from riverbus.commands import Subscribe
-from riverbus.console.pulse import Pulse, Second
+from riverbus.console.reports import Pulse, Second
 from riverbus.messages import OutcomeUnknown
 from tests.core.fakes import FakeNode, publish
 

@@ -17,8 +17,7 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from riverbus.bridge.lock import RENEW_S, STALE_S, Lock
-from riverbus.bridge.redis_clients import RedisClients, bridges, count_listened
-from riverbus.bridge.redis_servers import BRIDGES, RedisServers
+from riverbus.bridge.redis_clients import BRIDGES, RedisClients, RedisServers, bridges, count_listened
 from riverbus.bridge.sides import RedisSide, RiverbusSide
 from riverbus.bridge.streams import Streams
 from riverbus.bridge.verdict import Direction, Results, name_as_text
@@ -42,6 +41,9 @@ FINISH_S = 2.0  # for each step of the end; the lock is renewed before each one
 POLL_S = 0.01
 CLIENTS_S = 10.0
 CLIENTS_COST = 100  # CLIENT LIST may take a hundredth of Redis' time
+SAMPLED_MAX = 256  # channels between two checks for shared names
+SHARED_SHOWN_MAX = 5
+RULES_S = 1.0  # a Riverbus that does not answer must not hold up the polls of Redis
 # Why messages are missing.
 GONE = "gaps: Riverbus had dropped messages before the bridge read them"
 NO_ROOM = "dropped: Riverbus took no messages for too long"
@@ -49,9 +51,6 @@ UNHEARD = "published, and not seen again"
 UNSENT = "not published before the bridge ended"
 
 Unavailable = (ConnectionError, TimeoutError, ConnectionLost, BusError)
-SAMPLED_MAX = 256  # channels between two checks
-SHARED_SHOWN_MAX = 5
-RULES_S = 1.0  # a Riverbus that does not answer must not hold up the polls of Redis
 
 
 class Plan(NamedTuple):
@@ -184,7 +183,7 @@ class Mirror:
     async def _begin(self) -> bool:
         """Find the name under which to hear Riverbus. False: another bridge is at work."""
         is_first, backoff, durable_name = True, Backoff(), f"durable:{BRIDGES}{self._plan.name}"
-        with suppress(TimeoutError, Refused):  # the listener's own attempt says what is wrong
+        with suppress(TimeoutError, Refused):  # the side's own attempt says what is wrong
             async with asyncio.timeout(FIRST_S):
                 while not self.lock.heard_as:
                     try:

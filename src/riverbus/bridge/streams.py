@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import Any, NamedTuple
 
-from riverbus.bridge.redis_servers import is_redis_cluster
+from riverbus.bridge.redis_clients import is_redis_cluster
 from riverbus.bridge.verdict import Direction, name_as_text
 from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command, reply_error

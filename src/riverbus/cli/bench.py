@@ -22,8 +22,7 @@ import typer
 import uvloop
 
 from riverbus.cli import output
-from riverbus.cli.client_options import Target, plain_target, with_target
-from riverbus.cli.options import as_bytes
+from riverbus.cli.options import Target, as_bytes, plain_target, with_target
 from riverbus.client.address import Address, parse_url
 from riverbus.client.connection import Connection, encode_command
 from riverbus.client.values import ConnectionLost

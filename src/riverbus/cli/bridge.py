@@ -12,21 +12,22 @@ import re
 import signal
 import socket
 from collections.abc import Container
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
+from riverbus.bridge.lock import Lock
 from riverbus.cli import output
-from riverbus.cli.client_options import URL_VARIABLE, Json, Login, Target, plain_target, run, with_login
-from riverbus.cli.options import source_of
+from riverbus.cli.options import URL_VARIABLE, Json, Login, Target, plain_target, run, source_of, with_login
 from riverbus.client.address import Address, parse_url
+from riverbus.client.connection import encode_command
+from riverbus.client.dialer import AnyNodeDialer
 from riverbus.client.values import Unreachable
 from riverbus.runtime.config.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
     from riverbus.bridge.mirror import Mirror, Plan
-    from riverbus.bridge.prepare import Mover
 
 REDIS_PORT = 6379
 REDIS_VARIABLE = "REDIS_URL"
@@ -78,7 +79,6 @@ def bridge(
     The exit code is 0 if every message arrived on the other side, in order, and 1 if not.
     """
     from riverbus.bridge.mirror import Plan
-    from riverbus.bridge.prepare import parse_mover
 
     ours = login.at(target, "the URL TO")
     theirs = plain_target(source, source_of(source, "the URL FROM", REDIS_VARIABLE))
@@ -108,8 +108,6 @@ def _parse_redis(url: str) -> tuple[Address, int]:
 
 
 async def _prepare(plan: Plan, movers: list[Mover]) -> None:
-    from riverbus.bridge.prepare import prepare
-
     await prepare(plan.riverbus, plan.name, movers)
     for mover in movers:
         kind = "pattern" if mover.is_pattern else "channel"
@@ -232,3 +230,43 @@ def _remaining(report: dict[str, Any]) -> list[str]:
         rest = f"; connections that do other work: {others:,}" if others else ""
         found.append(f"Redis can go: nothing came from it for {quiet}, and nobody listens there{rest}")
     return found
+
+
+class Mover(NamedTuple):
+    name: str
+    target: str  # a channel, or a pattern
+
+    @property
+    def is_pattern(self) -> bool:
+        return any(letter in self.target for letter in "*?[")
+
+
+def parse_mover(text: str) -> Mover:
+    """`durable:billing=orders.*`. Raises ValueError."""
+    name, equals, target = text.partition("=")
+    if not (equals and target and re.fullmatch(r"durable:[!-~]{1,128}", name)):  # as Redis' names: no spaces
+        raise ValueError(f"{text!r} is not durable:NAME=CHANNEL or durable:NAME=PATTERN")
+    return Mover(name, target)
+
+
+async def prepare(riverbus: Address, bridge: str, movers: list[Mover]) -> None:
+    """Starts the durable offsets of subscribers that will move, while their old processes still read from Redis.
+
+    Riverbus remembers a `durable:` name (docs/use/durable-subscriptions.md). So the name can subscribe now, for a
+    moment. The subscriber that comes under that name later gets everything since.
+
+    Raises Unreachable if no bridge is at work: then the subscriber would miss what is published at Redis.
+    """
+    lock = Lock(AnyNodeDialer(riverbus), bridge, "")
+    try:
+        if not await lock.is_held(bridge):
+            raise Unreachable("no bridge is at work: start one first, and leave it running")
+    finally:
+        lock.close()
+    for mover in movers:
+        connection = await AnyNodeDialer(replace(riverbus, client_name=mover.name)).dial()
+        try:
+            command = b"PSUBSCRIBE" if mover.is_pattern else b"SUBSCRIBE"
+            await connection.call(encode_command(command, mover.target.encode("utf-8", "surrogateescape")))
+        finally:
+            connection.close("the name is prepared")

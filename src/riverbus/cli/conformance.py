@@ -14,7 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.client_options import Json, Login, with_login
+from riverbus.cli.options import Json, Login, with_login
 from riverbus.client.address import parse_url
 
 if TYPE_CHECKING:

@@ -3,8 +3,8 @@
 Node i (from 0) serves Redis clients on port P+i. Its ports for peers and admin follow, each a stride higher. Browsers
 have one port for all nodes, so that a web client whose node was killed finds another one at the same address.
 Edges, and the nodes' ports for them, begin four strides above P.
-When the cluster can commit, dev_summary.py prints the addresses and some commands to try. In a pipe the last line is
-`ready`. If a node ends before that, the command prints the end of its log and fails.
+When the cluster can commit, the command prints the addresses and some commands to try. In a pipe the last line is
+`ready`. If a node ends before that, it prints the end of its log and fails.
 
 A node that is killed later comes back after a few seconds. On a terminal, typing its number kills it, or brings it
 back at once. When this process ends, however it ends, all nodes are killed.
@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
+import shutil
 import signal
 import ssl
 import sys
@@ -23,9 +24,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from rich.console import Group
+from rich.panel import Panel
+from rich.table import Table
+from rich.text import Text
 
 from riverbus import certificates, limits
-from riverbus.cli import dev_summary, output
+from riverbus.cli import output
 from riverbus.cli.admin_client import TOKEN_VARIABLE
 from riverbus.cli.dev_node import Node
 from riverbus.cli.options import as_seconds
@@ -198,7 +203,7 @@ async def _run(members: list[Node], config: Config, revive_s: float, chat: str, 
         console = _console(nodes, token)
         login = f"#token={token}" if config.admin.operator_token is None else ""  # else whoever set it knows it
         url = f"http://{await console.start(console_at)}/{login}"
-        dev_summary.show(members, config, revive_s, chat, url)
+        _introduce(members, config, revive_s, chat, url)
         return await _watch(members, revive_s, stopping)
     finally:
         if console is not None:
@@ -291,3 +296,95 @@ def _on_keys(members: list[Node]) -> None:
     for node in members:
         if node.key.encode() in line.split():
             node.change("start" if node.state == "stopped" else "kill")
+
+
+def program() -> str:
+    """How to call `riverbus` from another terminal, where the virtual environment may not be active."""
+    here = Path(sys.executable).with_name("riverbus")
+    found = shutil.which("riverbus")
+    if found is not None and here.exists() and Path(found) != here and os.path.samefile(found, here):
+        return "riverbus"  # the PATH has a link to it
+    return shell_word(str(here)) if here.exists() else f"{shell_word(sys.executable)} -m riverbus.cli"
+
+
+def suggestions(nodes: list[Node], scheme: str) -> list[tuple[str, str]]:
+    """Pairs of what a command does, and the command. A reader can copy it into any terminal as it is."""
+    name, first = program(), f"{scheme}://{nodes[0].resp}"
+    everywhere = ",".join([first, *(str(node.resp) for node in nodes[1:])])
+    found = [
+        ("follow a channel, whichever node dies", f"{name} sub chat --url {everywhere}"),
+        ("publish to it; the answer is the message's id", f"{name} pub chat hello --url {everywhere}"),
+        ("read its history", f"{name} log chat --url {first}"),
+        ("see who leads what", f"{name} status --admin {nodes[0].admin}"),
+        ("see what flows, and what is slow", f"{name} top --data {shell_word(str(nodes[0].log.parent.absolute()))}"),
+    ]
+    if shutil.which("redis-cli"):
+        tls = "--tls " if scheme == "rediss" else ""
+        answer = "the same with Redis' own client; the answer is the number of subscribers"
+        found.insert(2, (answer, f"redis-cli {tls}-p {nodes[-1].resp.port} publish chat hello"))
+    return found
+
+
+def _introduce(members: list[Node], config: Config, revive_s: float, chat: str, console_url: str) -> None:
+    """Prints a table on a terminal, and plain lines in a pipe."""
+    nodes = [member for member in members if member.http is None]
+    edges = [member for member in members if member.http is not None]
+    shards = nodes[0].ask("/status")[1]["shards"]
+    leads = {node.id: " ".join(str(each["shard"]) for each in shards if each["leader"] == node.id) for node in nodes}
+    redis = "rediss" if config.tls.is_on else "redis"
+    admin, http = ("https" if tls.is_on else "http" for tls in (config.admin.tls, config.http.tls))
+    commands = suggestions(nodes, redis)
+    if not output.is_terminal():
+        for node in nodes:
+            output.say(
+                f"{node.name}: {redis}://{node.resp}  {admin}://{node.admin}/metrics  process {node.pid}  "
+                f"leads shards {leads[node.id] or 'none'}  log {node.log}"
+            )
+        for edge in edges:
+            output.say(
+                f"{edge.name}: {redis}://{edge.resp}  {http}://{edge.http}  {admin}://{edge.admin}/metrics  "
+                f"process {edge.pid}  log {edge.log}"
+            )
+        if chat:
+            output.say(f"chat  {chat}  open it twice")
+        output.say(f"console  {console_url}  see the cluster, its channels and messages; kill nodes by a click")
+        for shown, command in commands:
+            output.say(f"try: {command}  # {shown}")
+        output.say("ready")
+        return
+    parts: list[Table | str] = [_table("node", redis, "leads shards", [(it, leads[it.id] or "none") for it in nodes])]
+    if edges:
+        parts += ["", _table("edge", redis, "for browsers", [(edge, f"{http}://{edge.http}") for edge in edges])]
+    console = output.console()
+    title = f"Riverbus: {len(nodes)} nodes on this machine, one bus" if len(nodes) > 1 else "Riverbus: one node"
+    console.print(Panel(Group(*parts), title=title, title_align="left", border_style="cyan", expand=False))
+    if chat:
+        console.print(Text.assemble(("\nchat", "bold"), "  ", (chat, "bold green"), "  open it twice"))
+    console.print(Text.assemble(("console", "bold"), "  ", (console_url, "bold green")), soft_wrap=True)
+    console.print("  see the cluster, its channels and messages; kill nodes by a click")
+    console.print("\nIn another terminal:\n")
+    for shown, command in commands:
+        console.print(Text(f"  # {shown}", "dim"), soft_wrap=True)
+        console.print(Text(f"  {command}", "bold green"), soft_wrap=True)
+    console.print()
+    if len(nodes) > 2:
+        console.print(
+            "[bold]Now take a node away:[/] type its number here, and Enter. The others go on, and nothing is lost.",
+            markup=True,
+        )
+    else:
+        console.print("[bold]Kill a node:[/] type its number here, and Enter.", markup=True)
+    if edges:
+        console.print("The clients of an edge even stay connected. To kill an edge, type e1.")
+    console.print(f"It comes back after {revive_s:g} s, or when you type its number again. Ctrl-C stops everything;")
+    console.print(f"the data stays in {nodes[0].log.parent}, the logs too.\n", soft_wrap=True)
+
+
+def _table(kind: str, scheme: str, title: str, rows: list[tuple[Node, str]]) -> Table:
+    """Each row has a node or an edge, and its cell in the column `title`."""
+    table = Table(box=None, pad_edge=False, header_style="dim")
+    for heading in (kind, "for Redis clients", title, "process"):
+        table.add_column(heading, no_wrap=True)
+    for member, cell in rows:
+        table.add_row(member.key, Text(f"{scheme}://{member.resp}", "bold"), cell, str(member.pid))
+    return table

@@ -13,20 +13,17 @@ from riverbus.cli.backup import backup_commands, restore, salvage
 from riverbus.cli.bench import bench
 from riverbus.cli.bridge import bridge
 from riverbus.cli.changes import drain, member, transfer, upgrade
-from riverbus.cli.channels import channels, erase
 from riverbus.cli.config import config_commands
 from riverbus.cli.conformance import conformance
-from riverbus.cli.console import console
 from riverbus.cli.dev import dev
-from riverbus.cli.doctor import doctor
 from riverbus.cli.explain import explain
 from riverbus.cli.fuzz import fuzz
 from riverbus.cli.init import init
-from riverbus.cli.messages import log, pub, sub
+from riverbus.cli.messages import channels, erase, log, pub, sub
 from riverbus.cli.serve import edge, serve
 from riverbus.cli.sim import sim
-from riverbus.cli.status import status
-from riverbus.cli.top import top
+from riverbus.cli.status import doctor, status
+from riverbus.cli.top import console, top
 from riverbus.cli.trace import trace
 from riverbus.messages import BusError
 
@@ -72,12 +69,6 @@ def main() -> None:
     """The console script."""
     try:
         app()
-    except BusError as error:
-        _end(error.reason)
-    except (OSError, ValueError) as error:
-        _end(output.reason(error))
-
-
-def _end(problem: str) -> None:
-    output.complain(problem)
-    sys.exit(output.FAILED)
+    except (BusError, OSError, ValueError) as error:
+        output.complain(error.reason if isinstance(error, BusError) else output.reason(error))
+        sys.exit(output.FAILED)

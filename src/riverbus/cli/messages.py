@@ -1,6 +1,7 @@
-"""`riverbus pub`, `sub` and `log` publish messages, print them as they are published, and print a channel's history.
+"""The commands that publish and read as any client does: `riverbus pub`, `sub`, `log`, `channels` and `erase`.
 
-`pub` without a message publishes each line of standard input. `sub` goes on when its node fails.
+`pub` without a message publishes each line of standard input. `sub` prints messages as they are published, and goes on
+when its node fails. `erase` takes messages out of a channel, and off all disks.
 """
 
 from __future__ import annotations
@@ -8,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import time
 from codecs import BOM_UTF8
 from collections.abc import Iterator
+from enum import StrEnum
 from io import BufferedReader
 from itertools import chain, islice, repeat
 from typing import Annotated, Any, cast
@@ -19,18 +22,24 @@ from rich.text import Text
 
 import riverbus
 from riverbus.cli import output
-from riverbus.cli.client_options import DEADLINE_S, Json, Target, run, with_target
+from riverbus.cli.admin_client import patience_of
+from riverbus.cli.options import DEADLINE_S, Json, Target, as_client, run, with_target
 from riverbus.client.subscription import Subscription
-from riverbus.client.values import Gap, Message
+from riverbus.client.values import Gap, Message, id_from, name_from_bytes
 from riverbus.messages import MessageId
+from riverbus.quoting import shell_word
+from riverbus.runtime.config.units import format_bytes
 
 IN_FLIGHT = 256  # messages published together; the input may be larger than memory
 READ_BYTES = 65_536
 LOSS_S = 1.0  # a change to another node takes less
+_FIGURES = ("messages", "bytes", "rate", "subscribers")
+_POLL_S = 0.5
+_SLOW_S = 10.0  # then something keeps a node from it
 
 
-@with_target
-def pub(
+@as_client
+async def pub(
     target: Target,
     channel: Annotated[str, typer.Argument(help="Channel to publish to.")],
     message: Annotated[str | None, typer.Argument(help="By default, each line of standard input.")] = None,
@@ -39,7 +48,15 @@ def pub(
 ) -> None:
     """Publish, and print each message's id once a majority of the nodes has it on disk."""
     batches = _batches_of_input() if message is None else iter([[os.fsencode(message)]])
-    run(target, _publish(target.url, channel, batches, count, json))
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
+        while (lines := await asyncio.to_thread(next, batches, None)) is not None:
+            payloads = chain.from_iterable(repeat(line, count) for line in lines)
+            while group := list(islice(payloads, IN_FLIGHT)):
+                results = await asyncio.gather(*(bus.publish(channel, each) for each in group), return_exceptions=True)
+                for result in results:
+                    if isinstance(result, BaseException):
+                        raise result
+                    _print_id(channel, result, json)
 
 
 def _batches_of_input() -> Iterator[list[bytes]]:
@@ -52,18 +69,6 @@ def _batches_of_input() -> Iterator[list[bytes]]:
             yield [line.removesuffix(b"\r") for line in lines]
     if rest:
         yield [rest]
-
-
-async def _publish(url: str, channel: str, batches: Iterator[list[bytes]], count: int, json: bool) -> None:
-    async with riverbus.connect(url, deadline=DEADLINE_S) as bus:
-        while (lines := await asyncio.to_thread(next, batches, None)) is not None:
-            payloads = chain.from_iterable(repeat(line, count) for line in lines)
-            while group := list(islice(payloads, IN_FLIGHT)):
-                results = await asyncio.gather(*(bus.publish(channel, each) for each in group), return_exceptions=True)
-                for result in results:
-                    if isinstance(result, BaseException):
-                        raise result
-                    _print_id(channel, result, json)
 
 
 def _print_id(channel: str, id_: MessageId, json: bool) -> None:
@@ -88,11 +93,11 @@ def sub(
     if pattern and since is not None:
         output.fail("a pattern is live only: --since needs channels", code=output.USAGE)
     # Ctrl-C is the normal end.
-    run(target, _subscribe(target.url, channels, since, pattern, count, json), interrupted_code=0)
+    run(target, _subscribe(target, channels, since, pattern, count, json), interrupted_code=0)
 
 
 async def _subscribe(
-    url: str, names: list[str], since: str | None, is_pattern: bool, count: int | None, json: bool
+    target: Target, names: list[str], since: str | None, is_pattern: bool, count: int | None, json: bool
 ) -> None:
     items: asyncio.Queue[Message | Gap] = asyncio.Queue(maxsize=1)
 
@@ -111,7 +116,7 @@ async def _subscribe(
             _print_message(item, json)
             left = None if left is None else left - 1
 
-    async with riverbus.connect(url, deadline=DEADLINE_S) as bus:
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
         if is_pattern:
             subscriptions = [bus.subscribe(pattern=name, on_gap="yield") for name in names]
         else:
@@ -140,8 +145,8 @@ async def _report_losses(subscriptions: list[Subscription[Message | Gap]]) -> No
             output.errors.print("a node is in reach again", style="yellow")
 
 
-@with_target
-def log(
+@as_client
+async def log(
     target: Target,
     channel: Annotated[str, typer.Argument(help="Channel to read.")],
     first: Annotated[str, typer.Option(metavar="ID", help="Begin with this id. `(ID` begins just after it.")] = "-",
@@ -151,13 +156,7 @@ def log(
     json: Json = False,
 ) -> None:
     """Print a channel's history, the oldest message first."""
-    run(target, _print_history(target.url, channel, first, last, limit, reverse, json))
-
-
-async def _print_history(
-    url: str, channel: str, first: str, last: str, limit: int | None, reverse: bool, json: bool
-) -> None:
-    async with riverbus.connect(url, deadline=DEADLINE_S) as bus:
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
         for message in await bus.history(channel, first, last, limit, reverse):
             _print_message(message, json)
 
@@ -193,7 +192,7 @@ def _fields(message: Message) -> dict[str, Any]:
     if message.fields is not None:
         fields["fields"] = {_lossy(name): _lossy(value) for name, value in message.fields.items()}
     else:
-        fields |= output.payload_fields(message.payload)
+        fields |= output.named("payload", name_from_bytes(message.payload))
     return fields
 
 
@@ -209,3 +208,83 @@ def _payload(message: Message) -> bytes:
 
 def _text(id_: object) -> str | None:
     return None if id_ is None else str(id_)
+
+
+class Sort(StrEnum):
+    NAME = "name"
+    MESSAGES = "messages"
+    BYTES = "bytes"
+    RATE = "rate"
+    SUBSCRIBERS = "subscribers"
+
+
+@as_client
+async def channels(
+    target: Target,
+    pattern: Annotated[str, typer.Argument(help="Only channels that match, such as 'orders.*'.")] = "*",
+    sort: Annotated[
+        Sort, typer.Option(case_sensitive=False, help="What decides which channels come first.")
+    ] = Sort.NAME,
+    limit: Annotated[int, typer.Option(min=1, help="Print at most this many channels.")] = 100,
+    json: Json = False,
+) -> None:
+    """Print the channels that have messages or subscribers.
+
+    The rate is in messages a second since the oldest message that is kept.
+    """
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
+        command = ["BUS.CHANNELS", "MATCH", pattern, "SORT", sort.value, "LIMIT", limit]
+        replies = await bus.execute(*command, is_read=True)
+    rows = [{name.decode(): value for name, value in reply.items()} for reply in replies]
+    if output.is_terminal() and not json:
+        output.print_table(("channel", *_FIGURES), map(_cells, rows), right=_FIGURES)
+        return
+    for row in rows:
+        name, figures = name_from_bytes(row["name"]), {figure: row[figure] for figure in _FIGURES}
+        if json:
+            output.print_json(output.named("channel", name) | figures)
+        else:
+            output.write_fields(name, *figures.values())
+
+
+def _cells(row: dict[str, Any]) -> list[str]:
+    figures = [str(row["messages"]), format_bytes(row["bytes"]), f"{row['rate']:.1f}/s", str(row["subscribers"])]
+    return [output.printable(row["name"]), *figures]
+
+
+@as_client
+async def erase(
+    target: Target,
+    channel: Annotated[str, typer.Argument(help="Channel or stream.")],
+    ids: Annotated[list[str] | None, typer.Argument(help="Ids of the messages, as `riverbus log` shows them.")] = None,
+    everything: Annotated[bool, typer.Option("--all", help="Erase all messages of the channel.")] = False,
+    wait: Annotated[str, typer.Option(metavar="TIME", help="Wait so long for the disks; 0s: don't.")] = "10m",
+) -> None:
+    """Erase messages, and wait until they are on no node's disk any more.
+
+    Nobody gets them from the first printed line on. Backups that were made before still have them.
+    """
+    if bool(ids) == everything:
+        output.fail("name the messages by their ids, or say --all", code=output.USAGE)
+    encoded, patience_s = [id_from(each).to_bytes() for each in ids or []], patience_of(wait)
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
+        count = await bus.execute("BUS.ERASE", channel, *encoded)
+        if count:
+            what, them = ("message", "it") if count == 1 else ("messages", "them")
+            output.say(f"{count} {what} erased: nobody gets {them} any more")
+        else:
+            listing = f": `riverbus channels {shell_word(channel)}` lists channels by a pattern"
+            hint = listing if set(channel) & set("*?[") else ""
+            output.say(f"the channel {channel!r} has no such messages, or none any more{hint}")
+        begun_at = time.monotonic()
+        has_said = False
+        while nodes := await bus.execute("BUS.ERASED", is_read=True):
+            waited_s = time.monotonic() - begun_at
+            left = f"they may still be on the disks of {nodes} nodes: one that is down or full cleans its disk later"
+            if waited_s > patience_s:
+                output.fail(left, code=output.GOES_ON)
+            if waited_s > _SLOW_S and not has_said:
+                output.errors.print(left)
+                has_said = True
+            await asyncio.sleep(_POLL_S)
+        output.say("they are on no node's disk any more")

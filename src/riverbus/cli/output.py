@@ -132,17 +132,14 @@ def give_up_stdout() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def payload_fields(payload: bytes) -> dict[str, str]:
-    return _text_or_base64("payload", payload)
-
-
 def named(field: str, name: str | None) -> dict[str, str | None]:
-    """A channel's name for JSON. A name that is not UTF-8 has surrogates (client/values.py `name_from_bytes`)."""
-    return {field: None} if name is None else {**_text_or_base64(field, name.encode("utf-8", "surrogateescape"))}
+    """A name or a payload for JSON: text if it is UTF-8, else base 64.
 
-
-def _text_or_base64(field: str, data: bytes) -> dict[str, str]:
-    """For JSON: text if the data is UTF-8, else base 64."""
+    One that is not UTF-8 has surrogates (client/values.py `name_from_bytes`).
+    """
+    if name is None:
+        return {field: None}
+    data = name.encode("utf-8", "surrogateescape")
     try:
         return {field: data.decode()}
     except UnicodeDecodeError:

@@ -39,7 +39,6 @@ TlsCa = Annotated[Path | None, typer.Option(help="Authorities from which clients
 ConfigFile = Annotated[
     Path | None, typer.Option(envvar="RIVERBUS_CONFIG", help="TOML file; see `riverbus config default`.")
 ]
-_STOPPING = (signal.SIGINT, signal.SIGTERM)
 
 
 def serve(
@@ -123,6 +122,17 @@ def _given(flags: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in tree.items() if value not in (None, {})}
 
 
+def _stop_at_signal(event: str, stop: Callable[[], object]) -> None:
+    from riverbus.runtime.admin import logs
+
+    def on_signal(number: signal.Signals) -> None:
+        logs.get("process").info(event, signal=number.name)
+        stop()
+
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
+
+
 def _run_node(config: Config, reread: Callable[[], Config]) -> None:
     """Run the node. If it can't start, or fails, log the reason and raise typer.Exit: 4 if it was removed, else 1."""
     from riverbus._native import LogError, RaftError
@@ -144,26 +154,14 @@ def _run_node(config: Config, reread: Callable[[], Config]) -> None:
             with contextlib.suppress(ConfigError):  # the node has logged the reason
                 node.reload()
 
-        def leave(number: signal.Signals) -> None:
-            log.info("the node stops", signal=number.name)
-            node.leave()
-
-        loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGHUP, reload)
-        for number in _STOPPING:
-            loop.add_signal_handler(number, leave, number)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, reload)
+        _stop_at_signal("the node stops", node.leave)
 
     async def until_signal() -> None:
         loop = asyncio.get_running_loop()
         task = asyncio.current_task()
         assert task is not None
-
-        def stop(number: signal.Signals) -> None:
-            log.info("the node stops", signal=number.name)
-            task.cancel()
-
-        for number in _STOPPING:
-            loop.add_signal_handler(number, stop, number)
+        _stop_at_signal("the node stops", task.cancel)
         loop.add_signal_handler(signal.SIGHUP, lambda: None)  # by default the signal ends a node that is still starting
         await serve_node(config, on_started, reread)
 
@@ -239,15 +237,9 @@ async def _run_edge(config: Config, reread: Callable[[], Config]) -> None:
 
     log, loop = logs.get("process"), asyncio.get_running_loop()
     process = EdgeProcess(config, reread)
-
-    def leave(number: signal.Signals) -> None:
-        log.info("the edge stops", signal=number.name)
-        process.leave()
-
     loop.set_exception_handler(process.on_loop_exception)
     loop.add_signal_handler(signal.SIGHUP, process.reload)
-    for number in _STOPPING:
-        loop.add_signal_handler(number, leave, number)
+    _stop_at_signal("the edge stops", process.leave)
     try:
         await process.run(collector.settle)
     except (OSError, GatewayFailure) as error:

@@ -1,25 +1,46 @@
-"""`riverbus status` shows the state of nodes: their shards, their peers, and whether they are ready."""
+"""`riverbus status` shows the state of nodes: their shards, their peers, and whether they are ready.
+
+`riverbus doctor` judges it: it names what is wrong with a cluster, what that does, and what mends it.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 import typer
 from rich.console import Group
 from rich.filesize import decimal
+from rich.padding import Padding
 from rich.panel import Panel
 from rich.text import Text
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, Credentials, Endpoint, ask, shaped, with_credentials
+from riverbus.cli.admin_client import (
+    Cluster,
+    Credentials,
+    Endpoint,
+    NoAnswer,
+    ask,
+    shaped,
+    with_cluster,
+    with_credentials,
+)
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.status import GatewayStatus, ShardStatus, Status
 from riverbus.runtime.config.units import format_bytes
 
+if TYPE_CHECKING:
+    from riverbus.console.doctor import Finding
+    from riverbus.runtime.admin.checkup import Examined
+
 ADMIN_DEFAULT = "127.0.0.1:9601"
 _COLUMNS = ("shard", "role", "leader", "term", "commit", "applied", "channels", "messages", "bytes")
+HEALTHY, WARNINGS, BROKEN = 0, 1, 2
+_INDENT = (0, 0, 0, 2)
+_MARKS = {"broken": ("✗", "bold red"), "warning": ("!", "bold yellow"), "note": ("·", "bold")}
 
 
 @with_credentials
@@ -121,3 +142,52 @@ def _print_lines(node: Status) -> None:
         output.errors.print(f"node {name} is not ready: {'; '.join(node.reasons)}")
     for warning in node.warnings:
         output.errors.print(f"node {name}: {warning}")
+
+
+@with_cluster
+def doctor(
+    cluster: Cluster, json: Annotated[bool, typer.Option("--json", help="Print the findings as JSON.")] = False
+) -> None:
+    """Check all nodes and their machines, and name what is wrong, the worst first.
+
+    The exit code is 0 for a healthy cluster, 1 for one that works and needs care, and 2 if something does not work.
+    """
+    from riverbus.runtime.admin.checkup import examined
+
+    try:
+        found = asyncio.run(examined(cluster.about))
+    except NoAnswer as error:
+        output.fail(*error.args, code=BROKEN)
+    if json:
+        output.print_json(found)
+    else:
+        _show_findings(found)
+    raise typer.Exit(exit_code(found.findings))
+
+
+def exit_code(findings: list[Finding]) -> int:
+    severities = {finding.severity for finding in findings}
+    return BROKEN if "broken" in severities else WARNINGS if "warning" in severities else HEALTHY
+
+
+def _printable(finding: Finding) -> Finding:
+    """Clients choose the names in it, so these may have control characters."""
+    texts = map(output.printable_name, (finding.what, finding.effect, finding.cure))
+    return type(finding)(finding.severity, finding.trouble, *texts)
+
+
+def _show_findings(found: Examined) -> None:
+    findings = [_printable(finding) for finding in found.findings]
+    if not output.is_terminal():
+        for finding in findings:
+            output.write_fields(finding.severity, finding.what, finding.effect, finding.cure)
+        return
+    console = output.console()
+    if not findings:
+        count = len(found.nodes)
+        console.print(f"all is well with {'the node' if count == 1 else f'all {count} nodes'}", style="green")
+    for finding in findings:
+        mark, style = _MARKS[finding.severity]
+        console.print(Text(f"{mark} {finding.what}", style))
+        console.print(Padding(Text(finding.effect), _INDENT))
+        console.print(Text(f"  → {finding.cure}", "cyan"), soft_wrap=True)  # a command stays one line

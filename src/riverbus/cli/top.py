@@ -1,28 +1,31 @@
-"""`riverbus top` shows what a cluster does, again and again, until somebody presses q.
+"""`riverbus top` and `riverbus console` show what a cluster does: in the terminal, and in a browser.
 
-A thread asks the nodes, so that keys are heard also while a node does not answer. top_screen.py draws.
+`top` runs until somebody presses q. A thread asks the nodes, so that keys are heard also while a node does not answer.
+top_screen.py draws. The console has all rights, for whoever may operate the nodes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import secrets
 import select
+import signal
 import sys
 import termios
 import threading
 import time
 import tty
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 from rich.live import Live
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import Cluster, NoAnswer, with_cluster
-from riverbus.runtime.config.units import parse_duration
+from riverbus.cli.admin_client import TOKEN_VARIABLE, Cluster, NoAnswer, with_cluster
+from riverbus.runtime.config.units import Address, parse_duration
 
 if TYPE_CHECKING:
     from riverbus.cli.top_screen import Screen
@@ -121,3 +124,49 @@ def _keyboard() -> Iterator[int]:
         yield sys.stdin.fileno()
     finally:
         termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)
+
+
+@with_cluster
+def console(
+    cluster: Cluster,
+    port: Annotated[int, typer.Option(min=0, max=65_535, help="Port of the console, on this machine. 0: any.")] = 0,
+) -> None:
+    """Open the console of a cluster in the browser, until Ctrl-C.
+
+    The printed address has a token, and works on this machine only. With `--data` the nodes need no token of their own.
+    """
+    asyncio.run(_serve(cluster, port))
+
+
+async def _serve(cluster: Cluster, port: int) -> None:
+    import httpx
+
+    from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Upstream
+    from riverbus.runtime.admin.guards import Guard
+    from riverbus.runtime.admin.local_socket import named_in
+
+    if not cluster.token and isinstance(cluster.endpoints[0], Address):
+        output.fail(f"--admin needs the operator's token: see --token-file, or set {TOKEN_VARIABLE}", code=output.USAGE)
+    if not isinstance(cluster.endpoints[0], Address):
+        cluster.ask("GET", "/livez", object)  # or say now that no node runs there
+    with ExitStack() as opened:
+        nodes = []
+        for endpoint in cluster.endpoints:
+            if isinstance(endpoint, Address):
+                client = httpx.AsyncClient(timeout=ANSWER_S, verify=cluster.tls or True, trust_env=False)
+                nodes.append(
+                    Upstream(client, f"{'http' if cluster.tls is None else 'https'}://{endpoint}", cluster.token or "")
+                )
+            else:
+                socket = httpx.AsyncHTTPTransport(uds=opened.enter_context(named_in(endpoint)))
+                nodes.append(Upstream(httpx.AsyncClient(timeout=ANSWER_S, transport=socket), "http://node", ""))
+        token, stopped = secrets.token_hex(16), asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, stopped.set)
+        server = ConsoleServer(Guard(token, token), lambda: nodes)
+        url = f"http://{await server.start(Address('127.0.0.1', port))}/#token={token}"
+        output.write_line(url.encode())
+        await stopped.wait()
+        await server.close()
+        for node in nodes:
+            await node.client.aclose()

@@ -42,17 +42,11 @@ class FoundChannel(msgspec.Struct):
 
 
 # What comes first, the highest number: of a channel in the store, and of a `FoundChannel`. Names break a tie.
-_RANKS: dict[str, Callable[[Channel], int]] = {
-    "latest": attrgetter("last_ms"),
-    "messages": attrgetter("length"),
-    "bytes": attrgetter("retained_bytes"),
-    "name": lambda _: 0,
-}
-_RANKS_FOUND: dict[str, Callable[[FoundChannel], int]] = {
-    "latest": attrgetter("latest_ms"),
-    "messages": attrgetter("messages"),
-    "bytes": attrgetter("bytes"),
-    "name": lambda _: 0,
+_RANKS: dict[str, tuple[Callable[[Channel], int], Callable[[FoundChannel], int]]] = {
+    "latest": (attrgetter("last_ms"), attrgetter("latest_ms")),
+    "messages": (attrgetter("length"), attrgetter("messages")),
+    "bytes": (attrgetter("retained_bytes"), attrgetter("bytes")),
+    "name": (lambda _: 0, lambda _: 0),
 }
 
 
@@ -73,7 +67,7 @@ def find(registry: Registry, given: Given) -> Task[object]:
     `count` is of all that match and keep messages, or have a subscriber here. `reads_disk`: the search was costly.
     """
     is_wanted, order, limit = _matcher(given), _order_of(given), number_of(given, "limit", 50, CHANNELS_FOUND_MAX)
-    rank = _RANKS[order]
+    rank, _ = _RANKS[order]
     best: list[tuple[int, bytes]] = []  # lower is better
     count = least = 0
     volume = registry.reads.volume
@@ -173,7 +167,7 @@ def joined_channels(answers: list[Any], given: Given) -> object:
             other = found.setdefault(channel.name, channel)
             if other is not channel:
                 other.subscribers += channel.subscribers
-    rank = _RANKS_FOUND[order]
+    _, rank = _RANKS[order]
     best = sorted(found.values(), key=lambda each: (-rank(each), each.name))[:limit]
     count = max([len(best), *(answer["count"] for answer in answers)])
     return {"count": count, "channels": best, "reads_disk": any(answer.get("reads_disk") for answer in answers)}

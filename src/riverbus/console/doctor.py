@@ -8,8 +8,7 @@ from typing import get_args
 import msgspec
 
 from riverbus.console.facts import Facts
-from riverbus.console.signs import Fields
-from riverbus.console.trouble_types import Severity
+from riverbus.console.signs import Fields, Severity
 from riverbus.console.troubles import TROUBLES
 
 _SYMPTOMS_OF_FULL_DISK = ("unready", "flush_stalled", "flush_slow", "disk_soon_full", "unwritten", "behind")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from typing import Literal, NamedTuple
 
 from riverbus.console.facts import Facts, Machine
 from riverbus.console.longer_history import cure_of
@@ -33,6 +34,28 @@ MINUTE_S = 55.0  # rates of a shorter time say nothing
 
 Fields = Mapping[str, object]
 Poll = Callable[[Facts], Iterator[Fields]]
+Severity = Literal["broken", "warning", "note"]  # the worst first
+
+
+class Alert(NamedTuple):
+    name: str
+    query: str  # PromQL
+    minutes: int  # the condition must hold for so long before anybody is called
+    summary: str
+    advice: str = ""  # follows the cure of its trouble, if it has one
+    severity: Literal["critical", "warning"] = "warning"
+
+
+class Trouble(NamedTuple):
+    """A row of troubles.py."""
+
+    name: str
+    poll: Poll  # yields the fields of the three texts, once for each case
+    what: str
+    effect: str
+    cure: str
+    severity: Severity = "warning"
+    alert: Alert | None = None
 
 
 def span(seconds: float) -> str:

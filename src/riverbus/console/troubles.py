@@ -14,8 +14,7 @@ from collections.abc import Iterator
 
 from riverbus.console import signs
 from riverbus.console.facts import Facts
-from riverbus.console.signs import Fields, Warned
-from riverbus.console.trouble_types import Alert, Trouble
+from riverbus.console.signs import Alert, Fields, Trouble, Warned
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
 from riverbus.core.state.streams.apart import MIXED
 

@@ -13,8 +13,7 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 
 import riverbus
-from riverbus.console.pulse import Pulse
-from riverbus.console.reports import add_reports, claim_of
+from riverbus.console.reports import Pulse, add_reports, claim_of
 from riverbus.console.signs import REPLICAS
 from riverbus.core.cluster.changes import Edit
 from riverbus.core.delivery.reports import NodeReport, joined

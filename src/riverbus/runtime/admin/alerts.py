@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
-from riverbus.console.trouble_types import Alert
+from riverbus.console.signs import Alert
 from riverbus.console.troubles import TABLE
 
 # An alert knows less than doctor does. These stand for the fields of a cure.

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from riverbus import system
 from riverbus.console.facts import Held, Machine, Pace
-from riverbus.console.pulse import between
+from riverbus.console.reports import between
 from riverbus.core.consensus.conf_change import read_group
 from riverbus.core.consensus.reach import margin
 from riverbus.core.engine import Engine
