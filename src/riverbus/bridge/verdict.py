@@ -19,24 +19,6 @@ STEPS_PER_DOUBLE = 16  # delays are counted in steps: each is 4 % longer than th
 CLIENTS_SHOWN_MAX = 100
 
 
-class Delays:
-    """How long messages took, to within 4 %. Its size does not depend on their number."""
-
-    def __init__(self) -> None:
-        self._counts: Counter[int] = Counter()
-
-    def add(self, seconds: float) -> None:
-        self._counts[round(log2(max(seconds, 1e-6)) * STEPS_PER_DOUBLE)] += 1
-
-    def quantile_ms(self, share: float) -> float | None:
-        left = self._counts.total() * share
-        for step in sorted(self._counts):
-            left -= self._counts[step]
-            if left <= 0:
-                return round(exp2(step / STEPS_PER_DOUBLE) * 1000, 2)
-        return None
-
-
 class Direction:
     """All that goes to one side."""
 
@@ -44,12 +26,21 @@ class Direction:
         self.echoes = Echoes()
         self.mirrored = 0
         self.repeated = 0  # sent again after a lost connection: some may have come twice
-        self.delays = Delays()
+        self._delays: Counter[int] = Counter()  # by step, so its size does not depend on the number of messages
         self.differences: dict[bytes, Counter[str]] = {}  # by channel, how many messages are missing, and why
 
     def on_echo(self, copy: Copy, now: float) -> None:
         self.mirrored += 1
-        self.delays.add(now - copy.heard_at)
+        self._delays[round(log2(max(now - copy.heard_at, 1e-6)) * STEPS_PER_DOUBLE)] += 1
+
+    def _delay_ms(self, share: float) -> float | None:
+        """How long this share of the messages took at most, to within 4 %."""
+        left = self._delays.total() * share
+        for step in sorted(self._delays):
+            left -= self._delays[step]
+            if left <= 0:
+                return round(exp2(step / STEPS_PER_DOUBLE) * 1000, 2)
+        return None
 
     def on_missing(self, channel: bytes, reason: str, count: int = 1) -> None:
         if channel not in self.differences and len(self.differences) >= CHANNELS_NAMED_MAX:
@@ -67,8 +58,8 @@ class Direction:
             "missing": self.missing,
             "out_of_order": self.echoes.out_of_order,
             "repeated": self.repeated,
-            "delay_ms_p50": self.delays.quantile_ms(0.5),
-            "delay_ms_p99": self.delays.quantile_ms(0.99),
+            "delay_ms_p50": self._delay_ms(0.5),
+            "delay_ms_p99": self._delay_ms(0.99),
             "differences": [
                 {"channel": name_as_text(channel), "reasons": dict(reasons)}
                 for channel, reasons in self.differences.items()

@@ -13,11 +13,10 @@ from riverbus.cli.backup import backup_commands, restore, salvage
 from riverbus.cli.bench import bench
 from riverbus.cli.bridge import bridge
 from riverbus.cli.changes import drain, member, transfer, upgrade
+from riverbus.cli.checks import conformance, fuzz
 from riverbus.cli.config import config_commands
-from riverbus.cli.conformance import conformance
 from riverbus.cli.dev import dev
 from riverbus.cli.explain import explain
-from riverbus.cli.fuzz import fuzz
 from riverbus.cli.init import init
 from riverbus.cli.messages import channels, erase, log, pub, sub
 from riverbus.cli.serve import edge, serve

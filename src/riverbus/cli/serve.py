@@ -125,8 +125,10 @@ def _given(flags: dict[str, Any]) -> dict[str, Any]:
 def _stop_at_signal(event: str, stop: Callable[[], object]) -> None:
     from riverbus.runtime.admin import logs
 
+    log = logs.get("process")
+
     def on_signal(number: signal.Signals) -> None:
-        logs.get("process").info(event, signal=number.name)
+        log.info(event, signal=number.name)
         stop()
 
     for number in (signal.SIGINT, signal.SIGTERM):

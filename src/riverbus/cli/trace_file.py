@@ -186,7 +186,8 @@ def events(traces: Sequence[NodeTrace]) -> Iterator[Event]:
     begin = min((records[0].start for trace in traces for records in trace.by_step.values() if records), default=0)
     for index, trace in enumerate(traces):
         yield from _named(trace, index)
-        for event in (*_slices(trace), *_rounds(trace), *_levels(trace)):
+        led = [event | {"tid": track} for track, _, found in _lanes(trace) for event in found]
+        for event in (*_slices(trace), *led, *_levels(trace)):
             yield event | {"pid": trace.peer, "ts": (event["ts"] - begin) / 1000}
     ids = count(1)
     for name, arrow in _arrows(traces):
@@ -265,12 +266,6 @@ def _lanes(trace: NodeTrace) -> Iterator[tuple[int, str, list[Event]]]:
         lanes.setdefault((shard, lane), []).append(event)
     for track, (shard, lane) in enumerate(sorted(lanes), start=ROUNDS):
         yield track, f"rounds of shard {shard}" + (f" ({lane + 1})" if lane else ""), lanes[shard, lane]
-
-
-def _rounds(trace: NodeTrace) -> Iterator[Event]:
-    for track, _, found in _lanes(trace):
-        for event in found:
-            yield event | {"tid": track}
 
 
 def _levels(trace: NodeTrace) -> Iterator[Event]:
