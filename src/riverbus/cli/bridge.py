@@ -11,30 +11,23 @@ import os
 import re
 import signal
 import socket
-from typing import TYPE_CHECKING, Annotated, Any
+from collections.abc import Container
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
+from riverbus.bridge.lock import Lock
 from riverbus.cli import output
-from riverbus.cli.client_options import (
-    URL_VARIABLE,
-    Json,
-    Login,
-    Password,
-    PasswordFile,
-    Target,
-    User,
-    plain_target,
-    run,
-)
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey, source_of
+from riverbus.cli.options import URL_VARIABLE, Json, Login, Target, plain_target, run, source_of, with_login
 from riverbus.client.address import Address, parse_url
+from riverbus.client.connection import encode_command
+from riverbus.client.dialer import AnyNodeDialer
 from riverbus.client.values import Unreachable
 from riverbus.runtime.config.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
     from riverbus.bridge.mirror import Mirror, Plan
-    from riverbus.bridge.prepare import Mover
 
 REDIS_PORT = 6379
 REDIS_VARIABLE = "REDIS_URL"
@@ -42,9 +35,12 @@ OPEN = "the bridge is open: clients can move, one by one, in any order"
 NOT_MOVED = "the bridge does not move hashes, sets, sorted sets, lists or strings"
 CLIENTS_SHOWN = 5
 CHANNELS_SHOWN = 20
+_WAYS = (("Riverbus", "to_riverbus"), ("Redis", "to_redis"))
 
 
+@with_login
 def bridge(
+    login: Login,
     source: Annotated[
         str,
         typer.Argument(metavar="FROM", envvar=REDIS_VARIABLE, help="The Redis: redis://[USER:PASSWORD@]HOST[:PORT]."),
@@ -75,12 +71,6 @@ def bridge(
         str, typer.Option(metavar="TIME", help="Redis can go when nothing was published there for so long.")
     ] = "10m",
     json: Json = False,
-    user: User = None,
-    password: Password = None,
-    password_file: PasswordFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Mirror a Redis and Riverbus both ways, while clients move from one to the other. Ctrl-C ends it.
 
@@ -89,9 +79,8 @@ def bridge(
     The exit code is 0 if every message arrived on the other side, in order, and 1 if not.
     """
     from riverbus.bridge.mirror import Plan
-    from riverbus.bridge.prepare import parse_mover
 
-    ours = Login(TlsFiles(tls_ca, tls_cert, tls_key), user, password, password_file).at(target, "the URL TO")
+    ours = login.at(target, "the URL TO")
     theirs = plain_target(source, source_of(source, "the URL FROM", REDIS_VARIABLE))
     with output.usage_errors():
         redis, database = _parse_redis(source)
@@ -119,8 +108,6 @@ def _parse_redis(url: str) -> tuple[Address, int]:
 
 
 async def _prepare(plan: Plan, movers: list[Mover]) -> None:
-    from riverbus.bridge.prepare import prepare
-
     await prepare(plan.riverbus, plan.name, movers)
     for mover in movers:
         kind = "pattern" if mover.is_pattern else "channel"
@@ -152,13 +139,13 @@ async def _mirror(plan: Plan, ours: Target, theirs: Target, every_s: float, json
         raise typer.Exit(output.FAILED)
 
 
+@dataclass(eq=False)
 class Reporter:
     """Prints reports."""
 
-    def __init__(self, mirror: Mirror, json: bool) -> None:
-        self._mirror = mirror
-        self._json = json
-        self._said: set[str] = set()  # the lines of the last report, without its first one
+    _mirror: Mirror
+    _json: bool
+    _said: Container[str] = ()  # the lines of the last report, without its first one
 
     async def print_for_ever(self, every_s: float) -> None:
         await self._mirror.wait_started()
@@ -175,17 +162,14 @@ class Reporter:
         if self._json:
             output.print_json(report | {"is_last": is_last})
             return bool(report["is_clean"])
-        output.write_line(f"{report['at'][11:19]}  {_counts(report)}".encode())
-        said = list(_remarks(report))
+        counts = "; ".join(_way(title, report[key]) for title, key in _WAYS)
+        output.write_line(f"{report['at'][11:19]}  {counts}".encode())
+        said = _remarks(report)
         for remark in said:
             if is_last or remark not in self._said:
                 output.write_line(f"          {remark}".encode())
         self._said = set(said)
         return bool(report["is_clean"])
-
-
-def _counts(report: dict[str, Any]) -> str:
-    return "; ".join(_way(title, report[key]) for title, key in (("Riverbus", "to_riverbus"), ("Redis", "to_redis")))
 
 
 def _way(title: str, way: dict[str, Any]) -> str:
@@ -199,7 +183,7 @@ def _remarks(report: dict[str, Any]) -> list[str]:
     found = [*report["problems"], NOT_MOVED]
     for name in map(output.printable_name, report.get("stream_and_channel", ())):
         found.append(f'{name} gets both XADD and PUBLISH: set streams = "apart" at Riverbus, or they share one log')
-    for title, key in (("Riverbus", "to_riverbus"), ("Redis", "to_redis")):
+    for title, key in _WAYS:
         way = report[key]
         for each in way["differences"][:CHANNELS_SHOWN]:
             channel = output.printable_name(each["channel"])
@@ -246,3 +230,43 @@ def _remaining(report: dict[str, Any]) -> list[str]:
         rest = f"; connections that do other work: {others:,}" if others else ""
         found.append(f"Redis can go: nothing came from it for {quiet}, and nobody listens there{rest}")
     return found
+
+
+class Mover(NamedTuple):
+    name: str
+    target: str  # a channel, or a pattern
+
+    @property
+    def is_pattern(self) -> bool:
+        return any(letter in self.target for letter in "*?[")
+
+
+def parse_mover(text: str) -> Mover:
+    """`durable:billing=orders.*`. Raises ValueError."""
+    name, equals, target = text.partition("=")
+    if not (equals and target and re.fullmatch(r"durable:[!-~]{1,128}", name)):  # as Redis' names: no spaces
+        raise ValueError(f"{text!r} is not durable:NAME=CHANNEL or durable:NAME=PATTERN")
+    return Mover(name, target)
+
+
+async def prepare(riverbus: Address, bridge: str, movers: list[Mover]) -> None:
+    """Starts the durable offsets of subscribers that will move, while their old processes still read from Redis.
+
+    Riverbus remembers a `durable:` name (docs/use/durable-subscriptions.md). So the name can subscribe now, for a
+    moment. The subscriber that comes under that name later gets everything since.
+
+    Raises Unreachable if no bridge is at work: then the subscriber would miss what is published at Redis.
+    """
+    lock = Lock(AnyNodeDialer(riverbus), bridge, "")
+    try:
+        if not await lock.is_held(bridge):
+            raise Unreachable("no bridge is at work: start one first, and leave it running")
+    finally:
+        lock.close()
+    for mover in movers:
+        connection = await AnyNodeDialer(replace(riverbus, client_name=mover.name)).dial()
+        try:
+            command = b"PSUBSCRIBE" if mover.is_pattern else b"SUBSCRIBE"
+            await connection.call(encode_command(command, mover.target.encode("utf-8", "surrogateescape")))
+        finally:
+            connection.close("the name is prepared")

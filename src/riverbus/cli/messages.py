@@ -1,16 +1,167 @@
-"""Prints messages and gaps for `sub` and `log`."""
+"""The commands that publish and read as any client does: `riverbus pub`, `sub`, `log`, `channels` and `erase`.
+
+`pub` without a message publishes each line of standard input. `sub` prints messages as they are published, and goes on
+when its node fails. `erase` takes messages out of a channel, and off all disks.
+"""
 
 from __future__ import annotations
 
-from typing import Any
+import asyncio
+import os
+import sys
+import time
+from codecs import BOM_UTF8
+from collections.abc import Iterator
+from enum import StrEnum
+from io import BufferedReader
+from itertools import chain, islice, repeat
+from typing import Annotated, Any, cast
 
+import typer
 from rich.text import Text
 
+import riverbus
 from riverbus.cli import output
-from riverbus.client.values import Gap, Message
+from riverbus.cli.admin_client import patience_of
+from riverbus.cli.options import DEADLINE_S, Json, Target, as_client, run, with_target
+from riverbus.client.subscription import Subscription
+from riverbus.client.values import Gap, Message, id_from, name_from_bytes
+from riverbus.messages import MessageId
+from riverbus.quoting import shell_word
+from riverbus.runtime.config.units import format_bytes
+
+IN_FLIGHT = 256  # messages published together; the input may be larger than memory
+READ_BYTES = 65_536
+LOSS_S = 1.0  # a change to another node takes less
+_FIGURES = ("messages", "bytes", "rate", "subscribers")
+_POLL_S = 0.5
+_SLOW_S = 10.0  # then something keeps a node from it
 
 
-def print_message(message: Message, json: bool) -> None:
+@as_client
+async def pub(
+    target: Target,
+    channel: Annotated[str, typer.Argument(help="Channel to publish to.")],
+    message: Annotated[str | None, typer.Argument(help="By default, each line of standard input.")] = None,
+    count: Annotated[int, typer.Option(min=1, help="Publish each message this many times.")] = 1,
+    json: Json = False,
+) -> None:
+    """Publish, and print each message's id once a majority of the nodes has it on disk."""
+    batches = _batches_of_input() if message is None else iter([[os.fsencode(message)]])
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
+        while (lines := await asyncio.to_thread(next, batches, None)) is not None:
+            payloads = chain.from_iterable(repeat(line, count) for line in lines)
+            while group := list(islice(payloads, IN_FLIGHT)):
+                results = await asyncio.gather(*(bus.publish(channel, each) for each in group), return_exceptions=True)
+                for result in results:
+                    if isinstance(result, BaseException):
+                        raise result
+                    _print_id(channel, result, json)
+
+
+def _batches_of_input() -> Iterator[list[bytes]]:
+    """Each batch has the lines of one read, so that lines from a slow pipe are published at once."""
+    rest, mark = b"", BOM_UTF8
+    while chunk := cast(BufferedReader, sys.stdin.buffer).read1(READ_BYTES):
+        *lines, rest = (rest + chunk).removeprefix(mark).split(b"\n")
+        if lines:
+            mark = b""
+            yield [line.removesuffix(b"\r") for line in lines]
+    if rest:
+        yield [rest]
+
+
+def _print_id(channel: str, id_: MessageId, json: bool) -> None:
+    if json:
+        output.print_json({**output.named("channel", channel), "id": str(id_)})
+    else:
+        output.write_line(str(id_).encode())
+
+
+@with_target
+def sub(
+    target: Target,
+    channels: Annotated[list[str], typer.Argument(metavar="CHANNEL...", help="Channels, or patterns with --pattern.")],
+    since: Annotated[
+        str | None, typer.Option(metavar="ID", help="Begin after the message with this id. 0-0: begin with the oldest.")
+    ] = None,
+    pattern: Annotated[bool, typer.Option("--pattern", help="Take the names as patterns, like PSUBSCRIBE.")] = False,
+    count: Annotated[int | None, typer.Option(min=1, help="Stop after this many messages.")] = None,
+    json: Json = False,
+) -> None:
+    """Subscribe, and print each message until Ctrl-C. If the node dies, it goes on at another one, without a gap."""
+    if pattern and since is not None:
+        output.fail("a pattern is live only: --since needs channels", code=output.USAGE)
+    # Ctrl-C is the normal end.
+    run(target, _subscribe(target, channels, since, pattern, count, json), interrupted_code=0)
+
+
+async def _subscribe(
+    target: Target, names: list[str], since: str | None, is_pattern: bool, count: int | None, json: bool
+) -> None:
+    items: asyncio.Queue[Message | Gap] = asyncio.Queue(maxsize=1)
+
+    async def pump(subscription: Subscription[Message | Gap]) -> None:
+        async with subscription:
+            async for item in subscription:
+                await items.put(item)
+
+    async def show() -> None:
+        left = count
+        while left is None or left > 0:
+            item = await items.get()
+            if isinstance(item, Gap):
+                _print_gap(item, json)
+                continue
+            _print_message(item, json)
+            left = None if left is None else left - 1
+
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
+        if is_pattern:
+            subscriptions = [bus.subscribe(pattern=name, on_gap="yield") for name in names]
+        else:
+            subscriptions = [bus.subscribe(*names, since=since, on_gap="yield")]
+        tasks = [asyncio.create_task(pump(subscription)) for subscription in subscriptions]
+        tasks += [asyncio.create_task(show()), asyncio.create_task(_report_losses(subscriptions))]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                task.result()
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _report_losses(subscriptions: list[Subscription[Message | Gap]]) -> None:
+    """Report on standard error when no node can be reached, and when one can be reached again."""
+    is_lost = False
+    while True:
+        await asyncio.sleep(LOSS_S)
+        was_lost, is_lost = is_lost, not all(each.is_connected for each in subscriptions)
+        if is_lost and not was_lost:
+            output.errors.print("no node is in reach: trying again", style="yellow")
+        elif was_lost and not is_lost:
+            output.errors.print("a node is in reach again", style="yellow")
+
+
+@as_client
+async def log(
+    target: Target,
+    channel: Annotated[str, typer.Argument(help="Channel to read.")],
+    first: Annotated[str, typer.Option(metavar="ID", help="Begin with this id. `(ID` begins just after it.")] = "-",
+    last: Annotated[str, typer.Option(metavar="ID", help="End with this id.")] = "+",
+    limit: Annotated[int | None, typer.Option(min=1, help="Print at most this many messages.")] = None,
+    reverse: Annotated[bool, typer.Option("--reverse", help="Print the newest first.")] = False,
+    json: Json = False,
+) -> None:
+    """Print a channel's history, the oldest message first."""
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
+        for message in await bus.history(channel, first, last, limit, reverse):
+            _print_message(message, json)
+
+
+def _print_message(message: Message, json: bool) -> None:
     """A terminal shows channel, id and payload. A pipe gets the payload alone."""
     if json:
         output.print_json(_fields(message))
@@ -22,7 +173,7 @@ def print_message(message: Message, json: bool) -> None:
         output.write_line(_payload(message))
 
 
-def print_gap(gap: Gap, json: bool) -> None:
+def _print_gap(gap: Gap, json: bool) -> None:
     """In JSON a gap is a line among the others; else it is a line on standard error."""
     where = output.printable_name(gap.channel or gap.pattern or "")
     if json:
@@ -41,7 +192,7 @@ def _fields(message: Message) -> dict[str, Any]:
     if message.fields is not None:
         fields["fields"] = {_lossy(name): _lossy(value) for name, value in message.fields.items()}
     else:
-        fields |= output.payload_fields(message.payload)
+        fields |= output.named("payload", name_from_bytes(message.payload))
     return fields
 
 
@@ -57,3 +208,83 @@ def _payload(message: Message) -> bytes:
 
 def _text(id_: object) -> str | None:
     return None if id_ is None else str(id_)
+
+
+class Sort(StrEnum):
+    NAME = "name"
+    MESSAGES = "messages"
+    BYTES = "bytes"
+    RATE = "rate"
+    SUBSCRIBERS = "subscribers"
+
+
+@as_client
+async def channels(
+    target: Target,
+    pattern: Annotated[str, typer.Argument(help="Only channels that match, such as 'orders.*'.")] = "*",
+    sort: Annotated[
+        Sort, typer.Option(case_sensitive=False, help="What decides which channels come first.")
+    ] = Sort.NAME,
+    limit: Annotated[int, typer.Option(min=1, help="Print at most this many channels.")] = 100,
+    json: Json = False,
+) -> None:
+    """Print the channels that have messages or subscribers.
+
+    The rate is in messages a second since the oldest message that is kept.
+    """
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
+        command = ["BUS.CHANNELS", "MATCH", pattern, "SORT", sort.value, "LIMIT", limit]
+        replies = await bus.execute(*command, is_read=True)
+    rows = [{name.decode(): value for name, value in reply.items()} for reply in replies]
+    if output.is_terminal() and not json:
+        output.print_table(("channel", *_FIGURES), map(_cells, rows), right=_FIGURES)
+        return
+    for row in rows:
+        name, figures = name_from_bytes(row["name"]), {figure: row[figure] for figure in _FIGURES}
+        if json:
+            output.print_json(output.named("channel", name) | figures)
+        else:
+            output.write_fields(name, *figures.values())
+
+
+def _cells(row: dict[str, Any]) -> list[str]:
+    figures = [str(row["messages"]), format_bytes(row["bytes"]), f"{row['rate']:.1f}/s", str(row["subscribers"])]
+    return [output.printable(row["name"]), *figures]
+
+
+@as_client
+async def erase(
+    target: Target,
+    channel: Annotated[str, typer.Argument(help="Channel or stream.")],
+    ids: Annotated[list[str] | None, typer.Argument(help="Ids of the messages, as `riverbus log` shows them.")] = None,
+    everything: Annotated[bool, typer.Option("--all", help="Erase all messages of the channel.")] = False,
+    wait: Annotated[str, typer.Option(metavar="TIME", help="Wait so long for the disks; 0s: don't.")] = "10m",
+) -> None:
+    """Erase messages, and wait until they are on no node's disk any more.
+
+    Nobody gets them from the first printed line on. Backups that were made before still have them.
+    """
+    if bool(ids) == everything:
+        output.fail("name the messages by their ids, or say --all", code=output.USAGE)
+    encoded, patience_s = [id_from(each).to_bytes() for each in ids or []], patience_of(wait)
+    async with riverbus.connect(target.url, deadline=DEADLINE_S) as bus:
+        count = await bus.execute("BUS.ERASE", channel, *encoded)
+        if count:
+            what, them = ("message", "it") if count == 1 else ("messages", "them")
+            output.say(f"{count} {what} erased: nobody gets {them} any more")
+        else:
+            listing = f": `riverbus channels {shell_word(channel)}` lists channels by a pattern"
+            hint = listing if set(channel) & set("*?[") else ""
+            output.say(f"the channel {channel!r} has no such messages, or none any more{hint}")
+        begun_at = time.monotonic()
+        has_said = False
+        while nodes := await bus.execute("BUS.ERASED", is_read=True):
+            waited_s = time.monotonic() - begun_at
+            left = f"they may still be on the disks of {nodes} nodes: one that is down or full cleans its disk later"
+            if waited_s > patience_s:
+                output.fail(left, code=output.GOES_ON)
+            if waited_s > _SLOW_S and not has_said:
+                output.errors.print(left)
+                has_said = True
+            await asyncio.sleep(_POLL_S)
+        output.say("they are on no node's disk any more")

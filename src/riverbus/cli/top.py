@@ -1,29 +1,31 @@
-"""`riverbus top` shows what a cluster does, again and again, until somebody presses q.
+"""`riverbus top` and `riverbus console` show what a cluster does: in the terminal, and in a browser.
 
-A thread asks the nodes, so that keys are heard also while a node does not answer. top_screen.py draws.
+`top` runs until somebody presses q. A thread asks the nodes, so that keys are heard also while a node does not answer.
+top_screen.py draws. The console has all rights, for whoever may operate the nodes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import secrets
 import select
+import signal
 import sys
 import termios
 import threading
 import time
 import tty
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 from rich.live import Live
 
 from riverbus.cli import output
-from riverbus.cli.admin_client import DATA_DEFAULT, Admin, Cluster, Credentials, Data, NoAnswer, Token, TokenFile
-from riverbus.cli.options import TlsCa, TlsCert, TlsFiles, TlsKey
-from riverbus.runtime.config.units import parse_duration
+from riverbus.cli.admin_client import TOKEN_VARIABLE, Cluster, NoAnswer, with_cluster
+from riverbus.runtime.config.units import Address, parse_duration
 
 if TYPE_CHECKING:
     from riverbus.cli.top_screen import Screen
@@ -33,17 +35,12 @@ ROWS = 50
 _RATES_S = 1.1  # clients' rates are those between two questions that are a second apart
 
 
+@with_cluster
 def top(
+    cluster: Cluster,
     interval: Annotated[str, typer.Option(metavar="TIME", help="Refresh so often.")] = "2s",
     once: Annotated[bool, typer.Option("--once", help="Print it once, and end.")] = False,
     json: Annotated[bool, typer.Option("--json", help="Print a line of JSON for each refresh.")] = False,
-    data: Data = DATA_DEFAULT,
-    admin: Admin = None,
-    token: Token = None,
-    token_file: TokenFile = None,
-    tls_ca: TlsCa = None,
-    tls_cert: TlsCert = None,
-    tls_key: TlsKey = None,
 ) -> None:
     """Show nodes, the busiest channels and clients, slow subscribers, drops and consumer groups, live.
 
@@ -52,13 +49,12 @@ def top(
     """
     from riverbus.cli.top_screen import Screen
 
-    cluster = Cluster(Credentials(TlsFiles(tls_ca, tls_cert, tls_key), token, token_file), data, admin)
     with output.usage_errors("--interval: "):
         interval_s = max(0.2, parse_duration(interval) / 1000)
     if json or once or not output.is_terminal() or not sys.stdin.isatty():
         _print(cluster, Screen(), interval_s, once or not json, json)
     else:
-        _Watching(cluster, Screen(), interval_s).run()
+        _watch(cluster, Screen(), interval_s)
 
 
 def _facts_of(cluster: Cluster) -> Facts:
@@ -86,43 +82,37 @@ def _print(cluster: Cluster, screen: Screen, interval_s: float, is_once: bool, a
         output.fail(*error.args)
 
 
-class _Watching:
-    def __init__(self, cluster: Cluster, screen: Screen, interval_s: float) -> None:
-        self._cluster = cluster
-        self._interval_s = interval_s
-        self._screen = screen
-        self._news, self._announce = os.pipe()  # a byte for each refresh
-        self._has_ended = threading.Event()
+def _watch(cluster: Cluster, screen: Screen, interval_s: float) -> None:
+    news, announce = os.pipe()  # a byte for each refresh
+    has_ended = threading.Event()
 
-    def run(self) -> None:
-        thread = threading.Thread(target=self._ask, name="asks the nodes", daemon=True)
-        thread.start()
-        console = output.console()
-        with (
-            _keyboard() as keys,
-            Live(console=console, screen=True, auto_refresh=False) as live,
-            suppress(KeyboardInterrupt),
-        ):
-            is_wanted = True
-            while is_wanted:
-                live.update(self._screen.drawn(console.width, console.height), refresh=True)
-                ready, _, _ = select.select([keys, self._news], [], [])
-                if self._news in ready:
-                    os.read(self._news, 64)
-                if keys in ready:
-                    is_wanted = self._screen.press(os.read(keys, 64).decode(errors="ignore") or "q")  # EOF quits
-        self._has_ended.set()
-
-    def _ask(self) -> None:
+    def ask() -> None:
         pause_s = _RATES_S
-        while not self._has_ended.is_set():
+        while not has_ended.is_set():
             try:
-                self._screen.show(_facts_of(self._cluster))
+                screen.show(_facts_of(cluster))
             except NoAnswer as error:
-                self._screen.miss("; ".join(error.args))
-            os.write(self._announce, b".")
-            self._has_ended.wait(pause_s)
-            pause_s = self._interval_s
+                screen.miss("; ".join(error.args))
+            os.write(announce, b".")
+            has_ended.wait(pause_s)
+            pause_s = interval_s
+
+    threading.Thread(target=ask, name="asks the nodes", daemon=True).start()
+    console = output.console()
+    with (
+        _keyboard() as keys,
+        Live(console=console, screen=True, auto_refresh=False) as live,
+        suppress(KeyboardInterrupt),
+    ):
+        is_wanted = True
+        while is_wanted:
+            live.update(screen.drawn(console.width, console.height), refresh=True)
+            ready, _, _ = select.select([keys, news], [], [])
+            if news in ready:
+                os.read(news, 64)
+            if keys in ready:
+                is_wanted = screen.press(os.read(keys, 64).decode(errors="ignore") or "q")  # EOF quits
+    has_ended.set()
 
 
 @contextmanager
@@ -134,3 +124,49 @@ def _keyboard() -> Iterator[int]:
         yield sys.stdin.fileno()
     finally:
         termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)
+
+
+@with_cluster
+def console(
+    cluster: Cluster,
+    port: Annotated[int, typer.Option(min=0, max=65_535, help="Port of the console, on this machine. 0: any.")] = 0,
+) -> None:
+    """Open the console of a cluster in the browser, until Ctrl-C.
+
+    The printed address has a token, and works on this machine only. With `--data` the nodes need no token of their own.
+    """
+    asyncio.run(_serve(cluster, port))
+
+
+async def _serve(cluster: Cluster, port: int) -> None:
+    import httpx
+
+    from riverbus.cli.console_server import ANSWER_S, ConsoleServer, Upstream
+    from riverbus.runtime.admin.guards import Guard
+    from riverbus.runtime.admin.local_socket import named_in
+
+    if not cluster.token and isinstance(cluster.endpoints[0], Address):
+        output.fail(f"--admin needs the operator's token: see --token-file, or set {TOKEN_VARIABLE}", code=output.USAGE)
+    if not isinstance(cluster.endpoints[0], Address):
+        cluster.ask("GET", "/livez", object)  # or say now that no node runs there
+    with ExitStack() as opened:
+        nodes = []
+        for endpoint in cluster.endpoints:
+            if isinstance(endpoint, Address):
+                client = httpx.AsyncClient(timeout=ANSWER_S, verify=cluster.tls or True, trust_env=False)
+                nodes.append(
+                    Upstream(client, f"{'http' if cluster.tls is None else 'https'}://{endpoint}", cluster.token or "")
+                )
+            else:
+                socket = httpx.AsyncHTTPTransport(uds=opened.enter_context(named_in(endpoint)))
+                nodes.append(Upstream(httpx.AsyncClient(timeout=ANSWER_S, transport=socket), "http://node", ""))
+        token, stopped = secrets.token_hex(16), asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, stopped.set)
+        server = ConsoleServer(Guard(token, token), lambda: nodes)
+        url = f"http://{await server.start(Address('127.0.0.1', port))}/#token={token}"
+        output.write_line(url.encode())
+        await stopped.wait()
+        await server.close()
+        for node in nodes:
+            await node.client.aclose()
