@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from riverbus.fuzz import Disagreement, assert_equivalent
-from riverbus.fuzz.printing import why_not_reproduced
+from riverbus.fuzz.equivalence import why_not_reproduced
 from tests.fuzz.stores import EqualIdAccepted, ListStore, NewestSinceNewest, OneOverTheLimit, Store
 from tests.kit.plugin import variation
 

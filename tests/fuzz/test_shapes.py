@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from riverbus.fuzz import Disagreement, Unusable, assert_equivalent, equivalence_test, hint, pair
-from riverbus.fuzz.printing import why_not_reproduced
+from riverbus.fuzz.equivalence import why_not_reproduced
 from tests.fuzz import shapes
 
 

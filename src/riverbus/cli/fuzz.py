@@ -44,10 +44,8 @@ def fuzz(
         import hypothesis  # noqa: F401 - an optional extra
     except ModuleNotFoundError:
         output.fail("fuzzing needs Hypothesis. In a clone of Riverbus: pip install '.[fuzz]'", code=output.USAGE)
-    from riverbus.fuzz.contract import make_contract
-    from riverbus.fuzz.equivalence import SHRINKS_MAX, disagreement
-    from riverbus.fuzz.interface import Unusable
-    from riverbus.fuzz.printing import TestFile
+    from riverbus.fuzz.equivalence import SHRINKS_MAX, TestFile, disagreement
+    from riverbus.fuzz.interface import Unusable, make_contract
     from riverbus.fuzz.search import Search
 
     sys.path.insert(0, os.getcwd())

@@ -1,6 +1,6 @@
 """What comes of a check: a verdict, and what was seen.
 
-A check ends well, or raises one of the three exceptions. Their text is for people: it says what the server answered.
+A check ends well, or raises `Differs` or `Unchecked`. Their text is for people: it says what the server answered.
 """
 
 from __future__ import annotations
@@ -32,10 +32,6 @@ class Result(NamedTuple):
 
 
 class Differs(Exception):
-    pass
-
-
-class Unsupported(Exception):
     pass
 
 

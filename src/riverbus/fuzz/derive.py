@@ -13,18 +13,17 @@ import collections
 import collections.abc as abc
 import dataclasses
 import enum
-import types
 import typing
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from math import ceil, floor
 from pathlib import PurePath
-from typing import Any, Literal, NewType, TypeVar, Union, cast
+from typing import Any, Literal, NewType, TypeVar, cast
 
 from hypothesis import strategies as st
 from hypothesis.errors import HypothesisException
 
-from riverbus.fuzz.interface import NoHint, Unusable, substituted
+from riverbus.fuzz.interface import NoHint, Unusable, is_union, substituted
 
 Strategy = st.SearchStrategy[Any]
 SIZE_MAX = 6
@@ -35,7 +34,10 @@ RECURSION_MAX = 2  # levels of a recursive type below the outermost one
 _LISTS = (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable, abc.Reversible)
 _SETS = {set: set, abc.MutableSet: set, frozenset: frozenset, abc.Set: frozenset}
 _DICTS = (dict, abc.Mapping, abc.MutableMapping, collections.OrderedDict)
+_CONTAINERS = (*_LISTS, *_SETS, *_DICTS)
 _NEVER = (abc.Callable, abc.Iterator, abc.Generator, abc.Awaitable, abc.Coroutine, abc.AsyncIterator, type)
+_LOWEST: dict[str, Callable[[Any], int]] = {"ge": ceil, "gt": lambda bound: floor(bound) + 1}  # the integer at a bound
+_HIGHEST: dict[str, Callable[[Any], int]] = {"le": floor, "lt": lambda bound: ceil(bound) - 1}
 _BOUNDS = ("ge", "gt", "le", "lt", "multiple_of", "min_length", "max_length", "pattern")
 
 
@@ -82,7 +84,7 @@ class Derivation:
         if origin is typing.Annotated:
             with self._new_only():
                 return self._annotated(arguments[0], arguments[1:])
-        if origin is Union or isinstance(hint, types.UnionType):
+        if is_union(hint):
             # None first: it is what a failing call shrinks to.
             ordered = sorted(arguments, key=lambda each: each is not type(None))
             return st.one_of([self.strategy(each) for each in ordered])
@@ -117,7 +119,7 @@ class Derivation:
     def _class(self, kind: type, arguments: tuple[Any, ...], hint: Any) -> Strategy:
         if kind is tuple:
             return self._tuple(arguments)
-        if _is_in(kind, _LISTS) or _is_in(kind, _SETS) or _is_in(kind, _DICTS) or kind is collections.deque:
+        if _is_in(kind, _CONTAINERS) or kind is collections.deque:
             return self._container(kind, arguments, {})
         if issubclass(kind, enum.Enum) and not issubclass(kind, enum.Flag):
             return st.sampled_from(list(kind))
@@ -213,7 +215,7 @@ class Derivation:
             return _bounded_floats(bounds)
         if inner in (str, bytes):
             return _bounded_text(inner, bounds)
-        if _is_in(kind, _LISTS) or _is_in(kind, _SETS) or _is_in(kind, _DICTS):
+        if _is_in(kind, _CONTAINERS):
             return self._container(kind, typing.get_args(inner), bounds)
         return self.strategy(inner).filter(lambda value: _is_within(value, bounds))
 
@@ -270,15 +272,8 @@ _SIMPLE: dict[Any, Callable[[], Strategy]] = {
 
 
 def bounded_integers(bounds: Mapping[str, Any]) -> Strategy:
-    lowest = highest = None
-    if (bound := bounds.get("ge")) is not None:
-        lowest = ceil(bound)
-    if (bound := bounds.get("gt")) is not None:
-        lowest = max(floor(bound) + 1, floor(bound) + 1 if lowest is None else lowest)
-    if (bound := bounds.get("le")) is not None:
-        highest = floor(bound)
-    if (bound := bounds.get("lt")) is not None:
-        highest = min(ceil(bound) - 1, ceil(bound) - 1 if highest is None else highest)
+    lowest = max((rounded(bounds[name]) for name, rounded in _LOWEST.items() if name in bounds), default=None)
+    highest = min((rounded(bounds[name]) for name, rounded in _HIGHEST.items() if name in bounds), default=None)
     step = bounds.get("multiple_of")
     if step is not None:
         lowest = None if lowest is None else -(-lowest // step)
@@ -293,10 +288,8 @@ def bounded_integers(bounds: Mapping[str, Any]) -> Strategy:
 
 
 def _bounded_floats(bounds: Mapping[str, Any]) -> Strategy:
-    lowest, highest = (
-        max((bounds[each] for each in ("ge", "gt") if each in bounds), default=None),
-        min((bounds[each] for each in ("le", "lt") if each in bounds), default=None),
-    )
+    lowest = max((bounds[name] for name in _LOWEST if name in bounds), default=None)
+    highest = min((bounds[name] for name in _HIGHEST if name in bounds), default=None)
     found: Strategy = st.floats(
         min_value=None if lowest is None else float(lowest),
         max_value=None if highest is None else float(highest),
@@ -355,8 +348,7 @@ def returned_types(returns: Mapping[str, object]) -> dict[object, list[str]]:
     """NewTypes and classes that members return, to the members that return them (also as `X | None`)."""
     found: dict[object, list[str]] = {}
     for member, hint in returns.items():
-        parts = typing.get_args(hint) if isinstance(hint, types.UnionType) or typing.get_origin(hint) is Union else ()
-        for each in parts or (hint,):
+        for each in typing.get_args(hint) if is_union(hint) else (hint,):
             is_class = isinstance(each, type) and typing.get_origin(each) is None
             if isinstance(each, NewType) or (is_class and _is_handle(cast(type, each))):
                 found.setdefault(each, []).append(member)

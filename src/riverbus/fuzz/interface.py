@@ -10,13 +10,15 @@ import inspect
 import operator
 import types
 import typing
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from dataclasses import dataclass
-from typing import Any, Literal, TypeVar
+from dataclasses import dataclass, replace
+from typing import Any, Literal, Protocol, TypeVar
 
+from riverbus.fuzz.comparisons import Comparison, Errors, same
 from riverbus.fuzz.hints import HINT, INVARIANT, Hint
 
+Kind = Literal["positional", "either", "keyword", "many"]
 OPERATORS: dict[str, Callable[..., Any]] = {
     "__len__": len,
     "__bool__": bool,
@@ -27,8 +29,15 @@ OPERATORS: dict[str, Callable[..., Any]] = {
     "__setitem__": operator.setitem,
     "__delitem__": operator.delitem,
 }
+_KINDS: dict[Any, Kind] = {
+    inspect.Parameter.POSITIONAL_ONLY: "positional",
+    inspect.Parameter.POSITIONAL_OR_KEYWORD: "either",
+    inspect.Parameter.KEYWORD_ONLY: "keyword",
+    inspect.Parameter.VAR_POSITIONAL: "many",
+}
 _NOT_INTERFACES = (object, typing.Protocol, typing.Generic)
 _LIBRARY = ("typing", "abc", "_collections_abc", "collections.abc", "contextlib")
+ITERATOR_LIMIT = 100
 
 
 class Unusable(ValueError):
@@ -43,7 +52,7 @@ class NoHint:
 class Parameter:
     name: str
     hint: object  # NoHint where there is none
-    kind: Literal["positional", "either", "keyword", "many"]
+    kind: Kind
     has_default: bool
 
 
@@ -103,8 +112,7 @@ def read_interface(interface: Any, more: Mapping[str, Hint]) -> Interface:
         elif key not in members:
             raise Unusable(f"{origin.__name__} has no member {key!r}; it has: {', '.join(members) or 'none'}")
         else:
-            weaker = members[key]
-            members[key] = Member(**{**vars(weaker), "hint": hint.over(weaker.hint)})
+            members[key] = replace(members[key], hint=hint.over(members[key].hint))
     for member in members.values():
         _check(origin.__name__, member)
     kept = {key: member for key, member in members.items() if not member.hint.skip}
@@ -152,30 +160,27 @@ def parameters_of(function: Any, variables: Mapping[Any, object], skip_self: boo
         given = list(inspect.signature(function).parameters.values())[int(skip_self) :]
     except (TypeError, ValueError) as error:
         raise Unusable(f"the parameters of {name} cannot be read: {error}") from error
-    kinds: dict[Any, Literal["positional", "either", "keyword", "many"]] = {
-        inspect.Parameter.POSITIONAL_ONLY: "positional",
-        inspect.Parameter.POSITIONAL_OR_KEYWORD: "either",
-        inspect.Parameter.KEYWORD_ONLY: "keyword",
-        inspect.Parameter.VAR_POSITIONAL: "many",
-    }
     return tuple(
         Parameter(
             each.name,
             _given(substituted(hints.get(each.name, NoHint), variables), each.default),
-            kinds[each.kind],
+            _KINDS[each.kind],
             each.default is not inspect.Parameter.empty,
         )
         for each in given
-        if each.kind in kinds
+        if each.kind in _KINDS
     )
 
 
 def _given(hint: Any, default: object) -> object:
     """The hint of an argument that is not left out: None, where it is the default, would only be that again."""
-    is_union = typing.get_origin(hint) in (typing.Union, types.UnionType)
-    if default is not None or not is_union:
+    if default is not None or not is_union(hint):
         return hint
     return typing.Union[tuple(each for each in typing.get_args(hint) if each is not type(None))]  # noqa: UP007
+
+
+def is_union(hint: object) -> bool:
+    return typing.get_origin(hint) in (typing.Union, types.UnionType)
 
 
 def _hints_of(subject: Any, name: str) -> dict[str, Any]:
@@ -195,3 +200,87 @@ def substituted(hint: Any, variables: Mapping[Any, object]) -> object:
     if parameters and typing.get_origin(hint) is not None:
         return hint[tuple(variables.get(each, each) for each in parameters)]
     return hint
+
+
+@dataclass(frozen=True)
+class Contract:
+    """What a session and a printed test need to know: the two implementations, their interface, and the rules."""
+
+    interface: Interface
+    interface_object: Any
+    reference: Callable[..., Any]
+    test: Callable[..., Any]
+    hints: Mapping[str, Hint]
+    compare: Comparison
+    errors: Errors
+    invariants: tuple[Callable[..., Any], ...]  # those given as arguments
+    checks: tuple[tuple[Callable[..., Any], bool], ...]  # all invariants, and whether each takes both implementations
+    reference_name: str
+    test_name: str
+
+    def constructor(self) -> tuple[Parameter, ...]:
+        """The arguments for both: those of the interface's own __init__, or those that both constructors have."""
+        if self.interface.constructor is not None:
+            return self.interface.constructor
+        reference, test = (_parameters(each) for each in (self.reference, self.test))
+        in_test = {parameter.name for parameter in test}
+        common = {parameter.name for parameter in reference} & in_test
+        for name, parameters in ((self.reference_name, reference), (self.test_name, test)):
+            for each in parameters:
+                if each.name not in common and not each.has_default:
+                    raise Unusable(f"{name} needs the argument {each.name!r}, which the other one does not take")
+        return tuple(each for each in reference if each.name in common)
+
+
+def make_contract(
+    interface: Any,
+    reference: Callable[..., Any],
+    test: Callable[..., Any],
+    hints: Mapping[str, Hint] | None = None,
+    compare: Comparison | None = None,
+    errors: Errors = "type",
+    invariants: Sequence[Callable[..., Any]] = (),
+) -> Contract:
+    """Raises Unusable."""
+    for each in (reference, test):
+        if not callable(each):
+            raise Unusable(f"{each!r} cannot be called: give a class, or a function that makes an implementation")
+        if inspect.isabstract(each) or Protocol in getattr(each, "__bases__", ()):
+            raise Unusable(f"{each.__qualname__} is abstract: give an implementation")
+    names = [getattr(each, "__name__", "") for each in (reference, test)]
+    if names[0] == names[1] or not all(name.isidentifier() for name in names):
+        names = ["reference", "test"]
+    found = read_interface(interface, hints or {})
+    for made, name in ((reference, names[0]), (test, names[1])):
+        if inspect.isclass(made):
+            _check_members(made, name, found)
+    checks = tuple((check, len(inspect.signature(check).parameters) > 1) for check in (*found.invariants, *invariants))
+    return Contract(
+        interface=found,
+        interface_object=interface,
+        reference=reference,
+        test=test,
+        hints=hints or {},
+        compare=compare or same,
+        errors=errors,
+        invariants=tuple(invariants),
+        checks=checks,
+        reference_name=names[0],
+        test_name=names[1],
+    )
+
+
+def _check_members(implementation: type, name: str, interface: Interface) -> None:
+    """Methods that are missing; a mere attribute may come with __init__, an operator by another way."""
+    for member in interface.members.values():
+        is_method = member.action == "call" and not member.name.startswith("__")
+        if is_method and not hasattr(implementation, member.name) and not hasattr(implementation, "__getattr__"):
+            raise Unusable(f"{name} has no {member.name}(), which {interface.name} asks for")
+
+
+def _parameters(made: Callable[..., Any]) -> tuple[Parameter, ...]:
+    if inspect.isclass(made):
+        own = made.__init__
+        return parameters_of(own, {}, skip_self=True) if inspect.isfunction(own) else ()
+    found = parameters_of(made, {}, skip_self=False) if inspect.isroutine(made) else ()
+    return tuple(each for each in found if each.kind != "many")

@@ -15,8 +15,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from riverbus.fuzz.comparisons import Comparison, Errors
-from riverbus.fuzz.contract import make_contract
 from riverbus.fuzz.hints import Hint
+from riverbus.fuzz.interface import make_contract
 from riverbus.fuzz.program import Call
 from riverbus.fuzz.session import Difference, Paired, Session
 
@@ -56,7 +56,7 @@ class Both:
 
         def call(*arguments: object, **keywords: object) -> Any:
             result = _perform(self, Call(name, "call", arguments, keywords))
-            return Entered(self, name, result) if member.is_entered else result
+            return _entered(self, name, result) if member.is_entered else result
 
         return call
 
@@ -64,20 +64,12 @@ class Both:
         _perform(self, Call(name, "set", (value,)))
 
 
-class Entered:
+@contextmanager
+def _entered(both: Both, member: str, result: Paired | None) -> Iterator[Paired | None]:
     """The result of a member that returns a context manager. The context has been entered already."""
-
-    def __init__(self, both: Both, member: str, result: Paired | None) -> None:
-        self._both = both
-        self._member = member
-        self._result = result
-
-    def __enter__(self) -> Paired | None:
-        return self._result
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if error is None and self._result is not None:
-            _perform(self._both, Call(self._member, "leave"))
+    yield result
+    if result is not None:
+        _perform(both, Call(member, "leave"))
 
 
 def _perform(both: Both, call: Call) -> Paired | None:
@@ -85,7 +77,7 @@ def _perform(both: Both, call: Call) -> Paired | None:
     session: Session = object.__getattribute__(both, "_session")
     number = session.count
     raise_difference(session.perform(call))
-    return session.result(number)
+    return session.results.get(number)
 
 
 @contextmanager

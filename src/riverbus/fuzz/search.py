@@ -17,10 +17,9 @@ from hypothesis import HealthCheck, Phase, Verbosity, settings
 from hypothesis import strategies as st
 from hypothesis.errors import HypothesisException
 
-from riverbus.fuzz.contract import Contract
 from riverbus.fuzz.derive import Derivation, Strategy, returned_types
 from riverbus.fuzz.hints import Hint, State
-from riverbus.fuzz.interface import NoHint, Parameter
+from riverbus.fuzz.interface import Contract, NoHint, Parameter
 from riverbus.fuzz.program import Call, Program
 from riverbus.fuzz.session import Difference, Session
 
@@ -237,7 +236,7 @@ class Search:
                     break
                 calls.append(call)
                 difference = session.perform(call)
-                self._count(call, is_raised=call.action == "call" and session.result(len(calls) - 1) is None)
+                self._count(call, is_raised=call.action == "call" and len(calls) - 1 not in session.results)
         finally:
             at_end = session.close()
         difference = difference or at_end
@@ -265,7 +264,7 @@ class Search:
             difference = session.open(program.constructor)
             if difference is None and session.is_usable:
                 for call in program.calls:
-                    if any(session.result(number) is None for number in call.needs()):
+                    if not call.needs() <= session.results.keys():
                         return None
                     made.append(call)
                     difference = session.perform(call)

@@ -19,10 +19,9 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from riverbus.fuzz.comparisons import same_error
-from riverbus.fuzz.contract import ITERATOR_LIMIT, Contract
+from riverbus.fuzz.comparisons import Errors, same_error
 from riverbus.fuzz.hints import Done, State, part_of
-from riverbus.fuzz.interface import OPERATORS, Member, Unusable
+from riverbus.fuzz.interface import ITERATOR_LIMIT, OPERATORS, Contract, Member, Unusable
 from riverbus.fuzz.program import Call, Earlier, rebuilt
 
 _ATOMS = (int, float, complex, str, bytes, bool, type(None))
@@ -81,6 +80,7 @@ class Outcome:
 class Side:
     name: str
     is_reference: bool
+    make: Callable[..., Any]
     implementation: Any = None
     contexts: list[Any] = field(default_factory=list)  # entered by calls, innermost last
     own_context: Any = None  # the implementation itself, where it is a context manager
@@ -137,9 +137,12 @@ class Session:
 
     def __init__(self, contract: Contract) -> None:
         self._contract = contract
-        self._sides = (Side(contract.reference_name, True), Side(contract.test_name, False))
+        self._sides = (
+            Side(contract.reference_name, True, contract.reference),
+            Side(contract.test_name, False, contract.test),
+        )
         self._runner: asyncio.Runner | None = None
-        self._results: dict[int, Paired] = {}
+        self.results: dict[int, Paired] = {}  # by number; a call that raised has none
         self.count = 0  # of the calls so far
         self.state = State(None)
         self.is_usable = False  # both constructors raised alike
@@ -149,17 +152,16 @@ class Session:
 
     def open(self, arguments: Mapping[str, object]) -> Difference | None:
         """Both built, and entered if they are context managers."""
-        makers = {True: self._contract.reference, False: self._contract.test}
-        outcomes = [self._outcome(side, lambda side: self._build(side, makers, arguments), 0) for side in self._sides]
+        outcomes = [self._outcome(side, lambda side: self._build(side, arguments), 0) for side in self._sides]
         self.is_usable = all(outcome.error is None for outcome in outcomes)
-        difference = self._compare_errors("the constructor", outcomes, self._contract.errors)
+        difference = self._compare_errors("the constructor", outcomes)
         if difference is None and self.is_usable:
             self.state.reference = self._sides[0].implementation
             difference = self._broken_invariant()
         return difference
 
     def perform(self, call: Call) -> Difference | None:
-        """Results are in `result` by the number of the call, from 0."""
+        """Results are in `results` by the number of the call, from 0."""
         number = self.count
         self.count += 1
         if call.action == "leave":
@@ -171,13 +173,9 @@ class Session:
             self.entered.append(member.name)
         difference = self._compare(member, outcomes) or self._broken_invariant()
         if outcomes[0].error is None and outcomes[1].error is None:
-            self._results[number] = Paired(outcomes[0].value, outcomes[1].value)
+            self.results[number] = Paired(outcomes[0].value, outcomes[1].value)
             self.state.done.append(Done(number, call, outcomes[0].value, outcomes[1].value))
         return difference
-
-    def result(self, number: int) -> Paired | None:
-        """None after a call that raised, on both sides alike."""
-        return self._results.get(number)
 
     def close(self) -> Difference | None:
         """Leaves all contexts that were entered. Call it whatever happened."""
@@ -186,7 +184,7 @@ class Session:
             while self.entered and difference is None:
                 difference = self._leave()
             outcomes = [self._outcome(side, self._leave_own, 0) for side in self._sides]
-            difference = difference or self._compare_errors("leaving it at the end", outcomes, self._contract.errors)
+            difference = difference or self._compare_errors("leaving it at the end", outcomes)
         finally:
             if self._runner is not None:
                 self._runner.close()
@@ -194,14 +192,13 @@ class Session:
 
     # --- one side -----------------------------------------------------------------------------------------------------
 
-    def _build(self, side: Side, makers: Mapping[bool, Callable[..., Any]], arguments: Mapping[str, object]) -> Any:
-        made = self._awaited(side, makers[side.is_reference](**{k: self._own(side, v) for k, v in arguments.items()}))
+    def _build(self, side: Side, arguments: Mapping[str, object]) -> None:
+        made = self._awaited(side, side.make(**{k: self._own(side, v) for k, v in arguments.items()}))
         if any(hasattr(type(made), name) for name in ("__enter__", "__aenter__")):
             entered = self._enter(side, made)
             side.own_context = made
             made = entered
         side.implementation = made
-        return None
 
     def _make(self, side: Side, member: Member, call: Call) -> Any:
         arguments = [self._own(side, each) for each in call.arguments]
@@ -227,7 +224,7 @@ class Session:
 
         def change(leaf: object) -> object:
             if isinstance(leaf, Earlier):
-                paired = self._results.get(leaf.call)
+                paired = self.results.get(leaf.call)
                 assert paired is not None, "a call whose result is needed raised"
                 return part_of(paired.of(side), leaf.path)
             if isinstance(leaf, Paired):
@@ -305,7 +302,7 @@ class Session:
     def _leave(self) -> Difference | None:
         member = self.entered.pop()
         outcomes = [self._outcome(side, lambda side: self._exit(side, side.contexts.pop()), 0) for side in self._sides]
-        difference = self._compare_errors(f"leaving {member}()", outcomes, self._contract.errors)
+        difference = self._compare_errors(f"leaving {member}()", outcomes)
         return difference or self._broken_invariant()
 
     # --- comparing ----------------------------------------------------------------------------------------------------
@@ -314,23 +311,23 @@ class Session:
         reference, test = outcomes
         what = member.signature() if member.action == "call" else member.name
         if reference.error is not None or test.error is not None:
-            return self._compare_errors(what, outcomes, self._contract.errors_of(member))
+            return self._compare_errors(what, outcomes, member.hint.errors)
         values = [outcome.value for outcome in outcomes]
         if member.hint.normalise is not None:
             values = [member.hint.normalise(value) for value in values]
         try:
-            is_same = bool(self._contract.comparison_of(member)(*values))
+            is_same = bool((member.hint.compare or self._contract.compare)(*values))
         except (TypeError, ValueError) as error:
             raise Unusable(f"the results of {what} cannot be compared, give compare= or normalise=: {error}") from error
         return None if is_same else self._difference(what, outcomes)
 
-    def _compare_errors(self, what: str, outcomes: list[Outcome], errors: Any) -> Difference | None:
+    def _compare_errors(self, what: str, outcomes: list[Outcome], errors: Errors | None = None) -> Difference | None:
         reference, test = outcomes
         if reference.error is None and test.error is None:
             return None
         if reference.error is None or test.error is None:
             return self._difference(what, outcomes)
-        is_same = same_error(errors, reference.error, test.error)
+        is_same = same_error(errors or self._contract.errors, reference.error, test.error)
         is_same = is_same and (reference.items or []) == (test.items or [])
         return None if is_same else self._difference(what, outcomes)
 

@@ -10,10 +10,7 @@ import asyncio
 import re
 from collections.abc import Callable, Iterator, Mapping
 
-import httpx
-from websockets.exceptions import WebSocketException
-
-from riverbus.conformance.pusher.questions import answers
+from riverbus.conformance.pusher.questions import UNREADABLE, answers
 from riverbus.conformance.pusher.site import Backend, Site, connected, in_words
 from riverbus.conformance.verdicts import Result, Unreachable, Verdict
 
@@ -174,13 +171,10 @@ def judged(found: Mapping[str, str]) -> Iterator[Result]:
     for group, promises in PROMISES.items():
         for question, (asks, accepted) in promises.items():
             answer = found.get(question)
-            if answer is None:
-                yield Result(group, question, asks, Verdict.DIFFERS, "no answer that can be read")
-            elif re.fullmatch(accepted, answer):
-                yield Result(group, question, asks, Verdict.HOLDS, answer)
-            else:
-                is_missing = answer == "404"
-                yield Result(group, question, asks, Verdict.NOT_SUPPORTED if is_missing else Verdict.DIFFERS, answer)
+            verdict = Verdict.NOT_SUPPORTED if answer == "404" else Verdict.DIFFERS
+            if answer is not None and re.fullmatch(accepted, answer):
+                verdict = Verdict.HOLDS
+            yield Result(group, question, asks, verdict, "no answer that can be read" if answer is None else answer)
 
 
 async def _ask(site: Site) -> dict[str, str]:
@@ -188,9 +182,9 @@ async def _ask(site: Site) -> dict[str, str]:
         async with connected(site) as client:
             if not client.socket_id:
                 raise Unreachable(f"{site.address} does not let a client in: {in_words(client.first)}")
-        async with httpx.AsyncClient(base_url=site.address, verify=site.tls or True, timeout=10) as http:
+        async with site.http(10) as http:
             answer = await Backend(http, site.app).get("/channels")
-    except (OSError, TimeoutError, ValueError, LookupError, httpx.HTTPError, WebSocketException) as error:
+    except UNREADABLE as error:
         raise Unreachable(f"{site.address}: {error or type(error).__name__}") from None
     if isinstance(answer, int):
         raise Unreachable(f"{site.address} refuses a backend's request with {answer}: is this its app's id and secret?")

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 import httpx
+import msgspec
 from websockets.exceptions import WebSocketException
 
 from riverbus.conformance.pusher.site import Backend, Message, Site, WebClient, connected, in_words
@@ -20,6 +21,7 @@ from riverbus.conformance.pusher.site import Backend, Message, Site, WebClient, 
 STORY_S = 30.0
 ANN, BOB = '{"user_id":1,"user_info":{"name":"Ann"}}', '{"user_id":"bob"}'
 SEALED = '{"nonce":"bm9uY2U=","ciphertext":"c2VjcmV0"}'  # nobody but the app's own backend can read such data
+UNREADABLE = (OSError, ValueError, LookupError, httpx.HTTPError, WebSocketException)  # no answer, or a malformed one
 Answers = dict[str, str]
 
 
@@ -197,7 +199,7 @@ async def wrong_requests(site: Site, backend: Backend) -> Answers:
     """Each differs from a good one in one thing."""
     client, path, body = backend.client, f"/apps/{site.app.id}/events", json.dumps(event(site)).encode()
     old = {"auth_timestamp": f"{time.time() - 3600:.0f}"}
-    guess = await Backend(client, site.with_secret("?").app).post("/events", event(site))
+    guess = await Backend(client, msgspec.structs.replace(site.app, secret="?")).post("/events", event(site))
     return {
         "a wrong secret": summary(guess),
         "the HTTP status of a refusal": f"{guess.status_code}",
@@ -223,11 +225,11 @@ async def answers(site: Site) -> Answers:
         return {title: site.short(await ask(backend, path, body))}
 
     async def heeded(story: Awaitable[Mapping[str, str]]) -> None:
-        with suppress(OSError, TimeoutError, ValueError, LookupError, TypeError, httpx.HTTPError, WebSocketException):
+        with suppress(*UNREADABLE, TypeError):
             async with asyncio.timeout(STORY_S):
                 found.update(await story)
 
-    async with httpx.AsyncClient(base_url=site.address, verify=site.tls or True, timeout=20) as http:
+    async with site.http(20) as http:
         backend = Backend(http, site.app)
         await asyncio.gather(
             *(heeded(on_a_client(title, messages)) for title, messages in ON_A_CLIENT.items()),

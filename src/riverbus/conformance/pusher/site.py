@@ -20,7 +20,6 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 import httpx
-import msgspec
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 
@@ -50,8 +49,8 @@ class Site(NamedTuple):
     def short(self, text: str) -> str:
         return text.replace(f"{self.run}-", "")
 
-    def with_secret(self, secret: str) -> Site:
-        return self._replace(app=msgspec.structs.replace(self.app, secret=secret))
+    def http(self, timeout_s: float) -> httpx.AsyncClient:
+        return httpx.AsyncClient(base_url=self.address, verify=self.tls or True, timeout=timeout_s)
 
 
 def site_of(url: str, tls: ssl.SSLContext | None = None) -> Site:
@@ -126,10 +125,7 @@ class WebClient:
 
     def sign_in(self, user: str, secret: str | None = None) -> Message:
         signature = sign(secret or self._site.app.secret, f"{self.socket_id}::user::{user}")
-        return {
-            "event": "pusher:signin",
-            "data": {"auth": f"{self._site.app.key}:{signature}", "user_data": user},
-        }
+        return {"event": "pusher:signin", "data": {"auth": f"{self._site.app.key}:{signature}", "user_data": user}}
 
     def client_event(self, channel: str, data: object = 1) -> Message:
         return {"event": "client-a", "channel": self._site.own(channel), "data": data}

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.conformance.redis.check import Group
-from riverbus.conformance.redis.server import Client, Server, fields
+from riverbus.conformance.redis.server import Client, Group, Server, fields
 from riverbus.conformance.redis.streams import ids, stream, woken
 from riverbus.conformance.verdicts import holds, same
 
@@ -22,6 +21,13 @@ def read(client: Client, key: str, consumer: str, *options: str | int, after: st
     """The ids of what the consumer is given."""
     answer = client("XREADGROUP", "GROUP", "g", consumer, *options, "STREAMS", key, after)
     return [] if answer is None else ids(answer[0][1])
+
+
+def taken(server: Server, count: int = 3) -> tuple[Client, str]:
+    """As `group`, but all entries are pending for the consumer `ann`."""
+    client, key = group(server, count)
+    read(client, key, "ann")
+    return client, key
 
 
 @groups.check
@@ -52,8 +58,7 @@ def two_groups(server: Server) -> None:
 @groups.check
 def pending_until_acknowledged(server: Server) -> None:
     """What a consumer was given stays pending until XACK, and it can read that again by the id 0."""
-    client, key = group(server)
-    read(client, key, "ann")
+    client, key = taken(server)
     same([client("XACK", key, "g", "1-0", "9-9"), client("XACK", key, "g", "1-0")], [1, 0])
     same(client("XPENDING", key, "g"), [2, "2-0", "3-0", [["ann", "2"]]])
     same([read(client, key, "ann", after="0"), read(client, key, "bob", after="0")], [["2-0", "3-0"], []])
@@ -62,8 +67,7 @@ def pending_until_acknowledged(server: Server) -> None:
 @groups.check
 def claiming(server: Server) -> None:
     """XCLAIM gives another consumer what was idle for long enough, and counts the deliveries."""
-    client, key = group(server)
-    read(client, key, "ann")
+    client, key = taken(server)
     same(client("XCLAIM", key, "g", "bob", LONG_MS, "1-0"), [])
     same(client("XCLAIM", key, "g", "bob", 0, "1-0"), [["1-0", ["n", "1"]]])
     [[id_, consumer, idle_ms, deliveries]] = client("XPENDING", key, "g", "-", "+", 9, "bob")
@@ -74,8 +78,7 @@ def claiming(server: Server) -> None:
 @groups.check
 def claiming_all_that_was_left(server: Server) -> None:
     """XAUTOCLAIM gives on what a dead consumer had, with an id to go on from, and names deleted entries."""
-    client, key = group(server)
-    read(client, key, "ann")
+    client, key = taken(server)
     client("XDEL", key, "1-0")
     claimed = client("XAUTOCLAIM", key, "g", "bob", 0, "-", "COUNT", 2)
     same(claimed, ["3-0", [["2-0", ["n", "2"]]], ["1-0"]])
@@ -93,8 +96,7 @@ def without_acknowledgement(server: Server) -> None:
 @groups.check
 def a_consumer_that_waits(server: Server) -> None:
     """XREADGROUP BLOCK waits for the next entry."""
-    client, key = group(server, 1)
-    read(client, key, "ann")
+    client, key = taken(server, 1)
     reader = server.connect()
     reader.send(["XREADGROUP", "GROUP", "g", "ann", "BLOCK", 0, "STREAMS", key, ">"])
     same(woken(server, reader, "XADD", key, "*", "n", "new"), ["n", "new"])
@@ -103,8 +105,7 @@ def a_consumer_that_waits(server: Server) -> None:
 @groups.check
 def a_group_that_ends(server: Server) -> None:
     """A consumer that waits gets NOGROUP when its group is destroyed."""
-    client, key = group(server, 1)
-    read(client, key, "ann")
+    client, key = taken(server, 1)
     reader = server.connect()
     reader.send(["XREADGROUP", "GROUP", "g", "bob", "BLOCK", 0, "STREAMS", key, ">"])
     same(client("XGROUP", "DESTROY", key, "g"), 1)
@@ -115,8 +116,7 @@ def a_group_that_ends(server: Server) -> None:
 @groups.check
 def a_consumer_that_is_deleted(server: Server) -> None:
     """XGROUP DELCONSUMER answers with how many entries it had pending, which nobody gets any more."""
-    client, key = group(server)
-    read(client, key, "ann")
+    client, key = taken(server)
     same([client("XGROUP", "DELCONSUMER", key, "g", "ann"), client("XPENDING", key, "g")[0]], [3, 0])
     same(read(client, key, "bob"), [])
 
@@ -133,8 +133,7 @@ def how_far_a_group_is(server: Server) -> None:
 @groups.newer("8.2")
 def acknowledged_and_deleted(server: Server) -> None:
     """XACKDEL acknowledges an entry and deletes it."""
-    client, key = group(server)
-    read(client, key, "ann")
+    client, key = taken(server)
     same([client("XACKDEL", key, "g", "IDS", 1, "1-0"), client("XLEN", key)], [[1], 2])
 
 
@@ -149,7 +148,6 @@ def claiming_while_reading(server: Server) -> None:
 @groups.newer("8.8")
 def giving_back(server: Server) -> None:
     """With XNACK a consumer gives back what it can't work on: another one gets it, however long it has to be idle."""
-    client, key = group(server)
-    read(client, key, "ann")
+    client, key = taken(server)
     same(client("XNACK", key, "g", "FAIL", "IDS", 1, "2-0"), 1)
     same(client("XAUTOCLAIM", key, "g", "bob", LONG_MS, "-", "JUSTID")[1], ["2-0"])

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.conformance.redis.check import Group
-from riverbus.conformance.redis.server import Client, Push, Server
+from riverbus.conformance.redis.server import Client, Group, Push, Server
 from riverbus.conformance.verdicts import holds, same
 
 pubsub = Group("pub/sub")

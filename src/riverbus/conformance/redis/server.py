@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from enum import Enum
 from itertools import count
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from riverbus.client.address import Address
 from riverbus.conformance.redis.wire import Tree, Wire, Words
-from riverbus.conformance.verdicts import Differs, Unchecked, Unreachable, shown
+from riverbus.conformance.verdicts import Differs, Result, Unchecked, Unreachable, Verdict, settled, shown
 
 CONNECT_S = 3.0
 CHECK_S = 10.0
@@ -26,6 +26,8 @@ _NUMBERS = count()  # numbers the checks
 _TAGS_MAX = 1000  # enough for a Redis Cluster with very many nodes
 
 Word = str | bytes | int
+_MISSING = ("ERR unknown command", "ERR unknown subcommand", "ERR Unknown subcommand")
+_FORBIDDEN = ("NOPERM", "NOAUTH")
 
 
 class Refused(Exception):
@@ -70,6 +72,9 @@ class Client:
 
     def some(self, number: int) -> list[Any]:
         return [self.next() for _ in range(number)]
+
+    def close(self) -> None:
+        self.wire.close()
 
 
 def words_of(words: Sequence[object]) -> Words:
@@ -126,7 +131,6 @@ class Facts(NamedTuple):
 class Server:
     def __init__(self, address: Address, facts: Facts, may_configure: bool) -> None:
         self.facts = facts
-        self.hosts = len(address.hosts)
         self.may_configure = may_configure
         self.ends_at = time.monotonic() + CHECK_S
         self._address = address
@@ -163,7 +167,7 @@ class Server:
         return client
 
     def other_host(self) -> int:
-        if self.hosts < 2:
+        if len(self._address.hosts) < 2:
             raise Unchecked("this needs a URL with two nodes of the cluster: redis://HOST:PORT,HOST:PORT")
         return 1
 
@@ -196,19 +200,15 @@ class Server:
         """The last answer of the check's last connection."""
         return shown(self._clients[-1].heard) if self._clients else ""
 
-    def __enter__(self) -> Server:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
         for client in self._clients:
-            client.wire.close()
+            client.close()
         if self._names:
             with suppress(OSError, Refused, Unreachable):
                 self._delete()
 
     def _delete(self) -> None:
-        client = connect(self._address, time.monotonic() + CHECK_S)
-        try:
+        with closing(connect(self._address, time.monotonic() + CHECK_S)) as client:
             if self.facts.kind is Kind.BUS:
                 # It keeps what was published. A group makes a key of that, which can be deleted.
                 client.send(*(["XLEN", name] for name in self._names))
@@ -216,8 +216,6 @@ class Server:
                     client.send(["XGROUP", "CREATE", name, "g", "$", "MKSTREAM"])
                     client.wire.read()
             client("DEL", *self._names)
-        finally:
-            client.wire.close()
 
 
 def connect(address: Address, ends_at: float, host: int = 0) -> Client:
@@ -236,19 +234,16 @@ def connect(address: Address, ends_at: float, host: int = 0) -> Client:
 
 def facts_of(address: Address) -> Facts:
     """Raises Unreachable."""
-    client = connect(address, time.monotonic() + CHECK_S)
     try:
-        client("PING")
-        try:
-            lines = dict(line.partition(":")[::2] for line in client("INFO", "server").splitlines())
-        except Refused:  # the user's rights may forbid it
-            lines = {}
-        kind = Kind.CLUSTER if lines.get("redis_mode") == "cluster" else Kind.ALONE
-        return Facts(_name(lines), _tag(client), Kind.BUS if "riverbus_version" in lines else kind)
+        with closing(connect(address, time.monotonic() + CHECK_S)) as client:
+            client("PING")
+            lines: dict[str, str] = {}
+            with suppress(Refused):  # the user's rights may forbid it
+                lines = dict(line.partition(":")[::2] for line in client("INFO", "server").splitlines())
+            kind = Kind.CLUSTER if lines.get("redis_mode") == "cluster" else Kind.ALONE
+            return Facts(_name(lines), _tag(client), Kind.BUS if "riverbus_version" in lines else kind)
     except (OSError, Refused) as error:
         raise Unreachable(f"this is no server that lets us ask: {error}") from None
-    finally:
-        client.wire.close()
 
 
 def _name(lines: dict[str, str]) -> str:
@@ -272,3 +267,67 @@ def _tag(client: Client) -> str:
         else:
             return tag
     raise AssertionError
+
+
+# --- checks -----------------------------------------------------------------------------------------------------------
+
+
+Ask = Callable[[Server], None]
+
+
+class Check(NamedTuple):
+    group: str
+    name: str
+    asks: str
+    ask: Ask
+    since: str  # the version of Redis that brought it, if many servers are older
+    promised_by: frozenset[Kind]
+
+    def run(self, server: Server) -> Result:
+        """Raises Unreachable if the server is gone."""
+        verdict, seen = self._verdict(server)
+        return Result(self.group, self.name, self.asks, verdict, settled(server.short(seen)))
+
+    def _verdict(self, server: Server) -> tuple[Verdict, str]:
+        otherwise = Verdict.DIFFERS if server.facts.kind in self.promised_by else Verdict.NOT_SUPPORTED
+        try:
+            with closing(server):
+                self.ask(server)
+                return Verdict.HOLDS, server.heard
+        except Refused as refused:
+            text = str(refused)
+            if text.startswith(_FORBIDDEN):
+                return Verdict.NOT_CHECKED, text
+            if self.since or text.startswith(_MISSING):
+                return Verdict.NOT_SUPPORTED, text + (f" (Redis {self.since} has it)" if self.since else "")
+            return otherwise, text
+        except Differs as differs:
+            return otherwise, str(differs)
+        except Unchecked as unchecked:
+            return Verdict.NOT_CHECKED, str(unchecked)
+        except (ValueError, TypeError, LookupError, AttributeError):  # it was taken apart
+            return otherwise, f"an answer of another form: {server.heard}"
+        except OSError as error:
+            return otherwise, "no answer in time" if isinstance(error, TimeoutError) else str(error)
+
+
+class Group:
+    """A family of checks. `@group.check` adds a function, whose name and docstring are what people read."""
+
+    def __init__(self, name: str, promised_by: Iterable[Kind] = Kind) -> None:
+        """Servers of another kind are not wrong without it."""
+        self.name = name
+        self.checks: list[Check] = []
+        self._promised_by = frozenset(promised_by)
+
+    def newer(self, since: str) -> Callable[[Ask], Ask]:
+        """Adds a check that many servers are too old for. An error then means that they don't have the feature."""
+        return lambda ask: self.check(ask, since)
+
+    def check(self, ask: Ask, since: str = "") -> Ask:
+        assert ask.__doc__ is not None
+        self.add(ask.__name__.replace("_", " "), " ".join(ask.__doc__.split()), ask, since)
+        return ask
+
+    def add(self, name: str, asks: str, ask: Ask, since: str = "") -> None:
+        self.checks.append(Check(self.name, name, asks, ask, since, self._promised_by))

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import time
 
-from riverbus.conformance.redis.check import Group
-from riverbus.conformance.redis.server import Client, Server, Word, fields
+from riverbus.conformance.redis.server import Client, Group, Server, Word, fields
 from riverbus.conformance.verdicts import holds, same
 
 streams = Group("streams")

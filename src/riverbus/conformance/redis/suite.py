@@ -5,14 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from riverbus.client.address import Address
-from riverbus.conformance.redis.alone import alone
-from riverbus.conformance.redis.check import Check
-from riverbus.conformance.redis.collections import collections
-from riverbus.conformance.redis.connection import connection
-from riverbus.conformance.redis.durability import durability
-from riverbus.conformance.redis.errors import errors
+from riverbus.conformance.redis.connection import connection, errors
 from riverbus.conformance.redis.groups import groups
-from riverbus.conformance.redis.keys import events, keys, transactions
+from riverbus.conformance.redis.keys import collections, events, keys, transactions
+from riverbus.conformance.redis.kinds import alone, durability
 from riverbus.conformance.redis.pubsub import pubsub, sharded
 from riverbus.conformance.redis.server import Server, facts_of
 from riverbus.conformance.redis.streams import streams
@@ -37,6 +33,7 @@ GROUPS = (
 def check_redis(address: Address, may_configure: bool, is_wanted: Callable[[str, str], bool]) -> Iterator[Result]:
     """`is_wanted(group, name)` chooses checks. Raises Unreachable."""
     facts = facts_of(address)
-    checks: list[Check] = [each for group in GROUPS for each in group.checks if is_wanted(group.name, each.name)]
-    for each in checks:
-        yield each.run(Server(address, facts, may_configure))
+    for group in GROUPS:
+        for check in group.checks:
+            if is_wanted(group.name, check.name):
+                yield check.run(Server(address, facts, may_configure))
