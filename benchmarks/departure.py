@@ -27,8 +27,7 @@ from riverbus.messages.pusher import App, Join
 from riverbus.sim import cluster as clusters
 from riverbus.sim import process
 from riverbus.sim.clock import Clock
-from riverbus.sim.node import SimNode
-from riverbus.sim.observer import ObservedEngine
+from riverbus.sim.node import ObservedEngine, SimNode
 from riverbus.sim.swarm import Weather, Window
 from riverbus.sim.world import Options, World
 from riverbus.wire.pusher.encoder import PusherEncoder

@@ -35,8 +35,7 @@ from riverbus.core.turn.peer_inbox import PeerInbox
 from riverbus.limits import LINGER_S
 from riverbus.messages import Message, MessageId, NotAccepted, Repeated
 from riverbus.messages.peer import CheckedForward, PeerMessage, RaftMessage
-from riverbus.sim.disk import Disk
-from riverbus.sim.identity import SimIdentity
+from riverbus.sim.disk import Disk, SimIdentity
 from riverbus.sim.network import SimLinks
 from riverbus.sim.swarm import Weather, Window
 

@@ -4,8 +4,14 @@ from math import inf
 
 import pytest
 
-from riverbus.sim.collection_checker import Access, as_of_backup, check_collections
-from riverbus.sim.collection_workload import LARGE, compare_replicas, elements_in
+from riverbus.sim.collection_workload import (
+    LARGE,
+    Access,
+    as_of_backup,
+    check_collections,
+    compare_replicas,
+    elements_in,
+)
 from riverbus.sim.scenario import Story
 from riverbus.sim.world import Options, World
 from tests.sim.collection_mutants import QUEUES

@@ -9,7 +9,7 @@ import pytest
 
 from riverbus.messages import PUBLISH, MessageId
 from riverbus.sim.checkers import Event, check
-from riverbus.sim.excuses import EarlyEntry, count_unread, without_excused, without_lost
+from riverbus.sim.observer import EarlyEntry, count_unread, without_excused, without_lost
 from riverbus.sim.world import Options, World
 from tests.kit.plugin import variation
 from tests.sim.memory_mutants import MINORITIES

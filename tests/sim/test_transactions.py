@@ -6,8 +6,7 @@ import pytest
 
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.sim.clients import SimConnection, command
-from riverbus.sim.transaction_checker import Audit, check_transactions
-from riverbus.sim.transaction_workload import CONTENDERS
+from riverbus.sim.transaction_workload import CONTENDERS, Audit, check_transactions
 from riverbus.sim.world import Options, World
 from tests.sim.transaction_mutants import ROOMY, SHORT
 

@@ -19,19 +19,17 @@ from riverbus.core.pusher.signatures import sign
 from riverbus.limits import HOOK_ANSWER_S, WEB_ACTIVITY_S
 from riverbus.messages.pusher import App, Webhook
 from riverbus.sim.clients import SimSocket
-from riverbus.sim.presence_checkers import PresenceChecker, PresenceMember
+from riverbus.sim.presence_checkers import ROOM, PresenceChecker
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read
 from riverbus.wire.pusher.websocket import WebSocket
 
 if TYPE_CHECKING:
-    from riverbus.sim.clock import Clock
     from riverbus.sim.cluster import SimCluster
     from riverbus.sim.process import SimProcess
 
 APP = App(id="1", key="key", secret="a secret", prefix=b"1:", webhooks=(Webhook(url="https://backend", batch=3),))
 OTHER_APP = App(id="2", key="other key", secret="another secret", prefix=b"2:")
-ROOM = "presence-room"
 CHANNEL = APP.prefix + ROOM.encode()
 _ENCODERS = {
     app.id: (PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True))
@@ -59,33 +57,19 @@ def _split(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
 
 
 class WebSocketClient(SimSocket):
-    """A WebSocket. `on_message` gets each message of the node, and `on_code` the code with which it closes.
-
-    `name` is the name by which the client resumes, or empty.
-    """
+    """The WebSocket of a web client."""
 
     session: WebSession
 
-    def __init__(
-        self,
-        clock: Clock,
-        random: Random,
-        node: SimProcess,
-        app: App,
-        name: str,
-        on_message: Callable[[dict[str, Any]], None],
-        on_code: Callable[[int], None],
-        on_closed: Callable[[], None],
-    ) -> None:
-        super().__init__(clock, random, node, on_closed)
-        self._on_message = on_message
-        self._on_code = on_code
+    def __init__(self, owner: PusherJs, node: SimProcess) -> None:
+        super().__init__(owner.clock, owner.random, node, lambda: owner.on_closed(self))
+        self._owner = owner
         self._websocket = WebSocket()
         self._frames = b""
         self.sent_code = 0  # with which the session has closed it; that may not arrive
         pusher = node.input().pusher
         # As runtime/pusher/connection.py does.
-        self.session = pusher.open(self, _ENCODERS[app.id], app, "page", web_client=name)
+        self.session = pusher.open(self, _ENCODERS[owner.app.id], owner.app, "page", web_client=owner.path)
         self.session.greet({})
 
     def say(self, event: str, data: object, channel: str | None = None) -> None:
@@ -106,11 +90,11 @@ class WebSocketClient(SimSocket):
         frames, self._frames = _split(self._frames + data)
         for kind, body in frames:
             if kind == _CLOSE:
-                self._on_code(int.from_bytes(body[:2]))
+                self._owner.on_code(int.from_bytes(body[:2]))
             elif kind == _PING:
                 self.send(bytes([_PONG, 0x80 | len(body)]) + bytes(4) + body)
             else:
-                self._on_message(msgspec.json.decode(body))
+                self._owner.on_text(self, msgspec.json.decode(body))
 
 
 class Backend:
@@ -142,12 +126,9 @@ class WebClients:
     """All web clients, and their checker."""
 
     def __init__(self, world: SimCluster, random: Random, count: int) -> None:
+        self.world = world
         self.clock = world.clock
-        self.nodes = world.nodes
-        self.servers = world.servers
-        self._gateways = world.gateways
-        self._browsers: list[Browser] = []
-        self.checker = PresenceChecker(world.clock, world.network, world.nodes, world.gateways, self._browsers)
+        self.checker = PresenceChecker(world)
         self.is_stopped = False
         self._random = random
         self._count = count
@@ -160,11 +141,11 @@ class WebClients:
             self.keep_configured()
         for number in range(self._count):
             random = Random(self._random.getrandbits(64))
-            self._browsers.append(Browser(self, f"web client {number}", f"user-{number % _USERS}", random))
+            self.checker.browsers.append(Browser(self, f"web client {number}", f"user-{number % _USERS}", random))
 
     def keep_configured(self) -> None:
         """Nodes that have started know the apps, and post their hooks."""
-        for node in self.nodes:
+        for node in self.world.nodes:
             if node.takes_clients:
                 self.configure(node)
         self.clock.after(_CONFIGURE_S, self.keep_configured)
@@ -173,14 +154,14 @@ class WebClients:
         """A gateway gets the apps from its home."""
         assert node.core is not None
         pusher = node.core.pusher
-        if not pusher.apps and node not in self._gateways:
+        if not pusher.apps and node not in self.world.gateways:
             node.input()
             pusher.hooks.poster = Backend(self, node, Random(self._random.getrandbits(64)))
             pusher.configure([APP, OTHER_APP])
 
     def stop(self) -> None:
         self.is_stopped = True
-        for browser in self._browsers:
+        for browser in self.checker.browsers:
             browser.stop()
 
 
@@ -247,30 +228,22 @@ class PusherJs:
         """Connects to any node or gateway that takes clients, as a load balancer would."""
         if self.has_left or self.socket is not None:
             return
-        serving = self.web_clients.servers()
+        serving = self.web_clients.world.servers()
         if not serving:
             self.clock.after(1.0, self._connect)
             return
         node = self.random.choice(serving)
-        socket: WebSocketClient
-
-        def on_closed() -> None:
-            if self.socket is socket:
-                if not socket.has_lost_its_process:
-                    node.on_sent_away(self.name, socket.sent_code)
-                self._lose(0.0 if 4200 <= self._code < 4300 else 1.0)
-
-        def on_message(message: dict[str, Any]) -> None:
-            if self.socket is socket:
-                self._on_message(socket, message)
-
         self.web_clients.configure(node)
         self._code, self._heard_at, self._is_pinging = 0, self.clock.now, False
-        known = self.clock, self.random, node, self.app, self.path
-        socket = WebSocketClient(*known, on_message, self._on_code, on_closed)
-        self.socket = socket
+        self.socket = WebSocketClient(self, node)
 
-    def _on_code(self, code: int) -> None:
+    def on_closed(self, socket: WebSocketClient) -> None:
+        if self.socket is socket:
+            if not socket.has_lost_its_process:
+                socket.node.on_sent_away(self.name, socket.sent_code)
+            self._lose(0.0 if 4200 <= self._code < 4300 else 1.0)
+
+    def on_code(self, code: int) -> None:
         assert code >= 4100, f"a web client got a close code that forbids reconnecting: {code}"
         self._code = code
 
@@ -292,7 +265,9 @@ class PusherJs:
             socket.vanish()
             self._lose(0.0)
 
-    def _on_message(self, socket: WebSocketClient, message: dict[str, Any]) -> None:
+    def on_text(self, socket: WebSocketClient, message: dict[str, Any]) -> None:
+        if self.socket is not socket:
+            return
         self._heard_at, self._is_pinging = self.clock.now, False
         if message["event"] == "pusher:ping":
             socket.say("pusher:pong", {})
@@ -315,24 +290,28 @@ class PusherJs:
     def on_lost(self) -> None: ...
 
 
-class Browser(PusherJs, PresenceMember):
+class Browser(PusherJs):
     """A web client of one user in the presence channel. Other web clients may be the same user's."""
 
     def __init__(self, web_clients: WebClients, name: str, user: str, random: Random) -> None:
         super().__init__(web_clients, name, random)
         self.user = user
         self.checker = web_clients.checker
+        self.members: set[str] | None = None  # as it shows them; None while it is not subscribed
+        self.subscribed_at = 0, 0  # the node at which it is subscribed, and the boot of that node
+        self.left_at = -1e9  # when it was last subscribed, as far as it knows
 
     def choose(self, socket: WebSocketClient) -> None:
         what = self.random.choice(("reload", "reload", "vanish", "away", "doze", "unsubscribe"))
         self.do(what, socket)
-        if what == "unsubscribe" and self.is_subscribed:
-            self.checker.on_left(self)
+        if what == "unsubscribe" and self.members is not None:
+            self.members, self.left_at = None, -1e9
             socket.say("pusher:unsubscribe", {"channel": ROOM})
             self.clock.after(self.random.uniform(0.0, 2.0), lambda: self._join(socket))
 
     def on_lost(self) -> None:
-        self.checker.on_lost(self)
+        if self.members is not None:
+            self.members, self.left_at = None, self.clock.now
 
     def _join(self, socket: WebSocketClient) -> None:
         data = msgspec.json.encode({"user_id": self.user, "user_info": {"name": self.user}}).decode()
@@ -345,9 +324,7 @@ class Browser(PusherJs, PresenceMember):
             case "subscription_succeeded":
                 self.subscribed_at = socket.node.id, socket.boot
                 self.checker.on_list(self, data["presence"]["ids"])
-            case "member_added":
-                self.checker.on_added(self, data["user_id"])
-            case "member_removed":
-                self.checker.on_removed(self, data["user_id"])
+            case "member_added" | "member_removed" as change:
+                self.checker.on_change(self, data["user_id"], has_come=change == "member_added")
             case "subscription_error":
                 raise AssertionError(f"a web client was refused: {data}")

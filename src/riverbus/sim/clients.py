@@ -7,6 +7,7 @@ runtime/clients/server.py. If a client's machine vanishes, the node notices only
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING
@@ -42,7 +43,7 @@ def parse_reply(data: bytes) -> object:
     return reader.gets()
 
 
-class SimSocket:
+class SimSocket(ABC):
     """One connection of a client to a node or a gateway, whatever it speaks. `on_closed` is called at its end."""
 
     session: Subscriber  # the node's end of the connection
@@ -66,15 +67,15 @@ class SimSocket:
 
     @property
     def has_lost_its_process(self) -> bool:
-        return not self.node.is_alive or self.node.boot != self.boot
+        return not self.node.is_in(self.boot)
 
+    @abstractmethod
     def on_sent(self, data: bytes) -> None:
         """The node gets bytes of the client."""
-        raise AssertionError("each protocol says what it does with them")
 
+    @abstractmethod
     def on_received(self, data: bytes) -> None:
         """The client's program gets bytes of the node."""
-        raise AssertionError("each protocol says what it does with them")
 
     # --- the client's side ------------------------------------------------------------------------------------------
 

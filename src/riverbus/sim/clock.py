@@ -57,6 +57,9 @@ class Clock:
         self.now = max(self.now, time)
         return is_done is not None and is_done()
 
+    def run_for(self, seconds: float, is_done: Callable[[], bool] | None = None) -> bool:
+        return self.run_until(self.now + seconds, is_done)
+
     def digest(self) -> bytes:
         """A digest of the times of all events so far."""
         self._digest.update(array("d", self._times))

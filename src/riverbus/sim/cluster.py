@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
+from typing import TYPE_CHECKING
 
 from riverbus.core.model.rules import MEMORY, QUORUM
 from riverbus.core.model.slots import ShardMap
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
-from riverbus.sim.calm import Calm
 from riverbus.sim.checkers import Event, Violation
 from riverbus.sim.clock import Clock
-from riverbus.sim.collection_checker import Access
+from riverbus.sim.cluster_checkers import TimeChecker
 from riverbus.sim.gateway import FIRST_ID, SimGateway
 from riverbus.sim.gateway_checker import GatewayChecker
 from riverbus.sim.group_checkers import GroupEvent
@@ -22,9 +22,11 @@ from riverbus.sim.observer import Observer
 from riverbus.sim.operator import Operator
 from riverbus.sim.process import SimProcess
 from riverbus.sim.swarm import DRAIN_KINDS, Swarm, Weather, Window, draw, with_gateways
-from riverbus.sim.time_checker import TimeChecker
-from riverbus.sim.transaction_checker import Audit
-from riverbus.sim.wait_checker import WaitChecker
+from riverbus.sim.wait_checker import Calm, WaitChecker
+
+if TYPE_CHECKING:
+    from riverbus.sim.collection_workload import Access
+    from riverbus.sim.transaction_workload import Audit
 
 WAITS_S = (10.0, 10.0, 3.0, 0.8)  # the short ones make more commands run out of time
 LINKED_S = 2.0  # a node that runs for less may have no link to a leader yet
@@ -82,6 +84,7 @@ class SimCluster:
         self.memory_losses: list[float] = []  # when a majority lost its memory at once
         self._has_only_drains = self.swarm.fault_kinds == DRAIN_KINDS
         self.violations: list[Violation] = []
+        self.noticed: list[Violation] = []  # by the checkers that watch clients and gateways during the run
         durability = MEMORY if self.swarm.is_memory else QUORUM
         strays = min(self.swarm.strays, (self.swarm.nodes - 1) // 2)  # options may have changed the number of nodes
         if self.swarm.has_operator:
@@ -90,19 +93,17 @@ class SimCluster:
         stray = Window(count=1).rules(durability)
 
         def make_node(number: int, random: Random) -> SimNode:
-            its_rules = stray if number <= strays else rules
-            return SimNode(number, self.swarm, its_rules, self.clock, self.network, self.observer, random)
+            return SimNode(number, self, stray if number <= strays else rules, random)
 
         numbers = range(1, self.swarm.nodes + 1)
         self.nodes = [make_node(number, Random(self.random.getrandbits(64))) for number in numbers]
         for node in self.nodes:
             self.network.add(node)
-            node.others = {other.id: other for other in self.nodes}
         self.casualties: set[int] = set()  # wiped or damaged; the node may not have noticed yet
         self.operator: Operator | None = None
         if self.swarm.has_operator:
             random = Random(options.seed * 2 + 1)  # apart, so that a seed without an operator stays what it was
-            self.operator = Operator(self.nodes, self.network, self.casualties, self.clock, random, make_node)
+            self.operator = Operator(self, random, make_node)
         self.channels = [f"channel-{number}" for number in range(self.swarm.channels)]
         self._map = ShardMap(self.swarm.shards)
         streams = max(self.swarm.streams, self.swarm.members > 0)
@@ -110,14 +111,14 @@ class SimCluster:
         # They acknowledge by BUS.ACK, which takes entries out of streams.
         self.has_acknowledged = self.swarm.members > 0
         self.gateways: list[SimGateway] = []
-        self.calm = Calm(self.clock, self.network, self.nodes, self.gateways, self._leaders)
-        self.gateway_checker = GatewayChecker(self.clock, self.nodes, self.gateways, self.calm)
-        self.waits = WaitChecker(self.clock, self.network, self.nodes, self.gateways, self.calm, self.swarm.wait_s)
+        self.calm = Calm(self)
+        self.gateway_checker = GatewayChecker(self)
+        self.waits = WaitChecker(self)
         if not options.has_faults and self.swarm.weather == Weather():
             self.waits.answer_s = CALM_ANSWER_S + CALM_ANSWER_TURNS * self.swarm.turn_s
         for number in range(self.swarm.gateways):
             random = Random(f"gateway {number} of {options.seed}")  # apart: a seed without gateways stays what it was
-            self.gateways.append(SimGateway(number, self.swarm, self.clock, self.nodes, random, self.gateway_checker))
+            self.gateways.append(SimGateway(number, self, random))
 
     def servers(self) -> list[SimProcess]:
         """Where a client may connect now. Gateways are named so often that they get about half of the clients."""
@@ -128,8 +129,9 @@ class SimCluster:
     def shard_of(self, channel: str) -> int:
         return self._map.shard_of(channel.encode())
 
-    def _leaders(self) -> list[SimNode | None]:
-        return [self.leader_of(shard, self.nodes) for shard in range(self.swarm.shards)]
+    def fit_nodes(self) -> list[SimNode]:
+        """Those that are not lost for good."""
+        return [node for node in self.nodes if node.lost_because is None]
 
     def is_led(self, nodes: list[SimNode]) -> bool:
         return all(self.leader_of(shard, nodes) is not None for shard in range(self.swarm.shards))
@@ -144,6 +146,10 @@ class SimCluster:
         return None
 
     # --- clients report ---------------------------------------------------------------------------------------------
+
+    def say(self, rule: str, subject: object, text: str) -> None:
+        """A checker has noticed a violation just now."""
+        self.noticed.append(Violation(rule, str(subject), f"at {self.clock.now:.3f} {text}"))
 
     def record(self, event: Event) -> None:
         self.history.append(event)

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.sim.backups import Saved, save
-from riverbus.sim.gateway import SimGateway
 from riverbus.sim.network import Way, ways_between
 from riverbus.sim.swarm import Weather
 
@@ -81,8 +80,8 @@ class Faults:
         for node in nodes:
             node.finish_stop()
             node.disk.heal()
-            self._resume(node)
-            self._start(node)
+            node.resume()
+            node.revive()
 
     # --- helpers ----------------------------------------------------------------------------------------------------
 
@@ -116,26 +115,16 @@ class Faults:
             self._world.casualties.add(node.id)
         return node
 
-    def _start(self, process: SimNode | SimGateway) -> None:
-        if not process.is_alive and (isinstance(process, SimGateway) or process.lost_because in (None, "wiped")):
-            process.start()
-
-    def _power_loss(self, random: Random, process: SimNode | SimGateway, low: float, high: float) -> float:
-        if process.is_alive:
-            process.crash()
-        return self._later(random, low, high, partial(self._start, process))
+    def _power_loss(self, random: Random, process: SimProcess, low: float, high: float) -> float:
+        process.kill()
+        return self._later(random, low, high, process.revive)
 
     def _pause_process(self, random: Random, process: SimProcess, usual_s: float) -> str:
         """Most pauses last up to `usual_s`, and some much longer."""
-        if process.is_running:
-            process.pause()
+        process.pause()
         longest = 30.0 if random.random() < 0.1 else usual_s
-        lasts = self._later(random, 0.1, longest, partial(self._resume, process))
+        lasts = self._later(random, 0.1, longest, process.resume)
         return f"pause of {process} for {lasts:.2f} s"
-
-    def _resume(self, process: SimProcess) -> None:
-        if process.is_paused:
-            process.resume()
 
     def _disk_fault(self, random: Random, flag: str, low: float, high: float, text: str) -> str:
         """Sets a flag of some node's disk for a while. The node is put into `text`."""
@@ -192,7 +181,7 @@ class Faults:
     def _end(self, node: SimNode, closes_s: float, away_s: float) -> None:
         node.stop()
         self._world.clock.after(closes_s, node.finish_stop)
-        self._world.clock.after(away_s, lambda: self._start(node))
+        self._world.clock.after(away_s, node.revive)
 
     def _crash_minority(self, random: Random) -> str:
         """Crash a minority with a leader while no disk works, if all nodes have recovered from the last such crash."""
@@ -237,7 +226,7 @@ class Faults:
         self._whole_from = world.clock.now + 12.0
         for node in world.nodes:
             node.disk.is_stuck = True
-        ways = ways_between(_ids(cut_off), _ids(node for node in world.nodes if node not in cut_off))
+        ways = world.network.ways_of(_ids(cut_off))
         world.network.cut(ways)
 
         def strike() -> None:
@@ -267,8 +256,7 @@ class Faults:
 
     def _isolate(self, random: Random) -> str:
         node = self._pick(random)
-        others = [other for other in self._world.nodes if other is not node]
-        lasts = self._cut(random, ways_between([node.id], _ids(others)))
+        lasts = self._cut(random, self._world.network.ways_of([node.id]))
         return f"node {node.id} cut off for {lasts:.2f} s"
 
     def _one_way(self, random: Random) -> str:
@@ -354,7 +342,7 @@ class Faults:
     def _failing_sync(self, random: Random) -> str:
         node = self._pick(random)
         node.disk.is_failing = True
-        lasts = self._later(random, 0.5, 8.0, lambda: self._start(node))
+        lasts = self._later(random, 0.5, 8.0, node.revive)
         return f"the next sync of node {node.id} fails; started again in {lasts:.2f} s"
 
     def _clock_jump(self, random: Random) -> str:
@@ -403,10 +391,9 @@ class Faults:
         node = self._pick_casualty(random)
         if node is None:
             return "nothing wiped: no node can be spared"
-        if node.is_alive:
-            node.crash()
+        node.kill()
         node.wipe()
-        lasts = self._later(random, 0.1, 3.0, lambda: self._start(node))
+        lasts = self._later(random, 0.1, 3.0, node.revive)
         return f"directory of node {node.id} wiped, started again in {lasts:.2f} s"
 
 

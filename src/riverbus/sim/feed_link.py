@@ -47,7 +47,6 @@ class LinkEnd:
         self.is_open = True
         self.is_local = False  # both ends are on one machine
         self.vanished_at = -math.inf
-        self.reason = ""  # why its core has closed it
         self.on_sent: Callable[[bytes], None] = lambda frame: None
         self._clock = process.clock
         self._random = random
@@ -70,7 +69,6 @@ class LinkEnd:
 
     def close(self, reason: str) -> None:
         if self.is_open:
-            self.reason = reason
             self._abort()
 
     # --- the world's side ---------------------------------------------------------------------------------------------
@@ -124,9 +122,6 @@ class LinkEnd:
 
     def _pump(self) -> None:
         self._is_pumping = False
-        self._deliver()
-
-    def _deliver(self) -> None:
         other, now, had_backlog = self.other, self._clock.now, self.backlog_bytes() > 0
         while self._flying and other.is_open:
             at, frame = self._flying[0]
@@ -141,8 +136,3 @@ class LinkEnd:
                 other.process.on_client_bytes(lambda frame=frame: other.on_frame(frame))  # type: ignore[misc]
         if had_backlog and self.is_open and not self.backlog_bytes():
             self.process.on_client_bytes(lambda: None)
-
-
-def connect(near: LinkEnd, far: LinkEnd, is_local: bool) -> None:
-    near.is_local = far.is_local = is_local
-    near.other, far.other = far, near

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from random import Random
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.delivery.subscriber import Subscriber
@@ -19,12 +19,15 @@ from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.model.levels import OURS
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import MessageId
-from riverbus.sim.clock import EPOCH_MS, Clock
-from riverbus.sim.feed_link import Lane, LinkEnd, connect
+from riverbus.sim.clock import EPOCH_MS
+from riverbus.sim.feed_link import Lane, LinkEnd
 from riverbus.sim.node import SimNode
 from riverbus.sim.process import SimProcess
 from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.protocol import GatewayProtocol
+
+if TYPE_CHECKING:
+    from riverbus.sim.cluster import SimCluster
 
 FIRST_ID = 101  # above all nodes'
 _REFUSED_S = (0.001, 0.02)  # until the next node is tried, after one that is down
@@ -52,22 +55,13 @@ def feed_bounds(swarm: Swarm) -> Iterator[None]:
         vars(limits).update(usual)
 
 
-class Judge(Protocol):
-    """gateway_checker.py"""
-
-    def on_sent_away(self, gateway: SimGateway, who: str, code: int) -> None: ...
-
-    def on_fed(self, gateway: SimGateway, end: LinkEnd, frame: bytes) -> None: ...
-
-
 class SimGateway(SimProcess):
     kind = "gateway"
 
-    def __init__(
-        self, number: int, swarm: Swarm, clock: Clock, nodes: Sequence[SimNode], random: Random, judge: Judge
-    ) -> None:
+    def __init__(self, number: int, world: SimCluster, random: Random) -> None:
+        swarm, nodes = world.swarm, world.nodes
         tick_s = limits.TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift)
-        super().__init__(FIRST_ID + number, clock, random, swarm.turn_s, tick_s)
+        super().__init__(FIRST_ID + number, world.clock, random, swarm.turn_s, tick_s)
         self.gateway: Gateway | None = None
         self.origin = 0
         self.parent = random.choice(nodes) if number < swarm.workers else None  # of a worker
@@ -82,7 +76,7 @@ class SimGateway(SimProcess):
         self._crowd_size = swarm.crowd
         self._nodes = nodes
         self._random = random
-        self._judge = judge
+        self._checker = world.gateway_checker
         self._wall_offset_ms = random.choice(_WRONG_MS)
         self._lanes: dict[int, tuple[Lane, Lane]] = {}
         self._next_home = random.randrange(len(nodes))
@@ -150,13 +144,11 @@ class SimGateway(SimProcess):
         return not self.is_paused and self._unready_at < since and self.was_prompt(since, is_forwarded=True)
 
     def on_sent_away(self, who: str, code: int = 0) -> None:
-        self._judge.on_sent_away(self, who, code)
+        self._checker.on_sent_away(self, who, code)
 
     # --- start and end ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        if self.is_alive:
-            return
         self._begin_boot()
         self.origin = self._random.getrandbits(64)
         self.gateway = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
@@ -207,7 +199,8 @@ class SimGateway(SimProcess):
 
     def _link_to(self, node: SimNode, near: LinkEnd, far: LinkEnd) -> None:
         self.on_dial(node)
-        connect(near, far, is_local=self.parent is not None)
+        near.is_local = far.is_local = self.parent is not None
+        near.other, far.other = far, near
         self.home, self.link = node, near
         feed = node.input().feeds.open(far, f"gateway-{self.id}", self.parent is not None)
         far.on_frame, far.on_closed = feed.on_frame, feed.on_closed
@@ -219,7 +212,7 @@ class SimGateway(SimProcess):
     def _on_fed(self, end: LinkEnd, frame: bytes) -> None:
         if end.backlog_bytes() >= limits.FEED_BACKLOG_BYTES:
             self.lags_until = max(self.lags_until, self.clock.now + limits.TICK_S)
-        self._judge.on_fed(self, end, frame)
+        self._checker.on_fed(self, end, frame)
 
     def _on_link_lost(self) -> None:
         self.home = self.link = None
@@ -227,7 +220,7 @@ class SimGateway(SimProcess):
         self.moves += 1
         if self.parent is not None:
             self.crash()
-            self.clock.after(_RESTART_S, self.start)
+            self.clock.after(_RESTART_S, self.revive)
             return
         self.input().on_link_down()
         self._dial_after(self._random.uniform(*_REFUSED_S))

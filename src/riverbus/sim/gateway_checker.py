@@ -1,7 +1,7 @@
 """Judges what is special about gateways. What their clients see is also judged by all the other checkers.
 
 G1: a running gateway disconnects no plain subscriber, publisher or web client. Only after long trouble may it send web
-clients elsewhere, as a node does. G2: it refuses no publish if it has had calm (calm.py) for some time by then. G3: a
+clients elsewhere, as a node does. G2: it refuses no publish if it has had calm (`Calm`) for some time by then. G3: a
 subscriber gets a shard's channels in the order of its log, unless it had to read on from history. G4: a channel is sent
 to no gateway without subscribers of it. G5: a home holds a bounded amount for a gateway, and nothing for one that is
 gone. G6: see `Counter` in gateway_workload.py.
@@ -10,20 +10,21 @@ gone. G6: see `Counter` in gateway_workload.py.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from riverbus import limits
 from riverbus.messages.feed import Fed, Replies, ToGateway
-from riverbus.sim.calm import Calm
 from riverbus.sim.checkers import Violation
-from riverbus.sim.clock import Clock
 from riverbus.sim.feed_link import LinkEnd
 from riverbus.sim.gateway import SimGateway
-from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Runs
 from riverbus.sim.process import SimProcess
+
+if TYPE_CHECKING:
+    from riverbus.sim.cluster import SimCluster
 
 _decode = msgspec.msgpack.Decoder(list[ToGateway]).decode
 
@@ -34,27 +35,20 @@ _RECOVERED_S = 3.0  # after long trouble, a gateway may send web clients away fo
 
 
 class GatewayChecker:
-    def __init__(self, clock: Clock, nodes: Sequence[SimNode], gateways: Sequence[SimGateway], calm: Calm) -> None:
-        self.violations: list[Violation] = []
-        self._clock = clock
-        self._nodes = nodes
-        self._gateways = gateways
-        self._calm = calm
+    def __init__(self, world: SimCluster) -> None:
+        self._world = world
         self._positions: dict[tuple[bytes, bytes], int | None] = {}  # by channel and value; None if it has several
         self._visited_until: dict[tuple[int, int], float] = {}  # by gateway and boot
 
-    def say(self, rule: str, subject: object, text: str) -> None:
-        self.violations.append(Violation(rule, str(subject), f"at {self._clock.now:.3f} {text}"))
-
     def on_sent_away(self, gateway: SimGateway, who: str, code: int) -> None:
-        if not code or self._calm.since_long_trouble_s(gateway) > _RECOVERED_S:
-            self.say("G1", gateway, f"{who} was disconnected" + (f" with code {code}" if code else ""))
+        if not code or self._world.calm.since_long_trouble_s(gateway) > _RECOVERED_S:
+            self._world.say("G1", gateway, f"{who} was disconnected" + (f" with code {code}" if code else ""))
 
     def on_refused(self, server: SimProcess, value: str, invoked: float, error: str) -> None:
         if not isinstance(server, SimGateway) or error.startswith("OOM"):
             return
-        if (calm_s := self._calm.lasted_s(server)) >= IN_TIME_S:
-            self.say("G2", server, f"{value!r} of {invoked:.3f} got {error!r} after {calm_s:.2f} s of calm")
+        if (calm_s := self._world.calm.lasted_s(server)) >= IN_TIME_S:
+            self._world.say("G2", server, f"{value!r} of {invoked:.3f} got {error!r} after {calm_s:.2f} s of calm")
 
     # --- the order of the log -----------------------------------------------------------------------------------------
 
@@ -72,37 +66,37 @@ class GatewayChecker:
     # --- what homes send and hold -------------------------------------------------------------------------------------
 
     def on_visit(self, gateway: SimProcess, boot: int, is_over: bool) -> None:
-        self._visited_until[gateway.id, boot] = self._clock.now if is_over else math.inf
+        self._visited_until[gateway.id, boot] = self._world.clock.now if is_over else math.inf
 
     def on_fed(self, gateway: SimGateway, end: LinkEnd, frame: bytes) -> None:
         backlog = end.backlog_bytes() - len(frame)
         if backlog > limits.FEED_BACKLOG_BYTES and any(type(each) in (Fed, Replies) for each in _decode(frame)):
-            self.say("G5", gateway, f"{end.process} adds to a backlog of {backlog} bytes")
+            self._world.say("G5", gateway, f"{end.process} adds to a backlog of {backlog} bytes")
         if FOR_VISITORS in frame and gateway.link is end.other:
-            since = self._clock.now - UNWANTED_S
+            since = self._world.clock.now - UNWANTED_S
             until = self._visited_until.get((gateway.id, gateway.boot))
             if until is None or (until < since and gateway.was_served(since)):
                 left = "that it never had a subscriber of" if until is None else f"whose subscriber left at {until:.3f}"
-                self.say("G4", gateway, f"{end.process} sends it a channel {left}")
+                self._world.say("G4", gateway, f"{end.process} sends it a channel {left}")
 
     def poll(self) -> None:
         """Call it once. It goes on by itself. A turn trims the ring, so it is checked between turns."""
-        for node in self._nodes:
-            held = 0 if node.engine is None or not node.is_between_turns else node.engine.feeds.ring.held_bytes
+        for node in self._world.nodes:
+            held = 0 if node.engine is None or node.has_turn else node.engine.feeds.ring.held_bytes
             if held > limits.FEED_RING_BYTES:
-                self.say("G5", node, f"its ring has {held} bytes")
-        self._clock.after(1.0, self.poll)
+                self._world.say("G5", node, f"its ring has {held} bytes")
+        self._world.clock.after(1.0, self.poll)
 
     def unsettled(self) -> Iterator[Violation]:
         """In peace each gateway has one home, and no other node keeps a feed or a proxy session for it."""
-        for gateway in self._gateways:
+        for gateway in self._world.gateways:
             reasons = ["it is down"] if gateway.gateway is None else gateway.gateway.unready()
             if reasons and gateway.can_have_home:
                 yield Violation("C15", str(gateway), f"is not ready in peace: {reasons}")
-        for node in self._nodes:
+        for node in self._world.nodes:
             if node.engine is None or not node.takes_clients:
                 continue
-            fed = {gateway.origin for gateway in self._gateways if gateway.home is node}
+            fed = {gateway.origin for gateway in self._world.gateways if gateway.home is node}
             if stale := [feed.name for origin, feed in node.engine.feeds.linked.items() if origin not in fed]:
                 yield Violation("G5", str(node), f"still has feeds for {stale}")
             if not fed and (proxies := sum(each.is_proxy for each in node.engine.registry.by_id.values())):

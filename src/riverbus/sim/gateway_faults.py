@@ -11,7 +11,6 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from riverbus.sim.faults import Faults
-from riverbus.sim.network import ways_between
 
 if TYPE_CHECKING:
     from riverbus.sim.cluster import SimCluster
@@ -39,8 +38,8 @@ class GatewayFaults(Faults):
         while self._ends:
             self._ends.pop()()
         for gateway in self._world.gateways:
-            self._resume(gateway)
-            self._start(gateway)
+            gateway.resume()
+            gateway.revive()
 
     # --- helpers ----------------------------------------------------------------------------------------------------
 
@@ -140,6 +139,6 @@ class GatewayFaults(Faults):
         gateway = self._pick_gateway(random)
         home = self._home_of(gateway, random)
         others = [node for node in self._world.nodes if node is not home]
-        lasts = self._cut(random, ways_between([home.id], [node.id for node in others]))
+        lasts = self._cut(random, self._world.network.ways_of([home.id]))
         self._cut_lanes(gateway, [lane for node in others for lane in gateway.lanes(node)], lasts + 2.0)
         return f"{home} and {gateway} cut off together for {lasts:.2f} s"

@@ -80,9 +80,8 @@ class Watcher(AtGateway, Subscribing):
         elif name == GAP_CHANNEL:
             name, after, until = body.rsplit(b" ", 2)
             for channel in self._channels_of(name):
-                self.world.on_gap(channel, parse_id(until))
                 self._due[channel] = max(parse_id(until), self._due[channel])
-                self.record("gap", channel, None, parse_id(until), parse_id(after))
+                self.on_gap(channel, parse_id(after), parse_id(until))
         elif kind.endswith(b"message"):
             self._on_message(name.decode(), value_of(body))
         else:
@@ -103,7 +102,7 @@ class Watcher(AtGateway, Subscribing):
             return
         before, earlier = self._positions.get(shard, (-1, ""))
         if position <= before:
-            self._checker.say("G3", channel, f"{self.name} at {self._gateway()} got {value!r} after {earlier!r}")
+            self.world.say("G3", channel, f"{self.name} at {self._gateway()} got {value!r} after {earlier!r}")
         self._positions[shard] = position, value
 
     def has_all(self, channel: str, machine: StateMachine) -> bool:
@@ -116,9 +115,7 @@ class Watcher(AtGateway, Subscribing):
 class Mixer(Publisher):
     """Some of its publishes are in transactions. Its pipeline keeps its order all the same (C9)."""
 
-    @property
-    def is_forwarded(self) -> bool:
-        return True
+    has_transactions = True
 
     def _command(self, channel: str, value: str) -> bytes:
         data = super()._command(channel, value)

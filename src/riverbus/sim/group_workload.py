@@ -32,6 +32,7 @@ class GroupClient(Asking):
         super().__init__(world, name)
         self.stream = stream
         self.member = name
+        self._group = stream.encode(), GROUP.encode()  # as commands name it
         self._asked = 0
         self._event: GroupEvent | None = None
 
@@ -81,9 +82,7 @@ class GroupClient(Asking):
                 return self._record("ok", self._event.entries, reply)
             case b"XREADGROUP", None:
                 return self._record("ok", (), 0)
-            case b"XREADGROUP", [[bytes(), list(entries)]]:
-                return self._record("ok", _entries_of(entries), 0)
-            case b"XAUTOCLAIM", [bytes(), list(entries), []]:
+            case (b"XREADGROUP", [[bytes(), list(entries)]]) | (b"XAUTOCLAIM", [bytes(), list(entries), []]):
                 return self._record("ok", _entries_of(entries), 0)
             case b"XCLAIM", list(entries):
                 return self._record("ok", _entries_of(entries), 0)
@@ -139,7 +138,7 @@ class Member(GroupClient):
         self._is_catching_up, self._seen = True, ID_MIN
         self.held.clear()
         if not self._has_group:
-            words = (b"XGROUP", b"CREATE", self.stream.encode(), GROUP.encode(), b"0", b"MKSTREAM")
+            words = (b"XGROUP", b"CREATE", *self._group, b"0", b"MKSTREAM")
             self.ask_one(self._on_group, *words)
         else:
             self._go_on()
@@ -166,7 +165,7 @@ class Member(GroupClient):
         elif self.random.random() < 0.5:
             self._claim_all()
         else:
-            words = (b"XPENDING", self.stream.encode(), GROUP.encode(), b"-", b"+", b"20")
+            words = (b"XPENDING", *self._group, b"-", b"+", b"20")
             self.ask_one(self._claim_some, *words)
 
     # --- what it asks -------------------------------------------------------------------------------------------------
@@ -194,16 +193,11 @@ class Member(GroupClient):
         ids = list(self.held)
         if self.random.random() < 0.4:
             ids = ids[: self.random.randint(1, len(ids))]
-        self.acknowledge(ids, self._on_acknowledged)
+        self.acknowledge(ids)
 
-    def acknowledge(self, ids: list[MessageId], then: Callable[[GroupEvent], None]) -> None:
-        words = [
-            b"BUS.ACK" if self.member == "m1" else b"XACK",
-            self.stream.encode(),
-            GROUP.encode(),
-            *(id_.to_bytes() for id_ in ids),
-        ]
-        self.ask_group("ack", then, *words, entries=tuple((id_, None) for id_ in ids))
+    def acknowledge(self, ids: list[MessageId]) -> None:
+        words = [b"BUS.ACK" if self.member == "m1" else b"XACK", *self._group, *(id_.to_bytes() for id_ in ids)]
+        self.ask_group("ack", self._on_acknowledged, *words, entries=tuple((id_, None) for id_ in ids))
 
     def _on_acknowledged(self, event: GroupEvent) -> None:
         if event.result == "ok":  # else it asks again, which does no harm
@@ -214,7 +208,7 @@ class Member(GroupClient):
 
     def _claim_all(self) -> None:
         idle_ms = self.world.swarm.claim_ms
-        words = [b"XAUTOCLAIM", self.stream.encode(), GROUP.encode(), self.member.encode()]
+        words = [b"XAUTOCLAIM", *self._group, self.member.encode()]
         words += [b"%d" % idle_ms, b"0-0", b"COUNT", b"20"]
         self.ask_group("claim", self._on_given, *words, idle_ms=idle_ms)
 
@@ -226,7 +220,7 @@ class Member(GroupClient):
             self._go_on()
             return
         idle_ms = self.world.swarm.claim_ms
-        words = [b"XCLAIM", self.stream.encode(), GROUP.encode(), self.member.encode(), b"%d" % idle_ms, *ids]
+        words = [b"XCLAIM", *self._group, self.member.encode(), b"%d" % idle_ms, *ids]
         self.ask_group("claim", self._on_given, *words, idle_ms=idle_ms)
 
 
@@ -242,11 +236,11 @@ class Drainer(Member):
     def _next(self, asked: int) -> None:
         if self.connection is None or self.awaited or self._asked != asked or self.is_done:
             return
-        key, group, me = self.stream.encode(), GROUP.encode(), self.member.encode()
+        (key, group), me = self._group, self.member.encode()
         if not self._has_group:
             self.on_connected()
         elif self.held:
-            self.acknowledge(list(self.held), self._on_acknowledged)
+            self.acknowledge(list(self.held))
         elif self._is_catching_up:  # new ones first
             read = (b"XREADGROUP", b"GROUP", group, me, b"COUNT", b"500", b"STREAMS", key, b">")
             self.ask_group("new", self._on_taken, *read)

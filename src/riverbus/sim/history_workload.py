@@ -15,8 +15,8 @@ from riverbus.core.model.slots import ShardMap
 from riverbus.sim.checkers import Violation
 from riverbus.sim.clients import RESP2, parse_reply
 from riverbus.sim.cluster import SimCluster
+from riverbus.sim.history_checker import Erasure, Reference
 from riverbus.sim.reconnecting import Asking
-from riverbus.sim.reference import Erasure, Reference
 from riverbus.wire.redis.table import command_of
 
 _PAUSE_S = (0.001, 0.6)

@@ -1,42 +1,52 @@
-"""Simulated web clients of two apps that listen to events, backends that publish them, and strangers who try to listen.
+"""Simulated web clients of two apps that listen to events, backends that publish them, strangers, and their checker.
 
-A client is plain pusher-js, or resumes with resume.js, or by a name in its address. event_checkers.py judges them.
+A client is plain pusher-js, or resumes with resume.js, or by a name in its address.
+
+E5: a client gets the events of its channel in order, from its subscription on. With resume.js this holds across all its
+connections, and each event comes once. With a name in its address it holds too, but a new connection may repeat events.
+Any other client begins anew with each connection. Missing events are announced as a gap, and a gap covers nothing that
+the channel still has. E6: an event never reaches the client whose socket it names, not even from history. E7: a client
+gets only what was sent to its app and channel, and only if it may subscribe to that.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
 
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.pusher.publishing import NewEvent, publish
 from riverbus.core.pusher.signatures import sign
+from riverbus.limits import WEB_AWAY_MS
 from riverbus.messages import MessageId
-from riverbus.messages.pusher import USER_CHANNEL
+from riverbus.messages.pusher import USER_CHANNEL, Event
 from riverbus.sim.browsers import APP, OTHER_APP, PusherJs, WebClients, WebSocketClient
-from riverbus.sim.event_checkers import EventChecker, Heard, Receiver
 
 if TYPE_CHECKING:
-    from riverbus.sim.observer import Observer
+    from riverbus.sim.cluster import SimCluster
 
 CHANNELS = ("news", "private-news")
 USER = f"{USER_CHANNEL}ann"
 _APPS = (APP, OTHER_APP)
 _KINDS = ("resume.js", "name", "plain")
 _PACE_S = 0.25  # the time between two events of an app
+_SOCKETS = 4  # a node remembers eight, also of connections that ended before their web clients knew them
+_REMEMBERED_S = 0.8 * WEB_AWAY_MS / 1000  # clocks drift
 
 
-class EventListener(Receiver):
+class EventListener(PusherJs):
     def __init__(self, listeners: Listeners, number: int, random: Random) -> None:
         self.kind = _KINDS[number % 3] if listeners.has_names else _KINDS[number % 2 * 2]
         path = f"page-{number}" if self.kind == "name" else ""
         super().__init__(listeners.web_clients, f"listener {number}", random, _APPS[number % 2], path)
         self.checker = listeners.checker
         self.heard = {channel: Heard() for channel in CHANNELS}
-        self.sockets = []
-        self.all_sockets = set()
+        self.sockets: list[str] = []  # the ids of its connections, as far as a node can know them
+        self.all_sockets: set[str] = set()
+        self.seen_at = 0.0  # when it was last connected, as far as it knows
         self._is_greeted = False
         self._last: dict[str, str] = {}  # by channel: the id of its newest event, for resume.js
         self._said = 0
@@ -50,7 +60,7 @@ class EventListener(Receiver):
         elif what == "speak":
             self._said += 1
             text = f"{self.name} {self._said}"
-            self.web_clients.checker.hooks.on_said(text)
+            self.web_clients.checker.hooks.said.add(text)
             socket.say("client-hello", text, "private-news")
 
     def _leave_tunnel(self, socket: WebSocketClient) -> None:
@@ -105,7 +115,7 @@ class Stranger(PusherJs):
         if message["event"] == "pusher:connection_established":
             self._try(socket, data["socket_id"])
         elif message["event"] not in ("pusher:subscription_error", "pusher:error", "pusher:pong"):
-            self._checker.on_trespass(self, message)
+            self._checker.say("E7", self, "", f"may hear nothing, and got {message}")
 
     def _try(self, socket: WebSocketClient, own: str) -> None:
         """Tries forbidden things: no signature, that of another app or connection, another user's channel, an event."""
@@ -120,30 +130,21 @@ class Stranger(PusherJs):
 class Listeners:
     """All listening web clients, and their checker."""
 
-    def __init__(
-        self,
-        web_clients: WebClients,
-        random: Random,
-        observer: Observer,
-        on_gap: Callable[[str, MessageId], None],
-        count: int,
-        has_names: bool,
-    ) -> None:
+    def __init__(self, web_clients: WebClients, random: Random, has_names: bool) -> None:
         """`has_names`: the log can store the offsets of named web clients, and its time is right."""
         self.web_clients = web_clients
         self.has_names = has_names
-        self.checker = EventChecker(web_clients.clock, observer, on_gap)
+        self.checker = EventChecker(web_clients.world)
         self._random = random
-        self._count = count
+        self._count = web_clients.world.swarm.browsers
         self._published = 0
 
     def begin(self) -> None:
         """Begins once a new cluster is at its level. Before that, a web client with a name is like any other."""
         if not self._count:
             return
-        machines = [
-            machine for node in self.web_clients.nodes if node.engine is not None for machine in node.engine.machines
-        ]
+        engines = [node.engine for node in self.web_clients.world.nodes if node.engine is not None]
+        machines = [machine for engine in engines for machine in engine.machines]
         if self.has_names and min([machine.level for machine in machines], default=0) < AT_HOME:
             self.web_clients.clock.after(0.1, self.begin)
             return
@@ -159,7 +160,7 @@ class Listeners:
         self.web_clients.clock.after(self._random.uniform(0.0, 2 * _PACE_S / len(_APPS)), self._publish)
         app = self._random.choice(_APPS)
         channel = self._random.choice((*CHANNELS, *CHANNELS, USER))
-        serving = self.web_clients.servers()
+        serving = self.web_clients.world.servers()
         if not serving:
             return
         node = self._random.choice(serving)
@@ -176,3 +177,125 @@ class Listeners:
     def stop(self) -> None:
         for web_client in self.checker.web_clients:
             web_client.stop()
+
+
+# --- the checker ------------------------------------------------------------------------------------------------------
+
+
+class _Kept(NamedTuple):
+    id: MessageId
+    text: str
+    socket: str | None
+
+
+class _Log:
+    """What a channel of the bus has had, in the order of its log."""
+
+    def __init__(self) -> None:
+        self.raw: list[tuple[MessageId, bytes]] = []  # the observer appends to it
+        self._events: list[_Kept] = []
+        self._offsets: dict[str, int] = {}
+
+    def events(self) -> list[_Kept]:
+        for id_, payload in self.raw[len(self._events) :]:
+            event = msgspec.json.decode(payload, type=Event)
+            text = msgspec.json.decode(event.data, type=str)
+            self._offsets[text] = len(self._events)
+            self._events.append(_Kept(id_, text, event.socket))
+        return self._events
+
+    def offset(self, text: str) -> int | None:
+        self.events()
+        return self._offsets.get(text)
+
+
+class Heard:
+    """The events that one web client got in one channel. Offsets count the events in the channel's log."""
+
+    def __init__(self) -> None:
+        self.due: int | None = None  # from here on the web client must have everything
+        self.last = -1  # the last offset in this connection
+        self.newest = -1  # the newest offset in any connection
+
+
+class EventChecker:
+    def __init__(self, world: SimCluster) -> None:
+        self.web_clients: list[EventListener] = []
+        self._world = world
+        self._logs: dict[bytes, _Log] = {}
+
+    def _log(self, web_client: EventListener, channel: str) -> _Log:
+        name = web_client.app.prefix + channel.encode()
+        if (log := self._logs.get(name)) is None:
+            log = self._logs[name] = _Log()
+            self._world.observer.watched[name] = log.raw
+        return log
+
+    def watch(self, web_client: EventListener) -> None:
+        for channel in web_client.heard:
+            self._log(web_client, channel)
+        self.web_clients.append(web_client)
+
+    def on_greeted(self, web_client: EventListener) -> None:
+        """Its connection is open. One that was away for too long is not remembered."""
+        if web_client.kind == "plain" or (
+            web_client.kind == "name" and self._world.clock.now - web_client.seen_at > _REMEMBERED_S
+        ):
+            web_client.sockets.clear()
+            for heard in web_client.heard.values():
+                heard.due = None
+
+    def on_subscribed(self, web_client: EventListener, channel: str) -> None:
+        heard = web_client.heard[channel]
+        heard.last = -1
+        if heard.due is None:  # an event that nobody has applied yet comes later than this answer
+            heard.due = len(self._log(web_client, channel).events())
+
+    def on_event(self, web_client: EventListener, channel: str, text: str) -> None:
+        log, heard = self._log(web_client, channel), web_client.heard[channel]
+        if not text.startswith(f"{web_client.app.id} {channel} "):
+            self.say("E7", web_client, channel, f"got {text!r}")
+            return
+        events, at = log.events(), log.offset(text)
+        if at is None:
+            self.say("E5", web_client, channel, f"got {text!r}, which the log does not have")
+            return
+        if events[at].socket in web_client.sockets[-_SOCKETS:]:
+            self.say("E6", web_client, channel, f"got {text!r}, which spares its socket {events[at].socket}")
+        due = at if heard.due is None else heard.due
+        if at <= (heard.newest if web_client.kind == "resume.js" else heard.last):
+            self.say("E5", web_client, channel, f"got {text!r} again, or too late")
+        if missing := self._missing(web_client, channel, due, at):
+            self.say("E5", web_client, channel, f"got {text!r} without {missing[:3]}")
+        heard.last, heard.newest, heard.due = at, max(at, heard.newest), max(due, at + 1)
+
+    def _missing(self, web_client: EventListener, channel: str, start: int, end: int) -> list[str]:
+        events = self._log(web_client, channel).events()[start:end]
+        return [event.text for event in events if event.socket is None or event.socket not in web_client.all_sockets]
+
+    def on_gap(self, web_client: EventListener, channel: str, until: MessageId) -> None:
+        self._world.on_gap(web_client.app.prefix.decode() + channel, until)
+        heard, events = web_client.heard[channel], self._log(web_client, channel).events()
+        behind = sum(event.id <= until for event in events)
+        heard.due = max(heard.due or 0, behind)
+
+    def say(self, rule: str, web_client: PusherJs, channel: str, text: str) -> None:
+        self._world.say(rule, channel, f"{web_client.name} ({web_client.kind}) {text}")
+
+    # --- peace --------------------------------------------------------------------------------------------------------
+
+    def _late(self) -> list[str]:
+        return [
+            f"{web_client.name} ({web_client.kind}) misses {missing[:3] or 'everything'} in {channel}"
+            for web_client in self.web_clients
+            if not web_client.has_left
+            for channel, heard in web_client.heard.items()
+            if (missing := self._missing(web_client, channel, heard.due or 0, 10**9)) or heard.due is None
+        ]
+
+    def is_settled(self) -> bool:
+        """Each web client that stays has all that it should have."""
+        return not self._late()
+
+    def describe(self) -> str:
+        return "; ".join(self._late())

@@ -5,14 +5,14 @@ If a partition or a crash lasts longer than the keepalive, or the connection is 
 What was on its way is lost. A one-way cut stops one direction until the keepalive notices it.
 
 Raft messages may also be lost, repeated and reordered, because Raft has to bear that. All bytes pass through
-wire/peers, as in the real world. Only directories that know each other get a link (identity.py).
+wire/peers, as in the real world. Only directories that know each other get a link (disk.py).
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
 from random import Random
@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, cast
 
 from riverbus.messages.peer import PeerMessage, RaftMessage
 from riverbus.sim.clock import Clock
-from riverbus.sim.identity import are_members, may_link
+from riverbus.sim.disk import are_members, may_link
 from riverbus.sim.swarm import Weather
 from riverbus.wire.peers.frames import LINK, FrameDecoder, encode, encode_into
 
@@ -45,19 +45,17 @@ def ways_between(some: Iterable[int], others: Sequence[int]) -> list[Way]:
     return [way for one in some for other in others for way in ((one, other), (other, one))]
 
 
+@dataclass(eq=False, slots=True)
 class _Pair:
     """The connection of two nodes. Each reconnection begins a new generation, and nothing of an older one arrives."""
 
-    __slots__ = ("boots", "first", "generation", "is_up", "met", "second", "silent_since")
-
-    def __init__(self, first: SimNode, second: SimNode) -> None:
-        self.first = first
-        self.second = second
-        self.is_up = False
-        self.generation = 0
-        self.boots: Way = (0, 0)  # the boots of the two processes that it connects
-        self.met: Way | None = None  # the boots in which two fresh nodes greeted each other
-        self.silent_since: float | None = None
+    first: SimNode
+    second: SimNode
+    is_up: bool = False
+    generation: int = 0
+    boots: Way = (0, 0)  # the boots of the two processes that it connects
+    met: Way | None = None  # the boots in which two fresh nodes greeted each other
+    silent_since: float | None = None
 
     @property
     def is_whole(self) -> bool:
@@ -71,7 +69,7 @@ class Network:
         self.clock = clock
         self.weather = self._usual = weather
         self._random = random
-        self._nodes: dict[int, SimNode] = {}
+        self.nodes: dict[int, SimNode] = {}
         self._cut: Counter[Way] = Counter()  # how many faults cut it
         self._clog_s: dict[Way, float] = {}
         self._pairs: dict[Way, _Pair] = {}  # by the lower id and the higher
@@ -83,12 +81,16 @@ class Network:
         self.is_dropped: Callable[[Way, PeerMessage], bool] | None = None  # a scenario drops messages by this
 
     def add(self, node: SimNode) -> None:
-        for other in self._nodes.values():
+        for other in self.nodes.values():
             pair = _Pair(other, node)
             self._pairs[other.id, node.id] = self._links[other.id, node.id] = self._links[node.id, other.id] = pair
-        self._nodes[node.id] = node
+        self.nodes[node.id] = node
 
     # --- faults -----------------------------------------------------------------------------------------------------
+
+    def ways_of(self, some: Sequence[int]) -> list[Way]:
+        """Between these nodes and all others."""
+        return ways_between(some, [node for node in self.nodes if node not in some])
 
     def cut(self, ways: list[Way]) -> None:
         self._cut += Counter(ways)
@@ -147,7 +149,7 @@ class Network:
 
     def may_hear(self, node: int, peer: int) -> bool:
         """Something of the peer may still arrive."""
-        return self.is_up(node, peer) and self._nodes[peer].is_running and (peer, node) not in self._cut
+        return self.is_up(node, peer) and self.nodes[peer].is_running and (peer, node) not in self._cut
 
     def is_sound(self, node: int, peer: int) -> bool:
         """The two hear each other, and nothing of the peer is held back for long."""
@@ -213,7 +215,7 @@ class Network:
         """`is_stream`: these are the next bytes of the connection. Otherwise it is a frame that was sent apart."""
         if not pair.is_up or pair.generation != generation or not pair.is_whole:
             return
-        node = self._nodes[way[1]]
+        node = self.nodes[way[1]]
         if way in self._cut or way in self._held or node.is_paused or not node.is_alive:
             # TCP sends it again until the cut heals or the connection dies.
             self._held.setdefault(way, []).append((generation, data, is_stream))
@@ -221,13 +223,9 @@ class Network:
         self._deliver(node, way, generation, data, is_stream)
 
     def _deliver(self, node: SimNode, way: Way, generation: int, data: bytes, is_stream: bool) -> None:
-        if not is_stream:
-            decoder = FrameDecoder(LINK)
-        elif (stream := self._streams.get(way)) is not None and stream[0] == generation:
-            decoder = stream[1]
-        else:
-            decoder = FrameDecoder(LINK)
-            self._streams[way] = (generation, decoder)
+        if is_stream and self._streams.get(way, (None,))[0] != generation:
+            self._streams[way] = (generation, FrameDecoder(LINK))
+        decoder = self._streams[way][1] if is_stream else FrameDecoder(LINK)
         decoder.feed(data)
         if messages := decoder.drain():
             node.on_messages(way[0], cast("list[PeerMessage]", messages))
@@ -239,7 +237,7 @@ class Network:
             pair = self._links[source, target]
             for generation, data, is_stream in held:
                 if pair.is_up and pair.generation == generation:
-                    self._deliver(self._nodes[target], (source, target), generation, data, is_stream)
+                    self._deliver(self.nodes[target], (source, target), generation, data, is_stream)
 
     def watch(self) -> None:
         """Every 100 ms, end the connections of nodes that cannot hear each other, and make others."""
@@ -291,10 +289,10 @@ class Network:
             second.on_peer_up(first.id)
 
     def _maybe_found(self) -> None:
-        founder = self._nodes[min(self._nodes)]
+        founder = self.nodes[min(self.nodes)]
         if not founder.is_running or founder.disk.identity.is_founded:
             return
-        others = [node for node in self._nodes.values() if node is not founder]
+        others = [node for node in self.nodes.values() if node is not founder]
         if all(self._links[founder.id, other.id].met == (founder.boot, other.boot) for other in others):
             founder.disk.identity.found([other.disk.identity for other in others])
             founder.maybe_open()

@@ -1,7 +1,7 @@
 """One simulated machine: the production engine with a simulated disk, network and clock.
 
 Its process (process.py) can crash, pause, and start again from what its disk has. If it finds damage, it stops and
-stays down. The engine exists once the cluster is founded (identity.py).
+stays down. The engine exists once the cluster is founded (disk.py).
 """
 
 from __future__ import annotations
@@ -11,31 +11,38 @@ from collections.abc import Callable
 from copy import copy
 from functools import partial
 from random import Random
+from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
-from riverbus.core.consensus.members import Members
+from riverbus.commands import LevelSet, MembershipSet
+from riverbus.core.consensus.members import Electorate, Members
+from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.model.levels import CLUSTER_COUNTS, MEMBERSHIP, OURS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
+from riverbus.core.ports.results import AppliedEntry
+from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
 from riverbus.messages.peer import Health, PeerMessage, SubscriberCounts, WatchCounts
 from riverbus.sim.clients import RESP2, RESP3
-from riverbus.sim.clock import EPOCH_MS, Clock
-from riverbus.sim.disk import Disk
+from riverbus.sim.clock import EPOCH_MS
+from riverbus.sim.disk import Disk, founders
 from riverbus.sim.history_checker import HistoryChecker, inspected
-from riverbus.sim.identity import founders
 from riverbus.sim.interpreter import SimInterpreter
-from riverbus.sim.network import Network, SimLinks
-from riverbus.sim.observer import ObservedEngine, Observer, log_state
+from riverbus.sim.network import SimLinks
+from riverbus.sim.observer import LogState, Observer
 from riverbus.sim.open_access import OpenAccess
 from riverbus.sim.process import SimProcess
 from riverbus.sim.storage import SimSnapshots, SimStorage
-from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.protocol import parse_forwarded
+
+if TYPE_CHECKING:
+    from riverbus.sim.cluster import SimCluster
 
 _TURNS_PER_WALK = 1500  # the state machine checks all of itself that often: it costs what is retained
 
@@ -44,31 +51,22 @@ REMOVED, REPLACED = "removed", "replaced"  # an operator does this (operator.py)
 
 
 class SimNode(SimProcess):
-    def __init__(
-        self,
-        number: int,
-        swarm: Swarm,
-        rules: Rules,
-        clock: Clock,
-        network: Network,
-        observer: Observer,
-        random: Random,
-    ) -> None:
+    def __init__(self, number: int, world: SimCluster, rules: Rules, random: Random) -> None:
+        swarm, clock = world.swarm, world.clock
         self.disk = Disk(number, random)
         boots = copy(random)  # apart: what a story or a seed has drawn since it was written stays the same
         self._storages = Random(copy(random).getrandbits(64))  # likewise
         super().__init__(number, clock, boots, swarm.turn_s, TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift))
-        self.network = network
+        self.network = world.network
+        self.has_history = bool(swarm.stored_bytes)  # on its disk
         self.random = random
         self.is_stopping = False
-        self.lost_because: str | None = None  # for good: damaged or wiped
         self.levels = self.runs = OURS  # the levels of the installed release, and of the one that runs
         self.wall_offset_ms = 0
         self.engine: ObservedEngine | None = None
-        self.others: dict[int, SimNode] = {}
         self._swarm = swarm
         self._rules = rules
-        self._observer = observer
+        self._observer = world.observer
         self._wall_rate = random.uniform(1 - swarm.drift, 1 + swarm.drift)
         self._is_syncing = False
 
@@ -137,13 +135,9 @@ class SimNode(SimProcess):
             storage=SimStorage(self, swarm, self._storages),
             facts=NodeFacts("sim:1", levels=self.runs),
         )
-        links = SimLinks(self.network, self.id)
         delay = self.random.uniform(0.0, self._tick_s)
-        checker = HistoryChecker(self, observer.reference, observer.violations) if swarm.stored_bytes else None
         try:
-            engine = ObservedEngine(
-                settings, self.disk.log, links, SimSnapshots(self), OpenAccess({}), self.touch, observer, checker
-            )
+            engine = ObservedEngine(self, settings, observer)
         except (HistoryDamaged, LogError, RaftError) as error:
             self._on_fault(error)
             return
@@ -163,10 +157,9 @@ class SimNode(SimProcess):
     def _defer_script(self, engine: ObservedEngine, step: Callable[[], None]) -> None:
         def take() -> None:
             if self.engine is engine:
-                self.input()
-                step()
+                self.on_client_bytes(step)
 
-        self.clock.after(self.random.uniform(0.0, 0.001), partial(self.while_running, take))
+        self.clock.after(self.random.uniform(0.0, 0.001), take)
 
     def _campaign(self) -> None:
         for shard in self.input().shards:
@@ -185,13 +178,17 @@ class SimNode(SimProcess):
     def stop(self) -> None:
         """Clients' connections close first, while the node still applies and delivers."""
         self.is_stopping = True
-        self.send_away()
+        self._send_away()
 
     def retire(self) -> None:
         """It was removed: its clients go, and it says so (runtime/node.py)."""
-        self.send_away()
+        self._send_away()
         if not self.connections:
             self.input().maintenance.on_leave()
+
+    def _send_away(self) -> None:
+        for connection in self.connections:
+            connection.shut()
 
     def finish_stop(self) -> None:
         """The process ends, if it was asked to. Its disk has everything."""
@@ -225,8 +222,7 @@ class SimNode(SimProcess):
         """An operator stops a node with a damaged tree for good. Until then, its readers may get errors."""
         if self.lost_because is None and self.disk.rotten.intersection(self.disk.trees.ids()):
             self.lost_because = "a damaged tree"
-            if self.is_alive:
-                self.crash()
+            self.kill()
 
     def wipe(self) -> None:
         """Replace the data directory by an empty one. The node is down."""
@@ -252,7 +248,7 @@ class SimNode(SimProcess):
 
     def _after_turn(self, next_at: float | None) -> None:
         assert self.engine is not None
-        is_woken = self._has_turn or (next_at is not None and next_at <= self.monotonic_s() + COMMIT_WAIT_S)
+        is_woken = self.has_turn or (next_at is not None and next_at <= self.monotonic_s() + COMMIT_WAIT_S)
         if self.engine.turns.dirty and not is_woken:
             self._observer.on_wait_without_timer(self.id)
 
@@ -297,13 +293,10 @@ class SimNode(SimProcess):
                 return
             self.disk.sync()
             self._is_syncing = False
-            self.while_running(self._on_log)
+            self.while_running(lambda: self.input().on_log())
 
         low, high = self.disk.sync_s
         self.clock.after(low + (high - low) * self.random.random(), finish)
-
-    def _on_log(self) -> None:
-        self.input().on_log()
 
     # --- calls from the network ---------------------------------------------------------------------------------------
 
@@ -324,3 +317,93 @@ class SimNode(SimProcess):
     def on_peer_down(self, peer: int) -> None:
         if self.engine is not None:
             self.while_running(lambda: self.input().on_peer_down(peer))
+
+
+class ObservedEngine(Engine):
+    """The production engine, which also reports what it does to the observer."""
+
+    def __init__(self, node: SimNode, settings: Settings, observer: Observer) -> None:
+        self.checker = HistoryChecker(node, observer.reference, observer.violations) if node.has_history else None
+        self._blocking_reads = 0  # before the entry that is being applied
+        self._observer = observer
+        self._is_old = settings.facts.levels.high < MEMBERSHIP
+        self._groups: dict[int, Electorate] = {}  # by shard: the group after the last applied entry
+        self._held: dict[int, int] = {}  # by shard: see MemoryAcks
+        links = SimLinks(node.network, node.id)
+        super().__init__(settings, node.disk.log, links, SimSnapshots(node), OpenAccess({}), node.touch)
+        observer.members.watch(self)
+        if observer.time_checker is not None:
+            observer.time_checker.watch(self.clocks)
+
+    def may_apply(self, shard: int) -> bool:
+        """It is asked right before each entry."""
+        self._blocking_reads = self.settings.storage.volume.blocking_reads
+        return Engine.may_apply(self, shard)
+
+    def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        if self.checker is not None and self.settings.storage.volume.blocking_reads > self._blocking_reads:
+            self.checker.on_blocked(replica, index, applied)
+        if index > replica.applied_index:
+            self._observer.on_early(self.settings.node, replica.shard, index, replica.term, applied)
+        else:
+            self._observe(replica, index, applied)
+        Engine.on_applied(self, replica, index, applied)  # `super()` makes an object each time
+
+    def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        self._observe(replica, index, applied)
+        super().on_committed(replica, index, applied)
+
+    def on_rewound(self, replica: Replica, old: StateMachine) -> None:
+        self._observer.rewinds += 1
+        super().on_rewound(replica, old)
+        self._blocking_reads = self.settings.storage.volume.blocking_reads
+
+    def _observe(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
+        if self.checker is not None:
+            self.checker.on_committed(replica, index)
+        term = replica.raft.term_of(index)
+        self._observer.on_applied(self.settings.node, replica.shard, index, term, replica.running_hash, applied)
+        if self._is_old and any(_is_after_first_release(op) for batch in applied.results for op in batch.ops):
+            self._observer.on_newer(self.settings.node, f"entry {index} of shard {replica.shard}")
+        if (now := replica.electorate) is not (before := self._groups.get(replica.shard)):
+            self._groups[replica.shard] = now
+            if before is not None and now != before:
+                self._observer.members.on_group(replica.shard, index, before, now)
+
+    def on_leader(self, replica: Replica) -> None:
+        self._observer.on_role(self.settings.node, replica.shard, replica.role, replica.term, replica.leader)
+        if replica.is_leader:
+            last = self.log.last_index(replica.shard)
+            self._observer.on_leading(self.settings.node, replica.shard, replica.term, replica.raft.term_of, last)
+        super().on_leader(replica)
+
+    def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
+        self._observer.snapshots_installed += 1
+        self._groups.pop(replica.shard, None)
+        if self._is_old and replica.machine.level > 1:
+            self._observer.on_newer(self.settings.node, f"a snapshot of shard {replica.shard}")
+        super().on_snapshot_installed(replica, old)
+
+    def do_work(self) -> None:
+        before = self.flushed_batch
+        Engine.do_work(self)
+        batch = self.flushed_batch
+        for shard in self.shards:
+            if (acks := shard.memory_acks).is_on:
+                self._observer.members.on_logged(self.settings.node, shard.number, self.log.last_index(shard.number))
+                if shard.replica.is_leader and acks.held != self._held.get(shard.number):
+                    self._held[shard.number] = acks.held
+                    halves = shard.replica.electorate.halves
+                    self._observer.members.on_held(shard.number, self.settings.node, acks.held, halves)
+        if batch > before:
+            for shard in self.shards:
+                if shard.replica.awaits_batch == batch:
+                    self._observer.on_flushed(self.settings.node, shard.number, log_state(shard.replica, batch))
+
+
+def _is_after_first_release(op: object) -> bool:
+    return type(op) in (LevelSet, MembershipSet) or (type(op) in CODES and refusal_at(1, op) is not None)
+
+
+def log_state(replica: Replica, batch: int) -> LogState:
+    return LogState(batch, *replica.raft.hard_state())

@@ -3,8 +3,8 @@
 C12: all replicas have the same running hash after an entry, at all times. C13: each term of a shard has one leader,
 whose log has everything that was applied; an applied entry has the same term everywhere; after a restart, term, vote
 and commit index are not lower than what was on disk. C14: a log that opens after a crash ends as one of its flushed
-batches left it, the last synced one or a later one. M8: see upgrader.py. An entry that is applied early (durability
-`memory`) counts as applied when it is committed; excuses.py judges those that never are.
+batches left it, the last synced one or a later one. M8: see operator.py. An entry that is applied early (durability
+`memory`) counts as applied when it is committed; `without_lost` judges those that never are.
 
 The trace covers each event of the history, each applied entry with its state's hash, each change of a role, and each
 fault.
@@ -12,31 +12,20 @@ fault.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 import xxhash
 
-from riverbus._native import LEADER, Log
-from riverbus.commands import LevelSet, MarkRestore, MembershipSet, PresenceUpdate
-from riverbus.core.access.users import Access
-from riverbus.core.consensus.members import Electorate
-from riverbus.core.consensus.replica import Replica
-from riverbus.core.consensus.shard import Settings
-from riverbus.core.engine import Engine
-from riverbus.core.model.levels import MEMBERSHIP
-from riverbus.core.ports.interfaces import Links, Snapshots
+from riverbus._native import LEADER
+from riverbus.commands import MarkRestore, PresenceUpdate
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
-from riverbus.sim.checkers import Violation
-from riverbus.sim.excuses import EarlyEntry
-from riverbus.sim.history_checker import HistoryChecker
-from riverbus.sim.member_checker import MemberChecker
-from riverbus.sim.reference import Reference
-from riverbus.sim.time_checker import TimeChecker
+from riverbus.sim.checkers import Event, Violation
+from riverbus.sim.cluster_checkers import MemberChecker, TimeChecker
+from riverbus.sim.history_checker import Reference
 
 if TYPE_CHECKING:
     from riverbus.core.model.presence import MemberChange
@@ -45,6 +34,7 @@ Runs = Sequence[tuple[bytes, int, MessageId, list[bytes]]]  # channel, kind, fir
 
 _ITEMS_PER_UPDATE = 512
 _encode = msgspec.msgpack.Encoder().encode
+FLUSHED_S = 1.0  # after an early acknowledgement, on the slowest of the disks that such a world has
 
 
 class Trace:
@@ -238,100 +228,62 @@ class Observer:
             del self._flushed[key]
 
 
-class ObservedEngine(Engine):
-    """The production engine, which also reports what it does to the observer."""
-
-    def __init__(
-        self,
-        settings: Settings,
-        log: Log,
-        links: Links,
-        snapshots: Snapshots,
-        access: Access,
-        touch: Callable[[], None],
-        observer: Observer,
-        checker: HistoryChecker | None,
-    ) -> None:
-        self.checker = checker
-        self._blocking_reads = 0  # before the entry that is being applied
-        self._observer = observer
-        self._is_old = settings.facts.levels.high < MEMBERSHIP
-        self._groups: dict[int, Electorate] = {}  # by shard: the group after the last applied entry
-        self._held: dict[int, int] = {}  # by shard: see MemoryAcks
-        super().__init__(settings, log, links, snapshots, access, touch)
-        observer.members.watch(self)
-        if observer.time_checker is not None:
-            observer.time_checker.watch(self.clocks)
-
-    def may_apply(self, shard: int) -> bool:
-        """It is asked right before each entry."""
-        self._blocking_reads = self.settings.storage.volume.blocking_reads
-        return Engine.may_apply(self, shard)
-
-    def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        if self.checker is not None and self.settings.storage.volume.blocking_reads > self._blocking_reads:
-            self.checker.on_blocked(replica, index, applied)
-        if index > replica.applied_index:
-            self._observer.on_early(self.settings.node, replica.shard, index, replica.term, applied)
-        else:
-            self._observe(replica, index, applied)
-        Engine.on_applied(self, replica, index, applied)  # `super()` makes an object each time
-
-    def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        self._observe(replica, index, applied)
-        super().on_committed(replica, index, applied)
-
-    def on_rewound(self, replica: Replica, old: StateMachine) -> None:
-        self._observer.rewinds += 1
-        super().on_rewound(replica, old)
-        self._blocking_reads = self.settings.storage.volume.blocking_reads
-
-    def _observe(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
-        if self.checker is not None:
-            self.checker.on_committed(replica, index)
-        term = replica.raft.term_of(index)
-        self._observer.on_applied(self.settings.node, replica.shard, index, term, replica.running_hash, applied)
-        if self._is_old and any(_is_after_first_release(op) for batch in applied.results for op in batch.ops):
-            self._observer.on_newer(self.settings.node, f"entry {index} of shard {replica.shard}")
-        if (now := replica.electorate) is not (before := self._groups.get(replica.shard)):
-            self._groups[replica.shard] = now
-            if before is not None and now != before:
-                self._observer.members.on_group(replica.shard, index, before, now)
-
-    def on_leader(self, replica: Replica) -> None:
-        self._observer.on_role(self.settings.node, replica.shard, replica.role, replica.term, replica.leader)
-        if replica.is_leader:
-            last = self.log.last_index(replica.shard)
-            self._observer.on_leading(self.settings.node, replica.shard, replica.term, replica.raft.term_of, last)
-        super().on_leader(replica)
-
-    def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
-        self._observer.snapshots_installed += 1
-        self._groups.pop(replica.shard, None)
-        if self._is_old and replica.machine.level > 1:
-            self._observer.on_newer(self.settings.node, f"a snapshot of shard {replica.shard}")
-        super().on_snapshot_installed(replica, old)
-
-    def do_work(self) -> None:
-        before = self.flushed_batch
-        Engine.do_work(self)
-        batch = self.flushed_batch
-        for shard in self.shards:
-            if (acks := shard.memory_acks).is_on:
-                self._observer.members.on_logged(self.settings.node, shard.number, self.log.last_index(shard.number))
-                if shard.replica.is_leader and acks.held != self._held.get(shard.number):
-                    self._held[shard.number] = acks.held
-                    halves = shard.replica.electorate.halves
-                    self._observer.members.on_held(shard.number, self.settings.node, acks.held, halves)
-        if batch > before:
-            for shard in self.shards:
-                if shard.replica.awaits_batch == batch:
-                    self._observer.on_flushed(self.settings.node, shard.number, log_state(shard.replica, batch))
+# --- acknowledged messages that may be lost under durability `memory` -------------------------------------------------
 
 
-def _is_after_first_release(op: object) -> bool:
-    return type(op) in (LevelSet, MembershipSet) or (type(op) in CODES and refusal_at(1, op) is not None)
+def without_excused(events: Sequence[Event], losses: Sequence[float]) -> tuple[Sequence[Event], list[Event]]:
+    """The events to judge, and the excused publishes. `losses` has the times at which a majority lost its memory.
+
+    If that was before the flush, a publish is judged as if its outcome were unknown, and all others as usual.
+    """
+    if not losses:
+        return events, []
+    excused = [
+        event
+        for event in events
+        if event.is_early and any(event.invoked <= at <= event.done + FLUSHED_S for at in losses)
+    ]
+    values = {(event.channel, event.value) for event in excused}
+    kept = [
+        event._replace(result="info") if event.is_early and (event.channel, event.value) in values else event
+        for event in events
+    ]
+    return kept, excused
 
 
-def log_state(replica: Replica, batch: int) -> LogState:
-    return LogState(batch, *replica.raft.hard_state())
+class EarlyEntry(NamedTuple):
+    """When and where an entry was first applied, before its commit."""
+
+    at: float
+    node: int
+    shard: int
+    entry: int
+    runs: list[tuple[bytes, int, MessageId, list[bytes]]]  # as `Runs.select` gives them
+
+
+def without_lost(
+    events: Sequence[Event], lost: Iterable[EarlyEntry], losses: Sequence[float]
+) -> tuple[Sequence[Event], list[Violation]]:
+    """The events to judge, and a violation of C1 for each entry that was applied and then lost without an excuse.
+
+    What subscribers and readers saw of lost entries is not judged.
+    """
+    gone, violations = set[tuple[str, object]](), []
+    for early in lost:
+        if not any(early.at - FLUSHED_S <= at <= early.at + FLUSHED_S for at in losses):
+            text = f"node {early.node} applied entry {early.entry} at {early.at:.3f}, and it was never committed"
+            violations.append(Violation("C1", f"shard {early.shard}", text))
+        for channel, _, first, payloads in early.runs:
+            gone.update((channel.decode(), first.plus(at)) for at in range(len(payloads)))
+    if not gone:
+        return events, violations
+    seen = ("deliver", "read")
+    return [
+        event for event in events if event.operation not in seen or (event.channel, event.id) not in gone
+    ], violations
+
+
+def count_unread(publishes: Iterable[Event], events: Iterable[Event]) -> int:
+    """How many of these publishes nobody has ever read."""
+    read = {(event.channel, event.value) for event in events if event.operation == "read"}
+    return sum((event.channel, event.value) not in read for event in publishes)

@@ -1,4 +1,4 @@
-"""An operator of the simulated cluster, who changes its members while everything else goes on.
+"""The operators of the simulated cluster, who change its members and upgrade it while everything else goes on.
 
 New nodes come with empty disks and ask to join, as in runtime/membership.py and runtime/peers/joining.py. A node whose
 directory was wiped is replaced by a new incarnation. A removed node ends when no shard's group has it any more. All
@@ -9,47 +9,43 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Set
 from random import Random
+from typing import TYPE_CHECKING
 
 from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.consensus.members import Electorate
+from riverbus.core.model.levels import LEVEL, OURS, Levels
 from riverbus.core.model.membership import Membership, NodeFacts, Refusal, TargetRole, node_of
 from riverbus.limits import CHANGE_DEADLINE_S
 from riverbus.messages import BusError
-from riverbus.sim.clock import Clock
-from riverbus.sim.identity import founders
-from riverbus.sim.network import Network
+from riverbus.sim.checkers import Violation
+from riverbus.sim.disk import founders
 from riverbus.sim.node import REMOVED, REPLACED, SimNode
+
+if TYPE_CHECKING:
+    from riverbus.sim.cluster import SimCluster
 
 _PACE_S = (2.0, 12.0)
 _POLL_S = 0.5
 _NODES_MAX = 7
 _REPAIRED_PER_POLL = 0.1
+FIRST = Levels(1, 1)
+_UPGRADE_PACE_S = (1.0, 8.0)
+_HASTE_S = 1.0
+_BACK_AFTER_S = 15.0  # a request to finish that seemed to fail may still be on its way for some seconds
 
 
 class Operator:
-    def __init__(
-        self,
-        nodes: list[SimNode],
-        network: Network,
-        casualties: Set[int],
-        clock: Clock,
-        random: Random,
-        make_node: Callable[[int, Random], SimNode],
-    ) -> None:
-        """`nodes` are the world's: newcomers are added to them. `casualties` are the peers whose disks are lost."""
-        self._nodes = nodes
-        self._network = network
-        self._casualties = casualties
-        self._clock = clock
+    def __init__(self, world: SimCluster, random: Random, make_node: Callable[[int, Random], SimNode]) -> None:
+        self._world = world
+        self._nodes = world.nodes  # newcomers are added to them
         self._random = random
         self._make_node = make_node
         self._is_stopped = False
         self._joiner: dict[int, SimNode] = {}  # by node: it has an empty disk, and no peer's id yet
         self._unanswered: dict[object, float] = {}  # changes that may come into force until then
         self._confirmed: dict[int, Membership] = {}  # by version
-        self.conflicts: list[str] = []  # M7: of two changes that began with the same membership, one may have an effect
-        clock.after(random.uniform(*_PACE_S), self._act)
-        clock.after(_POLL_S, self._poll)
+        world.clock.after(random.uniform(*_PACE_S), self._act)
+        world.clock.after(_POLL_S, self._poll)
 
     def stop(self) -> None:
         """No change begins any more. What has begun goes on."""
@@ -60,7 +56,7 @@ class Operator:
     def _act(self) -> None:
         if self._is_stopped:
             return
-        self._clock.after(self._random.uniform(*_PACE_S), self._act)
+        self._world.clock.after(self._random.uniform(*_PACE_S), self._act)
         for _ in range(self._random.choice((1, 1, 2))):  # there may be two operators who know nothing of each other
             self._change_something()
 
@@ -94,8 +90,7 @@ class Operator:
 
     def _replace(self, lost: SimNode) -> None:
         node = node_of(lost.id)
-        if lost.is_alive:
-            lost.crash()
+        lost.kill()
 
         def changed(outcome: object) -> None:
             if isinstance(outcome, Membership) and lost.lost_because != REPLACED:
@@ -110,9 +105,10 @@ class Operator:
     def _change(self, edit: Callable[[Membership], Membership], changed: Changed = lambda _: None) -> None:
         def careful(membership: Membership) -> Membership:
             edited = edit(membership)
-            if not _is_outlived(edited.voters, self._casualties):
+            if not _is_outlived(edited.voters, self._world.casualties):
                 raise Refusal("too many of these voters have lost their disks")
-            if not _is_outlived([member.peer for member in edited.members], self._wrong_clocks):
+            wrong_clocks = {node.id for node in self._nodes if node.wall_offset_ms}
+            if not _is_outlived([member.peer for member in edited.members], wrong_clocks):
                 raise Refusal("too many of these members have a wrong clock")
             return edited
 
@@ -122,13 +118,15 @@ class Operator:
             self._ask(serving, careful, changed)
 
     def _ask(self, member: SimNode, edit: Edit, changed: Changed) -> None:
+        """M7: of two changes that began with the same membership, one may have an effect."""
         asked = object()
-        self._unanswered[asked] = self._clock.now + CHANGE_DEADLINE_S + 1.0  # a member that dies never answers
+        self._unanswered[asked] = self._world.clock.now + CHANGE_DEADLINE_S + 1.0  # a member that dies never answers
 
         def heard(outcome: Membership | Refusal | BusError) -> None:
             del self._unanswered[asked]
             if isinstance(outcome, Membership) and self._confirmed.setdefault(outcome.version, outcome) != outcome:
-                self.conflicts.append(f"two changes were confirmed as version {outcome.version} of the membership")
+                text = f"two changes were confirmed as version {outcome.version} of the membership"
+                self._world.noticed.append(Violation("M7", "", text))
             changed(outcome)
 
         member.while_running(lambda: member.input().change_members(edit, heard))
@@ -137,7 +135,7 @@ class Operator:
         """Would every group, and the one that it is to become, keep a majority without these disks?"""
         if any(node.engine is None for node in self._nodes if node.lost_because is None):
             return False  # nobody knows what its groups are
-        if any(until > self._clock.now for until in self._unanswered.values()):
+        if any(until > self._world.clock.now for until in self._unanswered.values()):
             return False  # nobody knows what the groups will be
         groups = [self._newest.voters, *(half for each in self._electorates() for half in each.halves)]
         return all(_is_outlived(group, lost) for group in groups)
@@ -145,10 +143,6 @@ class Operator:
     def can_bear(self, wrong: Set[int]) -> bool:
         """Would most of the members still have right clocks?"""
         return _is_outlived([member.peer for member in self._newest.members], wrong)
-
-    @property
-    def _wrong_clocks(self) -> set[int]:
-        return {node.id for node in self._nodes if node.wall_offset_ms}
 
     def _serving(self) -> SimNode | None:
         serving = [node for node in self._nodes if node.takes_clients]
@@ -158,7 +152,7 @@ class Operator:
 
     def _poll(self) -> None:
         """A lost disk is replaced, newcomers ask to join again, and removed nodes learn that they are removed."""
-        self._clock.after(_POLL_S, self._poll)
+        self._world.clock.after(_POLL_S, self._poll)
         for number, newcomer in list(self._joiner.items()):
             self._request_to_join(number, newcomer)
         for node in self._nodes:
@@ -166,8 +160,7 @@ class Operator:
                 node.retire()
             if not node.is_former and self._is_out(node):
                 node.lost_because = REMOVED
-                if node.is_alive:
-                    node.crash()
+                node.kill()
         for node in self._nodes:
             if node.lost_because is None or node.is_former:
                 continue
@@ -195,10 +188,8 @@ class Operator:
         newcomer.disk.join(
             next(node.disk.identity for node in self._nodes if node.disk.identity.is_founded), membership
         )
-        self._network.add(newcomer)
+        self._world.network.add(newcomer)
         self._nodes.append(newcomer)
-        for node in self._nodes:
-            node.others = {other.id: other for other in self._nodes}
         newcomer.start()
 
     def _is_out(self, node: SimNode) -> bool:
@@ -241,3 +232,78 @@ class Operator:
 
 def _is_outlived(voters: Collection[int], lost: Set[int]) -> bool:
     return 2 * len(lost & set(voters)) < len(voters)
+
+
+class Upgrader:
+    """Upgrades the cluster, whose nodes begin with the first release.
+
+    One after the other gets the present one, and some go back. In between it asks to finish, and is refused until all
+    nodes are able. In the end all are upgraded, and the new level is in force. M8: a node of the first release never
+    meets what it can't read, in the log, in a snapshot, or from another node.
+    """
+
+    def __init__(self, world: SimCluster, random: Random, restart: Callable[[SimNode, bool], None]) -> None:
+        """The second argument of `restart` says that the node must stop at once, without a drain."""
+        self._world = world
+        self._random = random
+        self._restart = restart
+        self._asked_at = -_BACK_AFTER_S
+        self._is_in_haste = False
+        self.returns = 0
+        for node in world.nodes:
+            node.levels = FIRST
+            node.disk.identity.level = 1
+        self._schedule()
+
+    def finish(self) -> None:
+        """From now on every step is one towards the end."""
+        self._is_in_haste = True
+
+    def is_finished(self) -> bool:
+        engines = [node.engine for node in self._world.fit_nodes()]
+        return all(
+            engine is not None and all(shard.replica.machine.level == LEVEL for shard in engine.shards)
+            for engine in engines
+        )
+
+    def _schedule(self) -> None:
+        self._world.clock.after(_HASTE_S if self._is_in_haste else self._random.uniform(*_UPGRADE_PACE_S), self._act)
+
+    def _act(self) -> None:
+        self._schedule()
+        older = [node for node in self._world.fit_nodes() if node.levels == FIRST or node.runs != node.levels]
+        newer = [node for node in self._world.fit_nodes() if node not in older]
+        if newer and not self._is_in_haste and self._random.random() < 0.2:
+            self._go_back(self._random.choice(newer))
+        elif older and (self._is_in_haste or self._random.random() < 0.8):
+            self._install(self._random.choice(older), OURS)
+        else:
+            self._ask_to_finish()
+
+    def _go_back(self, node: SimNode) -> None:
+        memberships = [each.engine.members.membership for each in self._world.nodes if each.engine is not None]
+        is_possible = all(membership.level == 1 for membership in memberships) and node.disk.membership is None
+        if is_possible and self._world.clock.now - self._asked_at > _BACK_AFTER_S:
+            self.returns += 1
+            self._install(node, FIRST)
+
+    def _install(self, node: SimNode, levels: Levels) -> None:
+        """Installs a release. It counts from the node's next start on."""
+        node.levels = levels
+        if node.takes_clients and (self._is_in_haste or not node.is_draining):
+            self._restart(node, self._is_in_haste)
+
+    def _ask_to_finish(self) -> None:
+        able = [node for node in self._world.nodes if node.takes_clients and node.runs == OURS]
+        if not able or any(node.is_alive and node.runs != node.levels for node in self._world.fit_nodes()):
+            return  # an operator who has just installed the old release on a node does not finish
+        self._asked_at = self._world.clock.now
+        asked = self._random.choice(able)
+        lost = [node_of(node.id) for node in self._world.nodes if node.lost_because is not None]
+
+        def ask() -> None:
+            engine = asked.input()
+            without = [node for node in lost if engine.members.membership.member_of(node) is not None]
+            engine.change_members(lambda old: old.finalize(engine.maintenance.agreement.facts, without), lambda _: None)
+
+        asked.while_running(ask)

@@ -9,6 +9,7 @@ The monotonic clock says how long the machine has been up, in whole milliseconds
 from __future__ import annotations
 
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Protocol
@@ -37,7 +38,7 @@ class Connection(Protocol):
     def on_node_gone(self) -> None: ...
 
 
-class SimProcess:
+class SimProcess(ABC):
     kind = "node"
 
     def __init__(self, number: int, clock: Clock, boots: Random, turn_s: float, tick_s: float) -> None:
@@ -46,6 +47,7 @@ class SimProcess:
         self.boot = 0
         self.is_alive = False
         self.is_paused = False
+        self.lost_because: str | None = None  # a node is lost for good: damaged or wiped
         self.resumed_at = 0.0  # the end of its last pause, or its start
         self.connections: list[Connection] = []
         self.turns = 0
@@ -53,7 +55,7 @@ class SimProcess:
         self._booted_at = 0.0  # by the world's clock; mostly before the world began
         self._turn_s = turn_s
         self._tick_s = tick_s
-        self._has_turn = False
+        self.has_turn = False
         self._timer_at: float | None = None
         self._missed: list[Callable[[], None]] = []  # events that came while paused
         self._turn_event = self._timer_event = _nothing  # the events of this boot, for the heap of events
@@ -64,20 +66,26 @@ class SimProcess:
     # --- what each kind of process says for itself ------------------------------------------------------------------
 
     @property
-    def core(self) -> Engine | Gateway | None:
-        raise AssertionError("each kind of process knows what it runs")
+    @abstractmethod
+    def core(self) -> Engine | Gateway | None: ...
 
     @property
-    def takes_clients(self) -> bool:
-        raise AssertionError("each kind of process knows when it is ready")
+    @abstractmethod
+    def takes_clients(self) -> bool: ...
 
     @property
+    @abstractmethod
     def may_be_unreadable(self) -> bool:
         """Its history may come from a damaged tree."""
-        raise AssertionError("each kind of process knows where its history is")
 
-    def _wall_ms(self) -> int:
-        raise AssertionError("each kind of process has its own wall clock")
+    @abstractmethod
+    def start(self) -> None: ...
+
+    @abstractmethod
+    def crash(self) -> None: ...
+
+    @abstractmethod
+    def _wall_ms(self) -> int: ...
 
     def _start_io(self) -> None:
         """A turn has written its output, and the next timer is not set yet."""
@@ -85,8 +93,8 @@ class SimProcess:
     def _after_turn(self, next_at: float | None) -> None:
         """`next_at` is when the core's next timer is due."""
 
-    def _on_tick(self) -> None:
-        raise AssertionError("each kind of process has its own steps")
+    @abstractmethod
+    def _on_tick(self) -> None: ...
 
     def _on_fault(self, error: Exception) -> None:
         raise error
@@ -107,15 +115,23 @@ class SimProcess:
     def is_running(self) -> bool:
         return self.is_alive and not self.is_paused
 
-    @property
-    def is_between_turns(self) -> bool:
-        return not self._has_turn
+    def is_in(self, boot: int) -> bool:
+        return self.is_alive and self.boot == boot
+
+    def revive(self) -> None:
+        """Starts it if it is down, and may start again."""
+        if not self.is_alive and self.lost_because in (None, "wiped"):
+            self.start()
+
+    def kill(self) -> None:
+        if self.is_alive:
+            self.crash()
 
     def _begin_boot(self) -> None:
         assert not self.is_alive
         self.boot += 1
         self.is_alive = True
-        self.is_paused = self._has_turn = False
+        self.is_paused = self.has_turn = False
         self.resumed_at = self.clock.now
         self._booted_at = self.clock.now - 10 ** self._boots.uniform(*_UP_S)
         self._timer_at = None
@@ -130,19 +146,16 @@ class SimProcess:
         for connection in connections:
             connection.on_node_gone()
 
-    def send_away(self) -> None:
-        for connection in self.connections:
-            connection.shut()
-
     def pause(self) -> None:
-        self.is_paused = True
+        self.is_paused = self.is_alive
 
     def resume(self) -> None:
-        self.is_paused = False
-        self.resumed_at = self.clock.now
-        missed, self._missed = self._missed, []
-        for event in missed:
-            event()
+        if self.is_paused:
+            self.is_paused = False
+            self.resumed_at = self.clock.now
+            missed, self._missed = self._missed, []
+            for event in missed:
+                event()
 
     def while_running(self, event: Callable[[], None]) -> None:
         """Run it now, or when the pause ends, but never in a later boot of the process."""
@@ -172,8 +185,8 @@ class SimProcess:
         return math.floor((self.clock.now - self._booted_at) * 1000) / 1000
 
     def touch(self) -> None:
-        if not self._has_turn:
-            self._has_turn = True
+        if not self.has_turn:
+            self.has_turn = True
             self.clock.at(self.clock.now + self._turn_s, self._turn_event)
 
     def input(self) -> Engine | Gateway:
@@ -189,7 +202,7 @@ class SimProcess:
         return core
 
     def _end_turn(self) -> None:
-        self._has_turn = False
+        self.has_turn = False
         core = self._begin_turn()
         next_at = core.end_turn(core.registry.flush)
         self._start_io()

@@ -191,6 +191,10 @@ class Subscribing(Reconnecting):
         event = (now, now, self.session(), operation, channel, value, "ok", id_, self.node_id, after, None, False)
         self.world.record(tuple.__new__(Event, event))  # in half the time of `Event(...)`
 
+    def on_gap(self, channel: str, after: MessageId, until: MessageId, pattern: str | None = None) -> None:
+        self.world.on_gap(channel, until)
+        self.record("gap", channel, pattern, until, after)
+
     def is_unreadable(self, reply: object) -> bool:
         """The node can't read its history. Only a node with a damaged tree may say so."""
         is_rotten = self.connection is not None and self.connection.node.may_be_unreadable

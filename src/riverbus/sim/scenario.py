@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from random import Random
@@ -137,8 +136,7 @@ class Story:
             case ["one-way", source, target, *_]:
                 self.world.network.cut([(int(source), int(target))])
             case ["isolate", node, *_]:
-                others = [each.id for each in self.world.nodes if each.id != int(node)]
-                self.world.network.cut(ways_between([int(node)], others))
+                self.world.network.cut(self.world.network.ways_of([int(node)]))
             case ["heal", *_]:
                 self.world.network.heal()
             case ["loss", share, *_]:
@@ -146,7 +144,7 @@ class Story:
             case ["drop", what, *_]:
                 self.world.network.is_dropped = _is_snapshot if what == "snapshots" else None
             case ["wait", seconds, *_]:
-                self._pass(float(seconds))
+                self.world.clock.run_for(float(seconds))
             case [_, _, *_]:
                 return self._act(words)
             case _:
@@ -183,11 +181,8 @@ class Story:
         }
         self._world = World(Options(int(wanted.get("seed", 1)), changes=changes))
         self.world.begin()
-        self._pass(2.0)
+        self.world.clock.run_for(2.0)
         return self._leaders()
-
-    def _pass(self, seconds: float, is_done: Callable[[], bool] | None = None) -> bool:
-        return self.world.clock.run_until(self.world.clock.now + seconds, is_done)
 
     def _node(self, word: str) -> SimNode:
         return self.world.nodes[int(word) - 1]
@@ -195,7 +190,7 @@ class Story:
     def _start(self, words: list[str]) -> list[str]:
         for word in words:
             self._node(word).start()
-        self._pass(0.5)
+        self.world.clock.run_for(0.5)
         return [
             f"node {word} refuses: {node.lost_because}"
             for word in words
@@ -205,7 +200,7 @@ class Story:
     def _stop(self, words: list[str]) -> list[str]:
         for word in words:
             self._node(word).leave(partial(self._on_left, self._node(word)))
-        self._pass(ANSWER_S, lambda: not any(self._node(word).is_alive for word in words))
+        self.world.clock.run_for(ANSWER_S, lambda: not any(self._node(word).is_alive for word in words))
         return [f"node {word} waits with its stop" for word in words if self._node(word).is_alive]
 
     def _on_left(self, node: SimNode) -> None:
@@ -215,25 +210,21 @@ class Story:
     def _set_disk(self, disk: Disk, state: str) -> None:
         disk.heal()
         match state:
-            case "full":
-                disk.is_full = True
-            case "stuck":
-                disk.is_stuck = True
-            case "failing":
-                disk.is_failing = True
+            case "full" | "stuck" | "failing":
+                setattr(disk, f"is_{state}", True)
             case "slow":
                 disk.sync_s = (0.3, 0.4)
             case "well":
                 pass
             case other:
                 raise ScenarioError(f"a disk cannot be {other!r}")
-        self._pass(0.2)  # a tick: the node checks its disk
+        self.world.clock.run_for(0.2)  # a tick: the node checks its disk
 
     # --- what is seen -----------------------------------------------------------------------------------------------
 
     def _leaders(self) -> list[str]:
         world = self.world
-        self._pass(LEADERS_S, lambda: world.is_led(world.nodes))
+        self.world.clock.run_for(LEADERS_S, lambda: world.is_led(world.nodes))
         lines = []
         for shard in range(world.swarm.shards):
             leader = world.leader_of(shard, world.nodes)
@@ -290,10 +281,10 @@ class Story:
                 connection.stop_reading()
             case "reads on":
                 connection.read_again()
-                self._pass(0.3)
+                self.world.clock.run_for(0.3)
             case _:
                 raise ScenarioError(f"what does {' '.join(words)!r} mean?")
-        self._pass(0.01)
+        self.world.clock.run_for(0.01)
         return []
 
     def _connect(self, actor: _Actor, name: str, node: SimNode) -> list[str]:
@@ -320,14 +311,14 @@ class Story:
         if not waits:
             return []
         expected = had + text.count(";") + 1
-        if not self._pass(ANSWER_S, lambda: len(actor.arrived) >= expected):
+        if not self.world.clock.run_for(ANSWER_S, lambda: len(actor.arrived) >= expected):
             return [*self._show(actor), f"(no answer in {ANSWER_S:g} s)"]
         waited = self.world.clock.now - began
-        self._pass(0.02)
+        self.world.clock.run_for(0.02)
         return [*self._show(actor), *([f"(after {waited:.1f} s)"] if waited >= 0.1 else [])]
 
     def _show(self, actor: _Actor) -> list[str]:
-        self._pass(0.05)
+        self.world.clock.run_for(0.05)
         arrived, actor.arrived = actor.arrived, []
         return arrived or ["(nothing)"]
 

@@ -18,8 +18,6 @@ from riverbus import limits
 from riverbus._native import Export, HistoryDamaged, Import, Job, Tree
 from riverbus.core.loop.disk_jobs import Lane, Storage
 from riverbus.core.state.snapshot.trees import archive_of, trees_in
-from riverbus.sim.clock import Clock
-from riverbus.sim.disk import Disk
 
 if TYPE_CHECKING:
     from riverbus.sim.node import SimNode
@@ -47,10 +45,6 @@ class SimStorage(Storage):
         self._random = random
         self._lanes: dict[Lane, deque[tuple[Job, Callable[[], None]]]] = defaultdict(deque)
 
-    @property
-    def _is_current(self) -> bool:
-        return self._node.boot == self._boot and self._node.is_alive
-
     def run(self, job: Job, lane: Lane, done: Callable[[], None]) -> None:
         self._lanes[lane].append((job, done))
         if len(self._lanes[lane]) == 1:
@@ -64,7 +58,7 @@ class SimStorage(Storage):
         self._after(delay, partial(self._work, lane))
 
     def _after(self, delay: float, event: Callable[[], None]) -> None:
-        self._node.clock.after(delay, lambda: self._node.while_running(event) if self._is_current else None)
+        self._node.clock.after(delay, lambda: self._node.while_running(event) if self._node.is_in(self._boot) else None)
 
     def _work(self, lane: Lane) -> None:
         disk = self._node.disk
@@ -76,23 +70,18 @@ class SimStorage(Storage):
         disk.trees.fail_writes(failure, self._random.randrange(2))
         job.run()
         disk.trees.fail_writes(None, 0)
-        self._after(_REPORT_S, partial(self._report, done))
+        self._after(_REPORT_S, partial(self._node.on_client_bytes, done))
         if self._lanes[lane]:
             self._schedule(lane)
-
-    def _report(self, done: Callable[[], None]) -> None:
-        self._node.input()
-        done()
 
 
 class SimSnapshotFile:
     """`SnapshotFile` of core/ports/interfaces.py."""
 
-    def __init__(self, disk: Disk, clock: Clock, key: tuple[int, int], is_current: Callable[[], bool]) -> None:
-        self._disk = disk
-        self._clock = clock
+    def __init__(self, node: SimNode, boot: int, key: tuple[int, int]) -> None:
+        self._node = node
+        self._boot = boot
         self._key = key
-        self._is_current = is_current
         self._slices: list[bytes] = []
         self.backlog_bytes = 0
 
@@ -101,15 +90,15 @@ class SimSnapshotFile:
 
     def commit(self, done: Callable[[str | None], None]) -> None:
         def finish() -> None:
-            if not self._is_current():
+            if not self._node.is_in(self._boot):
                 return
-            if self._disk.is_full:
+            if self._node.disk.is_full:
                 done("no space left on device")
                 return
-            self._disk.snapshots[self._key] = self._slices
+            self._node.disk.snapshots[self._key] = self._slices
             done(None)
 
-        self._clock.after(_COMMIT_S, finish)
+        self._node.clock.after(_COMMIT_S, finish)
 
     def abort(self) -> None:
         self._slices = []
@@ -122,11 +111,8 @@ class SimSnapshots:
         self._node = node
         self._boot = node.boot
 
-    def _is_current(self) -> bool:
-        return self._node.boot == self._boot and self._node.is_alive
-
     def create(self, shard: int, index: int) -> SimSnapshotFile:
-        return SimSnapshotFile(self._node.disk, self._node.clock, (shard, index), self._is_current)
+        return SimSnapshotFile(self._node, self._boot, (shard, index))
 
     def indexes(self, shard: int) -> list[int]:
         return sorted(index for number, index in self._node.disk.snapshots if number == shard)
@@ -143,7 +129,7 @@ class SimSnapshots:
     def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> Iterator[bytes]:
         """None of the slices, some or all arrive before the fetch ends, whether it ends well or not."""
         node = self._node
-        offered = node.others[peer].disk.snapshots.get((shard, index), [])
+        offered = node.network.nodes[peer].disk.snapshots.get((shard, index), [])
         early, is_over = offered[: len(offered) * (index % 3) // 2], False
 
         def arriving() -> Iterator[bytes]:
@@ -154,14 +140,13 @@ class SimSnapshots:
 
         def report(outcome: str | None) -> None:
             nonlocal is_over
-            node.input()
             is_over = True
             done(outcome)
 
         def finish() -> None:
-            if not self._is_current():
+            if not self._node.is_in(self._boot):
                 return
-            source = node.others[peer]
+            source = node.network.nodes[peer]
             if not source.is_running or node.network.is_cut(peer, node.id) or node.network.is_cut(node.id, peer):
                 outcome: str | None = "the peer cannot be reached"
             elif (slices := source.disk.snapshots.get((shard, index))) is None:
@@ -170,7 +155,7 @@ class SimSnapshots:
                 outcome = "no space left on device"
             elif (outcome := self._copy_trees(source, slices)) is None:
                 node.disk.snapshots[shard, index] = list(slices)
-            node.while_running(lambda: report(outcome))
+            node.on_client_bytes(lambda: report(outcome))
 
         node.clock.after(node.random.uniform(*_FETCH_S), finish)
         return arriving()

@@ -1,4 +1,4 @@
-"""A simulated client of transactions, scripts and MSET. transaction_checker.py judges what it finds.
+"""A simulated client of transactions, scripts and MSET, and the checker of what it finds.
 
 Each operation makes three new keys of one shard, and then the client counts them. The second one is large, so where
 memory is short, that is where it runs out. The third is mostly a stream, to whose name a rival publishes meanwhile.
@@ -8,15 +8,16 @@ While they count, all clients also contend for one counter, by pipelines of scri
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable, Iterator
 from functools import partial
+from typing import NamedTuple
 
 import hiredis
 
 from riverbus.core.model.levels import ALL_OR_NOTHING
-from riverbus.sim.checkers import Result
+from riverbus.sim.checkers import Result, Violation
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
-from riverbus.sim.transaction_checker import Audit
 
 _PAUSE_S = (0.0, 0.2)
 _LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
@@ -89,3 +90,25 @@ class Transactor(Asking):
             if reply:
                 self._kept.append(self._keys)
             self._keys = []
+
+
+class Audit(NamedTuple):
+    """An operation with `writes` writes has ended. One atomic read after that has found `found` of them done."""
+
+    name: str
+    result: Result
+    writes: int
+    found: int
+    ticket: int | None = None  # what it got from the counter that all clients increment
+
+
+def check_transactions(audits: Iterable[Audit]) -> Iterator[Violation]:
+    """C23: a transaction or a script is isolated, takes effect as a whole or not at all, and its reply says which."""
+    holders: dict[int, str] = {}
+    for name, result, writes, found, ticket in audits:
+        if ticket is not None:
+            if ticket in holders:
+                yield Violation("C23", name, f"it counted {ticket}, and so did {holders[ticket]}")
+            holders[ticket] = name
+        if found not in {"ok": (writes,), "fail": (0,), "info": (0, writes)}[result]:
+            yield Violation("C23", name, f"its result was {result}, and {found} of its {writes} writes are done")

@@ -1,28 +1,33 @@
 """Judges how long commands wait, and why they fail.
 
 P6: while a node reaches a majority, or a gateway such a node, no command gets CLUSTERDOWN or UNKNOWN before it has
-waited for `limits.failover_wait`. P4: every command is answered by then; much sooner if the cluster is well (calm.py),
+waited for `limits.failover_wait`. P4: every command is answered by then; much sooner if the cluster is well (`Calm`),
 or if its node is cut off. Who reaches whom is taken from the simulated network, and not from what the nodes believe.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
+from itertools import combinations
 from types import SimpleNamespace
+from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.consensus.reach import missing_majority
-from riverbus.core.model.levels import UPGRADE_IS_UNDER_WAY
-from riverbus.sim.calm import Calm
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.model.levels import RESENDS, UPGRADE_IS_UNDER_WAY
 from riverbus.sim.checkers import Violation
-from riverbus.sim.clock import Clock
+from riverbus.sim.disk import FAST_S
 from riverbus.sim.gateway import SimGateway
-from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.process import SimProcess
 
+if TYPE_CHECKING:
+    from riverbus.sim.cluster import SimCluster
+
+_LONG_S = 4.0  # trouble that lasts so long may make a gateway send web clients elsewhere, as it may a node
 ANSWER_S = 1.3  # a second, and some for the way to and fro, and for clocks that drift
 _SLACK_S = ANSWER_S - limits.COMMAND_DEADLINE_S
 _CUT_OFF_S = limits.PEER_UNHEARD_S + limits.CUT_OFF_S + 2 * _SLACK_S
@@ -37,32 +42,98 @@ _NOT_OF_FAILOVERS = (
 )
 
 
+def _has_copy(shard: Shard) -> bool:
+    return shard.replica.applied_index > 0 and not shard.install.is_behind
+
+
+class Calm:
+    """Knows since when a node or a gateway could have served its clients: the ground truth for "a leader is back".
+
+    A node has calm while every shard has the same leader with a majority, the network and all disks are well, no
+    process is paused, and the nodes that run are linked. Nodes may be dead. A new node also needs its copy of every
+    shard, and so does one that is too far behind for the log. A gateway needs a node that can be its home. Its route
+    must carry the traffic, and a home that vanished without a word must have been silent for long enough. Whether the
+    gateway has a home does not matter: one that fails to move has no excuse.
+    """
+
+    def __init__(self, world: SimCluster) -> None:
+        self._world = world
+        self._terms: list[int] | None = None
+        self._disturbed_at = 0.0
+        self._calm_at: dict[int, float] = {}  # by process: the last poll that found calm
+        self._troubled_at: dict[int, float] = {}  # by process: the last poll that found trouble
+        self._long_troubled_at: dict[int, float] = {}
+
+    def disturb(self) -> None:
+        """A fault has struck. It may be over before the next poll."""
+        self._disturbed_at = self._world.clock.now
+
+    def lasted_s(self, server: SimProcess) -> float:
+        """For how long it has had calm."""
+        if not self._has_calm(server) or self._terms_if_well() != self._terms:
+            return 0.0
+        return self._world.clock.now - max(self._disturbed_at, self._troubled_at.get(server.id, 0.0) + _POLL_S)
+
+    def since_long_trouble_s(self, gateway: SimGateway) -> float:
+        return self._world.clock.now - self._long_troubled_at.get(gateway.id, -1e9)
+
+    def poll(self) -> None:
+        """Call it once. It goes on by itself."""
+        now, terms = self._world.clock.now, self._terms_if_well()
+        is_well, self._terms = terms is not None and terms == self._terms, terms
+        for server in (*self._world.nodes, *self._world.gateways):
+            if is_well and self._has_calm(server):
+                self._calm_at[server.id] = now
+                continue
+            self._troubled_at[server.id] = now
+            if now - self._calm_at.get(server.id, 0.0) >= _LONG_S:
+                self._long_troubled_at[server.id] = now
+        self._world.clock.after(_POLL_S, self.poll)
+
+    def _has_calm(self, server: SimProcess) -> bool:
+        if isinstance(server, SimNode):
+            return server.is_running and server.engine is not None and all(map(_has_copy, server.engine.shards))
+        assert isinstance(server, SimGateway)
+        is_hindered = server.troubles or server.may_be_deceived or self._world.clock.now <= server.lags_until
+        return server.is_running and server.can_have_home and not is_hindered
+
+    def _terms_if_well(self) -> list[int] | None:
+        if not self._world.network.is_fair:
+            return None
+        alive = [node for node in self._world.fit_nodes() if node.is_alive]
+        for node in alive:
+            disk = node.disk
+            if not node.is_serving or disk.is_stuck or disk.is_full or disk.sync_s != FAST_S:
+                return None
+        if not all(self._world.network.is_up(one.id, other.id) for one, other in combinations(alive, 2)):
+            return None
+        ids, terms = {node.id for node in alive}, []
+        for shard in range(self._world.swarm.shards):
+            leader = self._world.leader_of(shard, self._world.nodes)
+            if leader is None or leader.engine is None:
+                return None
+            replica = leader.engine.shards[shard].replica
+            if not replica.electorate.is_majority(ids):
+                return None
+            if replica.machine.level < RESENDS:  # until an upgrade is finished, a batch is sent only once
+                return None
+            terms.append(replica.term)
+        return terms
+
+
 class WaitChecker:
-    def __init__(
-        self,
-        clock: Clock,
-        network: Network,
-        nodes: Sequence[SimNode],
-        gateways: Sequence[SimGateway],
-        calm: Calm,
-        wait_s: float,
-    ) -> None:
-        self.violations: list[Violation] = []
+    def __init__(self, world: SimCluster) -> None:
         self.answer_s = ANSWER_S  # the bound while the cluster is well
         self.longest_wait_s = 0.0
-        self._clock = clock
-        self._network = network
-        self._nodes = nodes
-        self._gateways = gateways
-        self._calm = calm
-        self._wait_s = wait_s
+        self._world = world
+        self._wait_s = world.swarm.wait_s
         self._doubted_at: dict[int, float] = {}  # by process: when it last may have lacked a majority
         self._cut_off_at: dict[int, float] = {}  # by node that surely lacks one now: since when
 
     def poll(self) -> None:
         """Call it once. It goes on by itself."""
-        now, network, sound = self._clock.now, self._network, []
-        for node in self._nodes:
+        now, network, sound = self._world.clock.now, self._world.network, []
+        for node in self._world.nodes:
             if node.is_running and _has_majority(node, network.is_sound):
                 sound.append(node)
             else:
@@ -71,21 +142,21 @@ class WaitChecker:
                 self._cut_off_at.pop(node.id, None)
             else:
                 self._cut_off_at.setdefault(node.id, now)
-        for gateway in self._gateways:
+        for gateway in self._world.gateways:
             if gateway.troubles or not gateway.is_running or not any(map(gateway.may_choose, sound)):
                 self._doubted_at[gateway.id] = now
-        self._clock.after(_POLL_S, self.poll)
+        self._world.clock.after(_POLL_S, self.poll)
 
     def on_reply(self, server: SimProcess, invoked: float, reply: object) -> None:
         """P6."""
         if not isinstance(reply, Exception) or not (error := str(reply)).startswith(("CLUSTERDOWN", "UNKNOWN")):
             return
-        waited_s = self._clock.now - invoked
+        waited_s = self._world.clock.now - invoked
         noticed_s = limits.EDGE_CUT_OFF_S if isinstance(server, SimGateway) else _SLACK_S
         had_majority = self._doubted_at.get(server.id, -math.inf) < invoked - noticed_s
         if had_majority and waited_s < self._wait_s - _POLL_S and not any(text in error for text in _NOT_OF_FAILOVERS):
             text = f"a command sent at {invoked:.3f} got {error!r} after {waited_s:.2f} s, with a majority in reach"
-            self.violations.append(Violation("P6", str(server), text))
+            self._world.noticed.append(Violation("P6", str(server), text))
 
     def on_answered(self, server: SimProcess, invoked: float, blocks_s: float, is_forwarded: bool) -> None:
         """P4, for a process that was not paused itself. A command that blocks may take `blocks_s` more.
@@ -94,7 +165,7 @@ class WaitChecker:
         """
         if not server.was_prompt(invoked, is_forwarded):
             return
-        now = self._clock.now
+        now = self._world.clock.now
         waited_s = max(0.0, now - invoked - blocks_s)
         self.longest_wait_s = max(self.longest_wait_s, waited_s)
         if waited_s <= self.answer_s:
@@ -103,14 +174,14 @@ class WaitChecker:
             why = "without any fault"
         elif waited_s > max(self._wait_s, limits.RELINK_S) + _SLACK_S:
             why = f"though the wait is {self._wait_s:g} s"
-        elif (calm_s := self._calm.lasted_s(server)) > ANSWER_S:
+        elif (calm_s := self._world.calm.lasted_s(server)) > ANSWER_S:
             why = f"though the cluster has been well for {calm_s:.2f} s"
         elif min(waited_s, now - self._cut_off_at.get(server.id, now)) > _CUT_OFF_S:
             why = "though that is cut off"
         else:
             return
         text = f"a command sent at {invoked:.3f} to {server} was answered after {waited_s:.2f} s, {why}"
-        self.violations.append(Violation("P4", "", text))
+        self._world.noticed.append(Violation("P4", "", text))
 
 
 def _has_majority(node: SimNode, is_linked: Callable[[int, int], bool]) -> bool:

@@ -44,6 +44,8 @@ def value_of(payload: bytes) -> str:
 class Publisher(Reconnecting):
     """Publishes unique values to some channels, `in_flight` at once. It may ask for ids."""
 
+    has_transactions = False
+
     def __init__(
         self,
         world: SimCluster,
@@ -57,9 +59,6 @@ class Publisher(Reconnecting):
         self._channels = channels
         self._stream = stream
         self._rate = rate
-        self._burst = swarm.burst
-        self._in_flight = swarm.in_flight
-        self._size = swarm.payload_bytes
         self._has_keys = swarm.retries and swarm.has_keys and stream is None
         self._has_numbers = self._has_keys and swarm.has_numbers and int(name[-1]) % 2 == 0
         # Where windows are small, an id that only the acknowledgement carries decides whether a message may be gone.
@@ -68,24 +67,16 @@ class Publisher(Reconnecting):
         # ones.
         self._is_early = swarm.is_memory and name.endswith("0")
         self._count = 0
-        self._waiting: deque[tuple[float, str, str]] = deque()
+        self.waiting: deque[tuple[float, str, str]] = deque()
         self._again: deque[tuple[str, str]] = deque()
         self._answered_at = 0.0
         self.last_ok = -1.0
+        self.is_forwarded = self.has_transactions or stream is not None  # a gateway leaves some commands to the home
         self.must_stay = not self.is_forwarded
         super().__init__(world, name, seeds)
         world.clock.after(self.random.expovariate(rate), self._publish)
         if swarm.retries:
             self.now_and_then((3.0, 15.0), self._eat_acks)
-
-    @property
-    def is_idle(self) -> bool:
-        return not self._waiting
-
-    @property
-    def is_forwarded(self) -> bool:
-        """A gateway leaves some of its commands to the home."""
-        return self._stream is not None
 
     def urge(self, since: float) -> None:
         """Publish now and then, whatever the rate is, until a publish that was sent after `since` is acknowledged."""
@@ -93,7 +84,7 @@ class Publisher(Reconnecting):
             server = self.connection and self.connection.node
             if isinstance(server, SimGateway) and not server.can_have_home:  # all nodes that run are of an old release
                 self.leave()
-            if self.connection is not None and not self._waiting:
+            if self.connection is not None and not self.waiting:
                 self._count += 1
                 channel = self._stream or self.random.choice(self._channels)
                 self.send(self._command(channel, f"{self.name}:{self._count}"))
@@ -103,15 +94,15 @@ class Publisher(Reconnecting):
         if self.is_stopped:
             return
         now = self.world.clock.now
-        if self._waiting and now - self._waiting[0][0] > self.patience_s:
+        if self.waiting and now - self.waiting[0][0] > self.patience_s:
             self.leave()
         burst = 1
-        if self.connection is not None and len(self._waiting) < self._in_flight:
+        if self.connection is not None and len(self.waiting) < self.world.swarm.in_flight:
             data = b""
             if self._again and self.random.random() < 0.5:
                 data = self._command(*self._again.popleft())
             else:
-                burst = self.random.randint(1, self._burst)
+                burst = self.random.randint(1, self.world.swarm.burst)
                 channel = self._stream or self.random.choice(self._channels)
                 goes_round = self._stream is None and burst % 4 == 0
                 for _ in range(burst):
@@ -124,9 +115,9 @@ class Publisher(Reconnecting):
         self.world.clock.after(self.random.expovariate(self._rate / burst), self._publish)
 
     def _command(self, channel: str, value: str) -> bytes:
-        self._waiting.append((self.world.clock.now, channel, value))
+        self.waiting.append((self.world.clock.now, channel, value))
         self.world.published += 1
-        payload = value.encode().ljust(self._size, b".")
+        payload = value.encode().ljust(self.world.swarm.payload_bytes, b".")
         if self._stream is not None:
             cap = (b"MAXLEN", b"~", b"1000000000") if self._count // 32 % 2 else ()
             return command(b"XADD", channel.encode(), *cap, b"*", b"message", payload)
@@ -141,18 +132,18 @@ class Publisher(Reconnecting):
 
     def _eat_acks(self) -> None:
         """Open publishes are never answered. They are sent again at once, on another connection."""
-        if self._waiting:
+        if self.waiting:
             self.leave()
 
     def on_connected(self) -> None:
         if self.is_stopped:
             return  # the final reads may be under way
-        again = [self._again.popleft() for _ in range(min(len(self._again), self._in_flight))]
+        again = [self._again.popleft() for _ in range(min(len(self._again), self.world.swarm.in_flight))]
         if again and self.connection is not None:
             self.send(b"".join(self._command(*each) for each in again))
 
     def on_reply(self, reply: object) -> None:
-        invoked, channel, value = self._waiting.popleft()
+        invoked, channel, value = self.waiting.popleft()
         if self._has_numbers and isinstance(reply, list):
             [reply] = reply
         match reply:
@@ -176,11 +167,11 @@ class Publisher(Reconnecting):
         self._answered_at = self.world.clock.now
 
     def on_closed(self) -> None:
-        for invoked, channel, value in self._waiting:
+        for invoked, channel, value in self.waiting:
             self._record(invoked, channel, value, "info", None)
             if self.world.swarm.retries and not self.is_stopped:
                 self._again.append((channel, value))
-        self._waiting.clear()
+        self.waiting.clear()
 
     def _record(
         self, invoked: float, channel: str, value: str, result: Result, id_: MessageId | None, is_early: bool = False
@@ -215,7 +206,8 @@ class Listener(Subscribing):
         *_, channel, payload = reply
         if channel == GAP_CHANNEL:
             name, after, until = payload.rsplit(b" ", 2)
-            self._on_gap(parse_id(after), parse_id(until), name.decode() if name.endswith(b"*") else None)
+            pattern = name.decode() if name.endswith(b"*") else None
+            self.on_gap(self.channel, parse_id(after), parse_id(until), pattern)
         else:
             self._on_message(payload, None)
 
@@ -223,10 +215,6 @@ class Listener(Subscribing):
         self.world.delivered += 1
         self.last_value = value_of(payload)
         self.record("deliver", self.channel, self.last_value, id_)
-
-    def _on_gap(self, after: MessageId, until: MessageId, pattern: str | None = None) -> None:
-        self.world.on_gap(self.channel, until)
-        self.record("gap", self.channel, pattern, until, after)
 
 
 class Follower(Listener):
@@ -264,7 +252,7 @@ class Follower(Listener):
         elif reply[0] == b"bus.gap":
             _, _, after, until = reply
             self.last = max(self.last, parse_id(until))
-            self._on_gap(parse_id(after), parse_id(until))
+            self.on_gap(self.channel, parse_id(after), parse_id(until))
         # else the confirmation, and HELLO's reply
 
 

@@ -22,10 +22,14 @@ from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.cluster import Options as Options
 from riverbus.sim.cluster import SimCluster
-from riverbus.sim.collection_checker import as_of_backup, check_collections
-from riverbus.sim.collection_workload import are_queues_empty, collection_clients, compare_replicas
-from riverbus.sim.count_checker import wrong_counts
-from riverbus.sim.excuses import count_unread, without_excused, without_lost
+from riverbus.sim.cluster_checkers import wrong_counts
+from riverbus.sim.collection_workload import (
+    are_queues_empty,
+    as_of_backup,
+    check_collections,
+    collection_clients,
+    compare_replicas,
+)
 from riverbus.sim.faults import Faults
 from riverbus.sim.gateway import feed_bounds
 from riverbus.sim.gateway_faults import GatewayFaults
@@ -35,13 +39,12 @@ from riverbus.sim.group_workload import Drainer, Member
 from riverbus.sim.history_checker import inspected
 from riverbus.sim.history_workload import HistoryClient
 from riverbus.sim.listeners import Listeners
-from riverbus.sim.node import SimNode
-from riverbus.sim.observer import ObservedEngine
+from riverbus.sim.node import ObservedEngine, SimNode
+from riverbus.sim.observer import count_unread, without_excused, without_lost
+from riverbus.sim.operator import Upgrader
 from riverbus.sim.reconnecting import Reconnecting
 from riverbus.sim.swarm import for_restored
-from riverbus.sim.transaction_checker import check_transactions
-from riverbus.sim.transaction_workload import Transactor
-from riverbus.sim.upgrader import Upgrader
+from riverbus.sim.transaction_workload import Transactor, check_transactions
 from riverbus.sim.wait_checker import ANSWER_S
 from riverbus.sim.workload import Administrator, DurableSubscriber, Follower, Listener, Publisher, Reader, parse_id
 
@@ -106,15 +109,13 @@ class World(SimCluster):
         self.upgrader: Upgrader | None = None
         if self.swarm.has_upgrade:
             random = Random(options.seed * 3 + 1)  # apart, as the operator's
-            self.upgrader = Upgrader(self.nodes, self.clock, random, self.faults.restart)
+            self.upgrader = Upgrader(self, random, self.faults.restart)
         self.clients: list[Reconnecting] = []
         random = Random(options.seed * 2)  # apart, as the operator's
         self.web_clients = WebClients(self, random, self.swarm.browsers)
         self.observer.on_members = self.web_clients.checker.on_changes
         has_names = self.time_checker is not None and self.upgrader is None
-        random = Random(options.seed * 2 + 3)
-        known = self.web_clients, random, self.observer, self.on_gap
-        self.listeners = Listeners(*known, count=self.swarm.browsers, has_names=has_names)
+        self.listeners = Listeners(self.web_clients, Random(options.seed * 2 + 3), has_names)
 
     # --- the run ----------------------------------------------------------------------------------------------------
 
@@ -123,7 +124,7 @@ class World(SimCluster):
         for node in self.nodes:
             node.start()
         self.network.watch()
-        if not self.clock.run_until(self.clock.now + FOUNDING_S, lambda: self.is_led(self.nodes)):
+        if not self.clock.run_for(FOUNDING_S, lambda: self.is_led(self.nodes)):
             self.violations.append(Violation("C15", "", f"not founded and led within {FOUNDING_S} s"))
         for gateway in self.gateways:
             gateway.start()
@@ -195,13 +196,8 @@ class World(SimCluster):
 
     def observed(self) -> list[Violation]:
         """What the checkers that watch the run have found so far. The others judge the history at its end."""
-        found = [*self.observer.violations, *self.web_clients.checker.violations, *self.listeners.checker.violations]
-        found += [*self.gateway_checker.violations, *self.waits.violations]
-        if self.time_checker is not None:
-            found += self.time_checker.violations.values()
-        if self.operator is not None:
-            found += [Violation("M7", "", conflict) for conflict in self.operator.conflicts]
-        return found
+        of_time = self.time_checker.violations.values() if self.time_checker is not None else ()
+        return [*self.observer.violations, *self.noticed, *of_time]
 
     def _restore(self, saved: Saved, random: Random) -> list[Violation]:
         """M9: this cluster ends, and another one of another size goes on with its history, from a backup on."""
@@ -223,12 +219,12 @@ class World(SimCluster):
         world.seen = {client.channel: client.last for client in self.clients if isinstance(client, Follower)}
         old = len(world.history)
         world.nodes[0].start()
-        self.clock.run_until(self.clock.now + random.uniform(0.0, 0.02))
+        self.clock.run_for(random.uniform(0.0, 0.02))
         world.nodes[0].crash()  # before or after it has announced the restore gap
         world.begin()
         if world.operator is not None:
             world.operator.grow(size)
-            self.clock.run_until(self.clock.now + 1.0)  # then they are invited, and no fault keeps them out
+            self.clock.run_for(1.0)  # then they are invited, and no fault keeps them out
         report = world.live()
         self.trace.add(report.trace)
         broken += [*reused(self.history, world.history[old:]), *map(str, report.violations)]
@@ -284,7 +280,7 @@ class World(SimCluster):
         self._has_only_drains = False
         for node in self.nodes:
             node.give_up_if_rotten()
-        fit = [node for node in self.nodes if node.lost_because is None]
+        fit = self.fit_nodes()
         # Under durability memory a node that is left dead while another has just lost its memory makes a majority that
         # lost it: more than an early acknowledgement survives.
         may_leave_some = not self.swarm.is_memory or self.faults.is_whole()
@@ -294,8 +290,7 @@ class World(SimCluster):
             majority = len(self.nodes) // 2 + 1
             fit.sort(key=lambda node: node.id in self.casualties)  # damage may show only at the start
             for node in fit[majority:]:
-                if node.is_alive:
-                    node.crash()
+                node.kill()
             fit = fit[:majority]
         self.gateway_faults.heal_gateways()
         self._demand_service(fit)
@@ -322,14 +317,14 @@ class World(SimCluster):
             )
             self._reconnect_in_peace()
         checker = self.web_clients.checker
-        if not self.clock.run_until(self.clock.now + SEEN_S, checker.is_settled):
+        if not self.clock.run_for(SEEN_S, checker.is_settled):
             self.violations.append(Violation("E2", "", f"after {SEEN_S} s {checker.describe()}"))
-        if not self.clock.run_until(self.clock.now + CALM_S, self.listeners.checker.is_settled):
+        if not self.clock.run_for(CALM_S, self.listeners.checker.is_settled):
             self.violations.append(Violation("E5", "", f"in peace {self.listeners.checker.describe()}"))
-        if not self.clock.run_until(self.clock.now + COUNTED_S, lambda: not any(wrong_counts(self.nodes))):
+        if not self.clock.run_for(COUNTED_S, lambda: not any(wrong_counts(self.nodes))):
             self.violations += [Violation("R1", "", text) for text in wrong_counts(self.nodes)]
         if self.gateways:
-            self._finish_gateways()
+            self._settle(CALM_S, lambda: [*self.gateway_checker.unsettled()] or self._miscounts())  # G5 and G6
         if self.swarm.stored_bytes:
             self._finish_history()
         for node in self.nodes:
@@ -339,17 +334,17 @@ class World(SimCluster):
         with inspected(self.nodes):
             return question()
 
-    def _finish_gateways(self) -> None:
-        """G5 and G6."""
-        checker, until = self.gateway_checker, self.clock.now + CALM_S
-        while (found := [*checker.unsettled()] or self._miscounts()) and self.clock.now < until:
-            self.clock.run_until(self.clock.now + 1.0)
+    def _settle(self, within_s: float, unsettled: Callable[[], list[Violation]]) -> None:
+        """What is still unsettled after so long is a violation."""
+        until = self.clock.now + within_s
+        while (found := unsettled()) and self.clock.now < until:
+            self.clock.run_for(1.0)
         self.violations += found
 
     def _miscounts(self) -> list[Violation]:
         seeds = Random(self.options.seed)
         counters = [Counter(self, server, seeds) for server in dict.fromkeys(self.servers())]
-        self.clock.run_until(self.clock.now + ANSWER_S, lambda: all(len(each.counts) == 2 for each in counters))
+        self.clock.run_for(ANSWER_S, lambda: all(len(each.counts) == 2 for each in counters))
         watchers = sum(isinstance(client, Watcher) and client.is_confirmed for client in self.clients)
         self.counted = true = watchers * (self.swarm.crowd or 1)
         for counter in counters:
@@ -364,10 +359,7 @@ class World(SimCluster):
         def unsettled() -> list[Violation]:
             return [each for engine in self._engines() if engine.checker for each in engine.checker.unsettled(engine)]
 
-        until = self.clock.now + SETTLED_S
-        while (found := unsettled()) and self.clock.now < until:
-            self.clock.run_until(self.clock.now + 1.0)
-        self.violations += found
+        self._settle(SETTLED_S, unsettled)
         self._demand(CALM_S, self._is_converged, "replicas did not converge")
         for engine in self._engines():
             if engine.checker is not None:
@@ -380,11 +372,11 @@ class World(SimCluster):
         if self.swarm.window.is_memory_short:
             return
         are_empty = partial(self._inspect, lambda: are_queues_empty(self._engines()))
-        if not self.clock.run_until(self.clock.now + UNBLOCKED_S, are_empty):
+        if not self.clock.run_for(UNBLOCKED_S, are_empty):
             self.violations.append(Violation("C28", "", "a queue has elements while its consumers are blocked"))
 
     def _engines(self) -> list[ObservedEngine]:
-        return [node.engine for node in self.nodes if node.engine is not None and node.lost_because is None]
+        return [node.engine for node in self.fit_nodes() if node.engine is not None]
 
     def _demand_service(self, fit: list[SimNode]) -> None:
         self.faults.heal(fit)
@@ -398,17 +390,17 @@ class World(SimCluster):
         self._demand(UNBLOCKED_S, lambda: all(p.last_ok >= healed_at for p in publishers), "a publisher stayed blocked")
 
     def _demand(self, within_s: float, is_done: Callable[[], bool], text: str) -> None:
-        if not self.clock.run_until(self.clock.now + within_s, is_done):
+        if not self.clock.run_for(within_s, is_done):
             self.violations.append(Violation("C15", "", f"{text} within {within_s} s of healing: {self.describe()}"))
 
     def _serving(self) -> list[SimNode]:
         return [node for node in self.nodes if node.is_serving]
 
     def _is_converged(self) -> bool:
-        fit = [node for node in self.nodes if node.lost_because is None]
+        fit = self.fit_nodes()
         if not all(node.is_serving for node in fit) or not self.is_led(fit):
             return False
-        if not all(client.is_idle for client in self.clients if isinstance(client, Publisher)):
+        if any(client.waiting for client in self.clients if isinstance(client, Publisher)):
             return False
         for shard in range(self.swarm.shards):
             positions = set()
@@ -455,11 +447,11 @@ class World(SimCluster):
         clients = [each for each in self.clients if isinstance(each, DurableSubscriber) and each.last_value is not None]
         if not clients or self.upgrader is not None:
             return
-        self.clock.run_until(self.clock.now + SAVED_S)
+        self.clock.run_for(SAVED_S)
         for client in clients:
             client.leave()
         self._demand(CALM_S, lambda: all(client.is_confirmed for client in clients), "a durable name was not opened")
-        self.clock.run_until(self.clock.now + SAVED_S)
+        self.clock.run_for(SAVED_S)
         for client in clients:
             if client.received:
                 text = f"{client.name} reconnected when all was quiet, and got {client.received} messages again"

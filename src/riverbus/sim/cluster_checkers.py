@@ -1,24 +1,37 @@
-"""Judges how the Raft groups of the shards follow the cluster's members.
+"""Judges what the nodes must agree on: the Raft groups of the shards, their time, and the counts of subscribers.
 
 M1: a shard's groups are one sequence on all replicas, and who gets a vote has kept up with the log. M2: an early
 acknowledgement counts voters, and nobody else. M4: no peer acts with two disks. M6: the number of voters goes from odd
 to odd, except where an even number is wanted.
+
+Messages are dropped and keys expire by a shard's time, so it must pass as the world's does. C19: nothing younger than
+its window's age is dropped. C20: nothing stays much beyond its expiry. Both are checked whenever a leader gives an
+entry its time, for a message with a TTL of TTL_S that was published at any earlier entry.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from math import inf
 from typing import TYPE_CHECKING
 
+from riverbus.core.consensus.clocks import DRAW, Clocks
 from riverbus.core.consensus.members import Electorate
+from riverbus.core.model.levels import CLUSTER_COUNTS
 from riverbus.sim.checkers import Violation
 
 if TYPE_CHECKING:
     from riverbus.core.consensus.shard import Shard
     from riverbus.core.engine import Engine
     from riverbus.messages import BusError
+    from riverbus.sim.node import SimNode
 
 _BEHIND_MAX = 101  # entries, when a vote is proposed: core/consensus/conf_change.py, and the proposal itself
+TTL_S = 5.0
+SLACK_S = 2.0
+_KEPT = 10_000
 
 
 class MemberChecker:
@@ -75,3 +88,66 @@ class MemberChecker:
                 self._say(
                     "M2", shard, f"entry {index} counts as held by a majority of {half}, and only {having} have it"
                 )
+
+
+class TimeChecker:
+    """`drift` says how much faster or slower than the world a node's clock may run, as a share."""
+
+    def __init__(self, now: Callable[[], float], drift: float) -> None:
+        self._now = now
+        self._began = now()
+        self._drift = drift
+        self._stamps: dict[int, list[tuple[int, float]]] = defaultdict(list)  # by shard: time and real time, both rise
+        self.violations: dict[tuple[str, int], Violation] = {}  # the first of each rule and shard
+
+    def on_stamp(self, shard: int, time_ms: int) -> None:
+        now, stamps = self._now(), self._stamps[shard]
+        if stamps:
+            time_ms = max(time_ms, stamps[-1][0])  # as the state does
+        slack_s = SLACK_S + 2 * DRAW * TTL_S + 2 * self._drift * (now - self._began)
+        dead = bisect_right(stamps, (time_ms - int(TTL_S * 1000), inf))
+        if dead and (age_s := now - stamps[dead - 1][1]) < TTL_S - slack_s:
+            self._say("C19", shard, f"what was to live {TTL_S} s is dropped after {age_s:.3f} s at {now:.3f}")
+        if dead < len(stamps) and (age_s := now - stamps[dead][1]) > TTL_S + slack_s:
+            self._say("C20", shard, f"what was to live {TTL_S} s is there after {age_s:.3f} s at {now:.3f}")
+        stamps.append((time_ms, now))
+        if dead > _KEPT:
+            del stamps[: dead - 1]
+
+    def _say(self, rule: str, shard: int, text: str) -> None:
+        self.violations.setdefault((rule, shard), Violation(rule, f"shard {shard}", text))
+
+    def watch(self, clocks: Clocks) -> None:
+        """Check each time that these clocks give from now on."""
+
+        def stamp(shard: int) -> int | None:
+            time_ms = Clocks.stamp(clocks, shard)
+            if time_ms is not None:
+                self.on_stamp(shard, time_ms)
+            return time_ms
+
+        clocks.stamp = stamp  # type: ignore[method-assign]
+
+
+def wrong_counts(nodes: Sequence[SimNode]) -> Iterator[str]:
+    """R1: in peace, every node has the subscriber counts of exactly the members that it is linked to."""
+    engines = {node.id: node.engine for node in nodes if node.is_serving and node.engine is not None}
+    for node, engine in engines.items():
+        peers = engine.members.peers if engine.members.membership.level >= CLUSTER_COUNTS else ()
+        true = {
+            (peer, space, name, engines[peer].fanout.count_in(space, name))
+            for peer in peers
+            if peer in engines and engine.links.is_up(peer)
+            for space, name in engines[peer].fanout.subscribed()
+        }
+        remote = engine.fanout.remote
+        copied = {
+            (peer, space, name, count)
+            for peer, tables in remote.tables.items()
+            for space, table in tables.items()
+            for name, count in table.items()
+        }
+        if copied != true:
+            yield f"node {node} lacks {sorted(true - copied)}, and still counts {sorted(copied - true)}"
+        if remote.partial:
+            yield f"node {node} waits for counts of {sorted(remote.partial)}"
