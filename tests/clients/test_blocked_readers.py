@@ -21,7 +21,8 @@ from typing import Any
 import hiredis
 import pytest
 
-from riverbus.conformance.redis.wire import Words, encode
+from riverbus.client.connection import encode_command
+from riverbus.conformance.redis.wire import Words
 from tests.kit.cluster import running
 from tests.kit.plugin import variation
 from tests.kit.redis_server import redis_server
@@ -48,7 +49,7 @@ class Link:
         self.number: bytes = b"%d" % self.ask(b"CLIENT", b"ID")
 
     def send(self, words: Words) -> None:
-        self._socket.sendall(encode(words))
+        self._socket.sendall(encode_command(*words))
 
     def ask(self, *words: bytes) -> Any:
         self.send(words)

@@ -258,18 +258,16 @@ class Search:
     def replayed(self, program: Program) -> Found | None:
         """The program up to where it differs. None if it does not, or an argument is not there any more."""
         session = Session(self._contract)
-        difference = None
         made: list[Call] = []
         try:
             difference = session.open(program.constructor)
-            if difference is None and session.is_usable:
-                for call in program.calls:
-                    if not call.needs() <= session.results.keys():
-                        return None
-                    made.append(call)
-                    difference = session.perform(call)
-                    if difference is not None:
-                        break
+            for call in program.calls:
+                if difference is not None or not session.is_usable:
+                    break
+                if not call.needs() <= session.results.keys():
+                    return None
+                made.append(call)
+                difference = session.perform(call)
         finally:
             at_end = session.close()
         difference = difference or at_end

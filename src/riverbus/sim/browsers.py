@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 
 APP = App(id="1", key="key", secret="a secret", prefix=b"1:", webhooks=(Webhook(url="https://backend", batch=3),))
 OTHER_APP = App(id="2", key="other key", secret="another secret", prefix=b"2:")
-CHANNEL = APP.prefix + ROOM.encode()
 _ENCODERS = {
     app.id: (PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True))
     for app in (APP, OTHER_APP)

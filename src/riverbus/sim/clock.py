@@ -20,7 +20,7 @@ _TIMES_PER_UPDATE = 4096
 class Clock:
     def __init__(self) -> None:
         self.now = 0.0
-        self._heap: list[tuple[float, int, Callable[[], None]]] = []
+        self._heap: list[tuple[float, int, Callable[[], object]]] = []
         self._order = 0
         self._times: list[float] = []  # a list takes them in half of an array's time
         self._digest = xxhash.xxh3_128()
@@ -30,11 +30,11 @@ class Clock:
         """How many events have happened."""
         return self._order - len(self._heap)
 
-    def at(self, time: float, action: Callable[[], None]) -> None:
+    def at(self, time: float, action: Callable[[], object]) -> None:
         self._order += 1
         heapq.heappush(self._heap, (time if time > self.now else self.now, self._order, action))
 
-    def after(self, delay: float, action: Callable[[], None]) -> None:
+    def after(self, delay: float, action: Callable[[], object]) -> None:
         self._order += 1
         heapq.heappush(self._heap, (self.now + delay, self._order, action))
 

@@ -49,6 +49,21 @@ class Options:
     crowd: int = 0  # the subscribers that each gateway stands for
 
 
+@dataclass
+class Tally:
+    """What the clients have done."""
+
+    published: int = 0  # sent, with every retry
+    acked: int = 0
+    refused: int = 0
+    delivered: int = 0
+    gaps: int = 0
+    reads: int = 0
+    handed_out: int = 0
+    group_acked: int = 0
+    counted: int = 0  # the subscribers at gateways that every node and gateway counted in the end
+
+
 class SimCluster:
     def __init__(self, options: Options, clock: Clock | None = None) -> None:
         """`clock` is that of a world that has ended, if this one goes on after it."""
@@ -79,8 +94,7 @@ class SimCluster:
         self.group_history: list[GroupEvent] = []
         self.accesses: list[Access] = []
         self.audits: list[Audit] = []
-        self.handed_out = self.group_acked = 0
-        self.published = self.acked = self.refused = self.delivered = self.gaps = self.reads = 0
+        self.tally = Tally()
         self.memory_losses: list[float] = []  # when a majority lost its memory at once
         self._has_only_drains = self.swarm.fault_kinds == DRAIN_KINDS
         self.violations: list[Violation] = []
@@ -154,7 +168,7 @@ class SimCluster:
     def record(self, event: Event) -> None:
         self.history.append(event)
         self.trace.add(event)
-        self.reads += event.operation == "read_all"
+        self.tally.reads += event.operation == "read_all"
         if self._has_only_drains and event.operation == "publish" and 0 < event.node < FIRST_ID:
             self._judge_write(event)
 
@@ -181,7 +195,7 @@ class SimCluster:
 
     def on_gap(self, channel: str, until: MessageId) -> None:
         """A gap may name only messages outside the window, never the channel's newest ones."""
-        self.gaps += 1
+        self.tally.gaps += 1
         window = self.swarm.window
         if until in self.observer.restore_gaps:
             return

@@ -85,7 +85,7 @@ class Faults:
 
     # --- helpers ----------------------------------------------------------------------------------------------------
 
-    def _later(self, random: Random, low: float, high: float, action: Callable[[], None]) -> float:
+    def _later(self, random: Random, low: float, high: float, action: Callable[[], object]) -> float:
         lasts = random.uniform(low, high)
         self._world.clock.after(lasts, action)
         return lasts
@@ -295,7 +295,7 @@ class Faults:
             duplication=random.uniform(0, 0.5),
             reorder=random.uniform(0, 0.5),
         )
-        self._world.network.worsen(weather)
+        self._world.network.weather = weather
         lasts = self._later(random, 1.0, 10.0, self._world.network.clear_up)
         return f"loss {weather.loss:.2f}, delay {weather.delay_s[1]:.3f} s for {lasts:.2f} s"
 
@@ -309,8 +309,9 @@ class Faults:
 
     def _clog(self, random: Random) -> str:
         way = self._pick_way(random)
-        self._world.network.clog(way, random.uniform(0.1, 2.5))
-        lasts = self._later(random, 0.5, 10.0, lambda: self._world.network.unclog(way))
+        clog_s = self._world.network.clog_s
+        clog_s[way] = random.uniform(0.1, 2.5)
+        lasts = self._later(random, 0.5, 10.0, lambda: clog_s.pop(way, None))
         return f"clogged from node {way[0]} to node {way[1]} for {lasts:.2f} s"
 
     def _trickle(self, random: Random) -> str:

@@ -18,8 +18,7 @@ import msgspec
 from riverbus import limits
 from riverbus.messages.feed import Fed, Replies, ToGateway
 from riverbus.sim.checkers import Violation
-from riverbus.sim.feed_link import LinkEnd
-from riverbus.sim.gateway import SimGateway
+from riverbus.sim.gateway import LinkEnd, SimGateway
 from riverbus.sim.observer import Runs
 from riverbus.sim.process import SimProcess
 

@@ -14,8 +14,7 @@ from riverbus.sim.faults import Faults
 
 if TYPE_CHECKING:
     from riverbus.sim.cluster import SimCluster
-    from riverbus.sim.feed_link import Lane
-    from riverbus.sim.gateway import SimGateway
+    from riverbus.sim.gateway import Lane, SimGateway
     from riverbus.sim.node import SimNode
 
 FIRST = 10_000

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from riverbus.core.state.machine import StateMachine
+from riverbus.core.engine import Engine
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
@@ -94,7 +94,7 @@ class Watcher(AtGateway, Subscribing):
         return self.world.channels if name.endswith(b"*") else [] if name == COUNTED else [name.decode()]
 
     def _on_message(self, channel: str, value: str) -> None:
-        self.world.delivered += 1
+        self.world.tally.delivered += 1
         self._last[channel] = value
         self.record("deliver", channel, value, None)
         position, shard = self._checker.position_of(channel, value), self.world.shard_of(channel)
@@ -105,10 +105,13 @@ class Watcher(AtGateway, Subscribing):
             self.world.say("G3", channel, f"{self.name} at {self._gateway()} got {value!r} after {earlier!r}")
         self._positions[shard] = position, value
 
-    def has_all(self, channel: str, machine: StateMachine) -> bool:
+    def has_all(self, engine: Engine) -> bool:
         if not self.is_confirmed:
             return not self.servers()
-        newest = machine.range(channel.encode(), ID_MIN, ID_MAX, 1, reverse=True)
+        return all(self._has_newest(engine, channel) for channel in self.world.channels)
+
+    def _has_newest(self, engine: Engine, channel: str) -> bool:
+        newest = engine.machine(channel.encode()).range(channel.encode(), ID_MIN, ID_MAX, 1, reverse=True)
         return not newest or newest[0].id <= self._due[channel] or value_of(newest[0].body) == self._last.get(channel)
 
 

@@ -76,7 +76,7 @@ class GroupClient(Asking):
         assert self._event is not None
         match verb, reply:
             case _, hiredis.ReplyError():
-                self.world.refused += 1
+                self.world.tally.refused += 1
                 return self._record(result_of(reply), (), 0)
             case b"XACK" | b"BUS.ACK", int():
                 return self._record("ok", self._event.entries, reply)
@@ -138,8 +138,7 @@ class Member(GroupClient):
         self._is_catching_up, self._seen = True, ID_MIN
         self.held.clear()
         if not self._has_group:
-            words = (b"XGROUP", b"CREATE", *self._group, b"0", b"MKSTREAM")
-            self.ask_one(self._on_group, *words)
+            self.ask_one(self._on_group, b"XGROUP", b"CREATE", *self._group, b"0", b"MKSTREAM")
         else:
             self._go_on()
 
@@ -163,16 +162,15 @@ class Member(GroupClient):
         elif len(self.held) < _HELD_MAX and self.random.random() < 0.8:
             self._read(b">", "new", self.random.choice((0, 0, 200, 3000)))
         elif self.random.random() < 0.5:
-            self._claim_all()
+            self._claim_all(self.world.swarm.claim_ms, 20)
         else:
-            words = (b"XPENDING", *self._group, b"-", b"+", b"20")
-            self.ask_one(self._claim_some, *words)
+            self.ask_one(self._claim_some, b"XPENDING", *self._group, b"-", b"+", b"20")
 
     # --- what it asks -------------------------------------------------------------------------------------------------
 
-    def _read(self, after: bytes, operation: GroupOperation, block_ms: int = 0) -> None:
+    def _read(self, after: bytes, operation: GroupOperation, block_ms: int = 0, count: int = 0) -> None:
         words = [b"XREADGROUP", b"GROUP", GROUP.encode(), self.member.encode()]
-        words += [b"COUNT", b"%d" % self.random.choice((1, 5, 20))]
+        words += [b"COUNT", b"%d" % (count or self.random.choice((1, 5, 20)))]
         if block_ms:
             words += [b"BLOCK", b"%d" % block_ms]
         words += [b"STREAMS", self.stream.encode(), after]
@@ -181,7 +179,7 @@ class Member(GroupClient):
     def _on_given(self, event: GroupEvent) -> None:
         if event.result == "ok":
             self.held.update((id_, None) for id_, _ in event.entries)
-            self.world.handed_out += len(event.entries)
+            self.world.tally.handed_out += len(event.entries)
             if event.operation == "again":
                 self._is_catching_up = bool(event.entries)
                 self._seen = event.entries[-1][0] if event.entries else ID_MIN
@@ -201,15 +199,13 @@ class Member(GroupClient):
 
     def _on_acknowledged(self, event: GroupEvent) -> None:
         if event.result == "ok":  # else it asks again, which does no harm
-            self.world.group_acked += event.counted
+            self.world.tally.group_acked += event.counted
             for id_, _ in event.entries:
                 self.held.pop(id_, None)
         self._go_on()
 
-    def _claim_all(self) -> None:
-        idle_ms = self.world.swarm.claim_ms
-        words = [b"XAUTOCLAIM", *self._group, self.member.encode()]
-        words += [b"%d" % idle_ms, b"0-0", b"COUNT", b"20"]
+    def _claim_all(self, idle_ms: int, count: int) -> None:
+        words = [b"XAUTOCLAIM", *self._group, self.member.encode(), b"%d" % idle_ms, b"0-0", b"COUNT", b"%d" % count]
         self.ask_group("claim", self._on_given, *words, idle_ms=idle_ms)
 
     def _claim_some(self, reply: object) -> None:
@@ -236,22 +232,19 @@ class Drainer(Member):
     def _next(self, asked: int) -> None:
         if self.connection is None or self.awaited or self._asked != asked or self.is_done:
             return
-        (key, group), me = self._group, self.member.encode()
         if not self._has_group:
             self.on_connected()
         elif self.held:
             self.acknowledge(list(self.held))
         elif self._is_catching_up:  # new ones first
-            read = (b"XREADGROUP", b"GROUP", group, me, b"COUNT", b"500", b"STREAMS", key, b">")
-            self.ask_group("new", self._on_taken, *read)
+            self._read(b">", "new", count=500)
         else:
-            claim = (b"XAUTOCLAIM", key, group, me, b"0", b"0-0", b"COUNT", b"500")
-            self.ask_group("claim", self._on_taken, *claim)
+            self._claim_all(0, 500)
 
-    def _on_taken(self, event: GroupEvent) -> None:
+    def _on_given(self, event: GroupEvent) -> None:
         if event.result == "ok":
             self.held.update((id_, None) for id_, _ in event.entries)
-            self.world.handed_out += len(event.entries)
+            self.world.tally.handed_out += len(event.entries)
             if not event.entries:
                 self.is_done = event.operation == "claim"
                 self._is_catching_up = False

@@ -71,7 +71,7 @@ class Network:
         self._random = random
         self.nodes: dict[int, SimNode] = {}
         self._cut: Counter[Way] = Counter()  # how many faults cut it
-        self._clog_s: dict[Way, float] = {}
+        self.clog_s: dict[Way, float] = {}  # the further delay of clogged ways
         self._pairs: dict[Way, _Pair] = {}  # by the lower id and the higher
         self._links: dict[Way, _Pair] = {}  # the same, by either way
         self._trickling: Counter[Way] = Counter()  # how many faults make it so
@@ -98,12 +98,6 @@ class Network:
     def mend(self, ways: list[Way]) -> None:
         self._cut -= Counter(ways)
 
-    def clog(self, way: Way, delay_s: float) -> None:
-        self._clog_s[way] = delay_s
-
-    def unclog(self, way: Way) -> None:
-        self._clog_s.pop(way, None)
-
     def trickle(self, way: Way) -> None:
         self._trickling[way] += 1
 
@@ -117,9 +111,6 @@ class Network:
         if pair is not None and pair.is_up:
             self._set_down(pair)
 
-    def worsen(self, weather: Weather) -> None:
-        self.weather = weather
-
     def clear_up(self) -> None:
         """Return to the weather that the seed has drawn."""
         self.weather = self._usual
@@ -127,7 +118,7 @@ class Network:
     def heal(self) -> None:
         """End all faults for good: no loss, and all ways are open."""
         self._cut.clear()
-        self._clog_s.clear()
+        self.clog_s.clear()
         self._trickling.clear()
         self.weather = self._usual = replace(self._usual, delay_s=Weather().delay_s, loss=0, duplication=0, reorder=0)
 
@@ -136,7 +127,7 @@ class Network:
         """No way is cut or slow, nothing is lost, and nothing that was held back is still on its way."""
         if max(self._last_arrival.values(), default=0.0) > self.clock.now + _FAIR_DELAY_S:
             return False
-        return not (self._cut or self._clog_s or self._trickling) and self.weather == Weather()
+        return not (self._cut or self.clog_s or self._trickling) and self.weather == Weather()
 
     def is_cut(self, source: int, target: int) -> bool:
         return (source, target) in self._cut
@@ -154,7 +145,7 @@ class Network:
     def is_sound(self, node: int, peer: int) -> bool:
         """The two hear each other, and nothing of the peer is held back for long."""
         way = peer, node
-        is_prompt = way not in self._clog_s and self._last_arrival.get(way, 0.0) < self.clock.now + _SOUND_S
+        is_prompt = way not in self.clog_s and self._last_arrival.get(way, 0.0) < self.clock.now + _SOUND_S
         return is_prompt and self.may_hear(node, peer) and (node, peer) not in self._cut
 
     def send(self, source: int, target: int, messages: list[PeerMessage]) -> None:
@@ -171,7 +162,7 @@ class Network:
         if messages:
             low, high = weather.delay_s
             arrival = self.clock.now + (low + (high - low) * self._random.random())
-            arrival = max(arrival + self._clog_s.get(way, 0.0), self._last_arrival.get(way, 0.0))
+            arrival = max(arrival + self.clog_s.get(way, 0.0), self._last_arrival.get(way, 0.0))
             parts: list[bytes] = []
             for message in messages:
                 encode_into(parts, message)

@@ -87,10 +87,10 @@ class SimProcess(ABC):
     @abstractmethod
     def _wall_ms(self) -> int: ...
 
-    def _start_io(self) -> None:
+    def _start_io(self) -> None:  # noqa: B027 - optional
         """A turn has written its output, and the next timer is not set yet."""
 
-    def _after_turn(self, next_at: float | None) -> None:
+    def _after_turn(self, next_at: float | None) -> None:  # noqa: B027 - optional
         """`next_at` is when the core's next timer is due."""
 
     @abstractmethod
@@ -106,7 +106,7 @@ class SimProcess(ABC):
         """Nothing has held it up from then on. `is_forwarded`: a gateway would leave the command to its home."""
         return self.resumed_at < since
 
-    def on_sent_away(self, who: str, code: int = 0) -> None:
+    def on_sent_away(self, who: str, code: int = 0) -> None:  # noqa: B027 - optional
         """A client that only listens or publishes has lost its connection. `code` is what a web client was sent."""
 
     # --- start and end ------------------------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from random import Random
 
+from riverbus.core.engine import Engine
 from riverbus.messages import MessageId
 from riverbus.sim.checkers import Event, Operation, Result
 from riverbus.sim.clients import SimConnection, command
@@ -178,6 +179,10 @@ class Subscribing(Reconnecting):
 
     def session(self) -> str:
         return f"{self.name}/{self.connections}"
+
+    def has_all(self, engine: Engine) -> bool:
+        """It has got the newest messages of this replica, as far as it must."""
+        return True
 
     def record(
         self,

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import re
 import shlex
-from dataclasses import dataclass
 from functools import partial
 from random import Random
 
@@ -42,38 +41,23 @@ class ScenarioError(Exception):
     """The text is no scenario."""
 
 
-@dataclass
-class Block:
-    """`lines` are commands and comments."""
-
-    lines: list[str]
-    outcome: list[str]
-
-
-def parse(text: str) -> list[Block]:
-    blocks = []
-    for part in re.split(r"\n\s*\n", text.strip("\n")):
-        lines = part.splitlines()
-        if _END not in lines:
-            raise ScenarioError(f"{_END} is missing after {lines[-1]!r}")
-        at = lines.index(_END)
-        blocks.append(Block(lines[:at], lines[at + 1 :]))
-    return blocks
-
-
-def render(blocks: list[Block]) -> str:
-    return "\n\n".join("\n".join([*block.lines, _END, *block.outcome]) for block in blocks) + "\n"
-
-
 def run(text: str) -> str:
     """The same story with what comes of it now. Raises ScenarioError."""
     story = Story()
-    blocks = parse(text)
-    for block in blocks:
-        outcome = [line for text in block.lines if text[:1] != "#" for line in story.carry_out(text)]
-        block.outcome = outcome or ["ok"]
+    blocks = []
+    for lines in [_commands_of(block) for block in re.split(r"\n\s*\n", text.strip("\n"))]:
+        outcome = [said for line in lines if line[:1] != "#" for said in story.carry_out(line)]
+        blocks.append("\n".join([*lines, _END, *(outcome or ["ok"])]))
     story.end()
-    return render(blocks)
+    return "\n\n".join(blocks) + "\n"
+
+
+def _commands_of(block: str) -> list[str]:
+    """With their comments, and without the old outcome."""
+    lines = block.splitlines()
+    if _END not in lines:
+        raise ScenarioError(f"{_END} is missing after {lines[-1]!r}")
+    return lines[: lines.index(_END)]
 
 
 class _Actor:
@@ -140,7 +124,7 @@ class Story:
             case ["heal", *_]:
                 self.world.network.heal()
             case ["loss", share, *_]:
-                self.world.network.worsen(Weather(loss=float(share)))
+                self.world.network.weather = Weather(loss=float(share))
             case ["drop", what, *_]:
                 self.world.network.is_dropped = _is_snapshot if what == "snapshots" else None
             case ["wait", seconds, *_]:

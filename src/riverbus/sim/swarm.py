@@ -200,22 +200,15 @@ def _some_of(kinds: tuple[str, ...], random: Random) -> tuple[str, ...]:
 
 def _with_features(swarm: Swarm, random: Random) -> Swarm:
     """A new draw goes last, so that a seed's other draws stay what they were."""
-    kinds, window = swarm.fault_kinds, swarm.window
-    orderly = _some_of(ORDERLY_KINDS, random)
-    durable_subscribers = random.choice((0, 1, 2))
-    has_operator = random.random() < 0.3
-    has_upgrade = random.random() < 0.2
-    browsers = random.choice((0, 0, 3, 6))
-    backups = (BACKUP,) if random.random() < 0.2 else ()
-    has_twin = random.random() < 0.3
+    window, kinds = swarm.window, swarm.fault_kinds + _some_of(ORDERLY_KINDS, random)
     return replace(
         swarm,
-        fault_kinds=kinds + orderly + backups,
-        durable_subscribers=durable_subscribers,
-        has_operator=has_operator,
-        has_upgrade=has_upgrade,
-        browsers=browsers,
-        has_twin=has_twin,
+        durable_subscribers=random.choice((0, 1, 2)),
+        has_operator=random.random() < 0.3,
+        has_upgrade=random.random() < 0.2,
+        browsers=random.choice((0, 0, 3, 6)),
+        fault_kinds=(*kinds, BACKUP) if random.random() < 0.2 else kinds,
+        has_twin=random.random() < 0.3,
         transactors=2 if window.is_memory_short else random.choices((0, 1), (80, 20))[0],
         producers=random.choices((0, 2), (75, 25))[0],
         is_apart=random.random() < 0.3,

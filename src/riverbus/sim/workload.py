@@ -10,13 +10,12 @@ reading, or vanish. The seed decides all of it.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from functools import lru_cache, partial
 from random import Random
 
 import hiredis
 
-from riverbus.core.state.machine import StateMachine
+from riverbus.core.engine import Engine
 from riverbus.limits import DURABLE_KEEP_MS_DEFAULT
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.sim.checkers import TWIN, Event, Result
@@ -116,7 +115,7 @@ class Publisher(Reconnecting):
 
     def _command(self, channel: str, value: str) -> bytes:
         self.waiting.append((self.world.clock.now, channel, value))
-        self.world.published += 1
+        self.world.tally.published += 1
         payload = value.encode().ljust(self.world.swarm.payload_bytes, b".")
         if self._stream is not None:
             cap = (b"MAXLEN", b"~", b"1000000000") if self._count // 32 % 2 else ()
@@ -154,7 +153,7 @@ class Publisher(Reconnecting):
                 self._record(invoked, channel, value, "ok", None, is_early)
             case hiredis.ReplyError():
                 self._record(invoked, channel, value, result_of(reply), None)
-                self.world.refused += 1
+                self.world.tally.refused += 1
                 if self.connection is not None and not self.is_forwarded:
                     self.world.gateway_checker.on_refused(self.connection.node, value, invoked, str(reply))
                 if self.world.swarm.retries:
@@ -178,7 +177,7 @@ class Publisher(Reconnecting):
     ) -> None:
         now = self.world.clock.now
         if result == "ok":
-            self.world.acked += 1
+            self.world.tally.acked += 1
             self.last_ok = invoked
         key = value if self._has_keys else None
         node = self.node_id
@@ -212,7 +211,7 @@ class Listener(Subscribing):
             self._on_message(payload, None)
 
     def _on_message(self, payload: bytes, id_: MessageId | None) -> None:
-        self.world.delivered += 1
+        self.world.tally.delivered += 1
         self.last_value = value_of(payload)
         self.record("deliver", self.channel, self.last_value, id_)
 
@@ -226,6 +225,10 @@ class Follower(Listener):
         if is_lazy:
             self.now_and_then((7.0, 12.0), self._doze, first_s=(1.0, 5.0))
         self.now_and_then((5.0, 40.0), lambda: self.leave(vanishing=0.5))
+
+    def has_all(self, engine: Engine) -> bool:
+        name = self.channel.encode()
+        return self.last >= engine.machine(name).last_id(name)
 
     def _doze(self) -> None:
         if self.connection is not None:
@@ -303,9 +306,10 @@ class DurableSubscriber(Listener):
             self.last_value = None
         self._opened_ms = now_ms
 
-    def has_all(self, machine: StateMachine) -> bool:
+    def has_all(self, engine: Engine) -> bool:
         """It has the newest retained message, or never got one: then it may have subscribed too late."""
-        newest = machine.range(self.channel.encode(), ID_MIN, ID_MAX, 1, reverse=True)
+        name = self.channel.encode()
+        newest = engine.machine(name).range(name, ID_MIN, ID_MAX, 1, reverse=True)
         return self.last_value is None or not newest or value_of(newest[0].body) == self.last_value
 
     def session(self) -> str:
@@ -322,30 +326,30 @@ class Reader(Asking):
         self._channels = channels
         self._period_s = period_s
         self._reads = 0
-        self._on_done: Callable[[bool], None] | None = None
+        self.has_read_finally = False
         super().__init__(world, name)
 
     def on_connected(self) -> None:
-        if self._on_done is None:
-            self.world.clock.after(self.random.uniform(0, self._period_s), self._maybe_read)
+        self.world.clock.after(self.random.uniform(0, self._period_s), self._maybe_read)
 
     def _maybe_read(self) -> None:
         if self.connection is not None and not self.is_stopped and not self.awaited:
-            self.read(self.random.choice(self._channels), self.random.random() < 0.1, None)
+            self.read(self.random.choice(self._channels), self.random.random() < 0.1)
 
-    def read(self, channel: str, is_whole: bool, on_done: Callable[[bool], None] | None) -> None:
-        self._on_done = on_done
+    def read(self, channel: str, is_whole: bool, is_final: bool = False) -> None:
+        """After a final read it stays at its node."""
         option = (b"CHANNEL",) if self.world.swarm.is_apart and channel not in self.world.streams else ()
         key, count = channel.encode(), b"%d" % _TAIL_COUNT
         words = (b"XRANGE", key, b"-", b"+") if is_whole else (b"XREVRANGE", key, b"+", b"-", b"COUNT", count)
-        self.ask(partial(self._on_read, channel, self.world.clock.now, is_whole), (*words, *option), blocks_s=0.0)
+        self.ask(
+            partial(self._on_read, channel, self.world.clock.now, is_whole, is_final), (*words, *option), blocks_s=0.0
+        )
 
-    def _on_read(self, channel: str, invoked: float, is_whole: bool, reply: object) -> None:
+    def _on_read(self, channel: str, invoked: float, is_whole: bool, is_final: bool, reply: object) -> None:
         if isinstance(reply, list):
             self._record(channel, invoked, reply if is_whole else reply[::-1], is_whole)
-        if (on_done := self._on_done) is not None:
-            self._on_done = None
-            on_done(isinstance(reply, list))
+        if is_final:
+            self.has_read_finally = isinstance(reply, list)
         else:
             self.leave()
 
@@ -365,12 +369,6 @@ class Reader(Asking):
                 for id_, (_, fields) in zip(ids, entries, strict=True)
             ]
         )
-
-    def on_closed(self) -> None:
-        super().on_closed()
-        if (on_done := self._on_done) is not None:
-            self._on_done = None
-            on_done(False)
 
 
 class Administrator(Reconnecting):

@@ -21,7 +21,7 @@ from riverbus.sim.browsers import WebClients
 from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
 from riverbus.sim.cluster import Options as Options
-from riverbus.sim.cluster import SimCluster
+from riverbus.sim.cluster import SimCluster, Tally
 from riverbus.sim.cluster_checkers import wrong_counts
 from riverbus.sim.collection_workload import (
     are_queues_empty,
@@ -42,7 +42,7 @@ from riverbus.sim.listeners import Listeners
 from riverbus.sim.node import ObservedEngine, SimNode
 from riverbus.sim.observer import count_unread, without_excused, without_lost
 from riverbus.sim.operator import Upgrader
-from riverbus.sim.reconnecting import Reconnecting
+from riverbus.sim.reconnecting import Reconnecting, Subscribing
 from riverbus.sim.swarm import for_restored
 from riverbus.sim.transaction_workload import Transactor, check_transactions
 from riverbus.sim.wait_checker import ANSWER_S
@@ -61,32 +61,23 @@ RESTORED_S = 5.0  # the time of faults in a cluster that was restored from a bac
 BEHIND_MS_MAX = limits.RESTORE_GAP_AHEAD_MS - 1000  # so much may its clock be behind the ids that were given
 
 
-@dataclass
-class Report:
+@dataclass(kw_only=True)
+class Report(Tally):
     seed: int
     nodes: int
     trace: str
     simulated_s: float
     faults: int
-    published: int  # sent, with every retry
-    acked: int
-    refused: int
-    delivered: int
-    gaps: int
-    reads: int
     elections: int
     snapshots_installed: int
     nodes_lost: int
     events: int
     longest_wait_s: float
-    handed_out: int
-    group_acked: int
     early_acked: int  # early acknowledgements (durability memory); `early_lost` were lost with a majority's memory
     early_lost: int
     gateways: int
     homes_lost: int
     fallbacks: int  # how often a gateway's subscribers had to read on from history
-    counted: int  # the subscribers at gateways that every node and gateway counted in the end
     violations: list[Violation] = field(default_factory=list)
     fault_log: list[str] = field(default_factory=list)
     struck: list[int] = field(default_factory=list)
@@ -103,7 +94,6 @@ class World(SimCluster):
         super().__init__(options, clock)
         self.faults = Faults(self)
         self.gateway_faults = GatewayFaults(self, self.faults)
-        self.counted = 0
         if self.gateways:
             self.observer.on_runs = self.gateway_checker.on_runs
         self.upgrader: Upgrader | None = None
@@ -165,30 +155,22 @@ class World(SimCluster):
             self.violations += self._restore(self.faults.backup, Random(self.options.seed * 5 + 1))
         self.trace.add((self.clock.digest(), [str(violation) for violation in self.violations]))
         return Report(
+            **vars(self.tally),
             seed=self.options.seed,
             nodes=len(self.nodes),
             trace=self.trace.hexdigest(),
             simulated_s=self.clock.now,
             faults=len(self.faults.log),
-            published=self.published,
-            acked=self.acked,
-            refused=self.refused,
-            delivered=self.delivered,
-            gaps=self.gaps,
-            reads=self.reads,
             elections=self.observer.elections,
             snapshots_installed=self.observer.snapshots_installed,
             nodes_lost=sum(node.lost_because is not None for node in self.nodes),
             events=self.clock.events,
             longest_wait_s=self.waits.longest_wait_s,
-            handed_out=self.handed_out,
-            group_acked=self.group_acked,
             early_acked=sum(event.is_early for event in self.history),
             early_lost=count_unread(excused, history),
             gateways=len(self.gateways),
             homes_lost=sum(gateway.moves for gateway in self.gateways),
             fallbacks=sum(gateway.fallbacks for gateway in self.gateways),
-            counted=self.counted,
             violations=self.violations,
             fault_log=self.faults.log,
             struck=self.faults.struck,
@@ -346,7 +328,7 @@ class World(SimCluster):
         counters = [Counter(self, server, seeds) for server in dict.fromkeys(self.servers())]
         self.clock.run_for(ANSWER_S, lambda: all(len(each.counts) == 2 for each in counters))
         watchers = sum(isinstance(client, Watcher) and client.is_confirmed for client in self.clients)
-        self.counted = true = watchers * (self.swarm.crowd or 1)
+        self.tally.counted = true = watchers * (self.swarm.crowd or 1)
         for counter in counters:
             counter.leave()
         return [
@@ -460,26 +442,12 @@ class World(SimCluster):
     def _read_until_it_works(self, reader: Reader, channel: str) -> bool:
         """Messages from before the recovery may delay a first read beyond its deadline. Then read again."""
         until = self.clock.now + UNBLOCKED_S
-        outcome: list[bool] = []
-        while self.clock.now < until and True not in outcome and reader.connection is not None:
-            asked = len(outcome)
-            reader.read(channel, True, outcome.append)
-            self.clock.run_until(until, lambda asked=asked: len(outcome) > asked)  # type: ignore[misc]
-        return True in outcome
+        while self.clock.now < until and not reader.has_read_finally and reader.connection is not None:
+            reader.read(channel, is_whole=True, is_final=True)
+            self.clock.run_until(until, lambda: not reader.awaited)
+        return reader.has_read_finally
 
     def _have_followers_all(self) -> bool:
-        node = self._serving()[0]
-        assert node.engine is not None
-        for client in self.clients:
-            if isinstance(client, Follower):
-                name = client.channel.encode()
-                if client.last < node.engine.machine(name).last_id(name):
-                    return False
-            for channel in self.channels:
-                if isinstance(client, Watcher) and not client.has_all(channel, node.engine.machine(channel.encode())):
-                    return False
-            if isinstance(client, DurableSubscriber) and not client.has_all(
-                node.engine.machine(client.channel.encode())
-            ):
-                return False
-        return True
+        engine = self._serving()[0].engine
+        assert engine is not None
+        return all(client.has_all(engine) for client in self.clients if isinstance(client, Subscribing))

@@ -34,7 +34,7 @@ def test_a_message_reaches_its_subscriber_after_so_many_trips(
         story.carry_out(line)
     for line in ("ann: PUBLISH news first", "sue: SUBSCRIBE news", "wait 1"):
         story.carry_out(line)
-    story.world.network.worsen(Weather(delay_s=(TRIP_S, TRIP_S)))
+    story.world.network.weather = Weather(delay_s=(TRIP_S, TRIP_S))
     story.carry_out("ann< PUBLISH news hello")
     story.carry_out(f"wait {(trips - 0.5) * TRIP_S}")
     assert story.carry_out("sue?") == ["(nothing)"]

@@ -96,7 +96,7 @@ def without_acknowledgement(server: Server) -> None:
 @groups.check
 def a_consumer_that_waits(server: Server) -> None:
     """XREADGROUP BLOCK waits for the next entry."""
-    client, key = taken(server, 1)
+    _, key = taken(server, 1)
     reader = server.connect()
     reader.send(["XREADGROUP", "GROUP", "g", "ann", "BLOCK", 0, "STREAMS", key, ">"])
     same(woken(server, reader, "XADD", key, "*", "n", "new"), ["n", "new"])

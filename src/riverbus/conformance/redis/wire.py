@@ -19,10 +19,6 @@ _TIMEOUT_S = 30.0
 _AGGREGATES = {"*": 1, "%": 2, "~": 1, ">": 1}
 
 
-def encode(words: Words) -> bytes:
-    return encode_command(*words)
-
-
 class Wire:
     """Raises OSError: ConnectionError if the server closes the connection or breaks the protocol, TimeoutError."""
 
@@ -40,7 +36,7 @@ class Wire:
         self._file = self._socket.makefile("rb")
 
     def send(self, commands: Sequence[Words]) -> None:
-        self.send_bytes(b"".join(map(encode, commands)))
+        self.send_bytes(b"".join(encode_command(*words) for words in commands))
 
     def send_bytes(self, data: bytes) -> None:
         self._socket.sendall(data)
