@@ -19,7 +19,7 @@ from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.core.sessions.session import Session
 from riverbus.messages import Kind
 from riverbus.runtime.embedded.node import ForgottenSnapshots, NoLinks
-from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.ports import OpenAccess
 
 START_MS = 1_700_000_000_000
 

@@ -22,7 +22,7 @@ from riverbus.core.model.rules import UNLIMITED, ChannelRule, Rules
 from riverbus.messages import Kind
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.embedded.node import ForgottenSnapshots
-from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.ports import OpenAccess
 
 ROUNDS = 7  # the best one counts, so that a busy machine disturbs it little
 TURNS = 500  # a round

@@ -24,7 +24,7 @@ from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import Kind, MessageId, Repeated
-from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.ports import OpenAccess
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 
 ROUNDS = 7

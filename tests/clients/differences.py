@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from riverbus.conformance.redis.wire import Tree, Words
+from riverbus.conformance.redis.server import Tree, Words
 
 _AUTO_ID = re.compile(rb"^(1[6-9]\d{11})-(\d+)$")
 _NUMBER = re.compile(rb"-?\d+(\.\d+)?(e[+-]\d+)?")

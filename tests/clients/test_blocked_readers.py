@@ -22,7 +22,7 @@ import hiredis
 import pytest
 
 from riverbus.client.connection import encode_command
-from riverbus.conformance.redis.wire import Words
+from riverbus.conformance.redis.server import Words
 from tests.kit.cluster import running
 from tests.kit.plugin import variation
 from tests.kit.redis_server import redis_server

@@ -16,7 +16,7 @@ from random import Random
 
 import pytest
 
-from riverbus.conformance.redis.wire import Tree, Wire
+from riverbus.conformance.redis.server import Tree, Wire
 from tests.clients.differences import Names, normal, reason, show
 from tests.clients.random_collections import CollectionGenerator
 from tests.clients.random_commands import SCANS, Generator, Words

@@ -11,7 +11,7 @@ from hashlib import sha1
 
 import pytest
 
-from riverbus.conformance.redis.wire import Wire
+from riverbus.conformance.redis.server import Wire
 from riverbus.limits import SCRIPT_CPU_S
 from tests.kit.cluster import Cluster
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.sessions.session import Session
 from riverbus.limits import MIB, TICK_S
-from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.ports import OpenAccess
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.protocol import RedisProtocol
 from tests.core.lone_node import LoneNode

@@ -24,7 +24,7 @@ from riverbus.core.observe.explain.timeline import Timeline, timeline_of
 from riverbus.messages import ErrorReply, MessageId
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.node import SimNode
-from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.ports import OpenAccess
 from riverbus.sim.scenario import Story
 from tests.core.fakes import CATEGORIES
 

@@ -17,7 +17,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot.trees import archive_of, live_rows
 from riverbus.messages import BusError, MessageId
 from riverbus.sim.checkers import TWIN, Event
-from riverbus.sim.storage import SimSnapshots
+from riverbus.sim.ports import SimSnapshots
 
 if TYPE_CHECKING:
     from riverbus.sim.node import SimNode

@@ -33,12 +33,10 @@ from riverbus.sim.clients import RESP2, RESP3
 from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.disk import Disk, founders
 from riverbus.sim.history_checker import HistoryChecker, inspected
-from riverbus.sim.interpreter import SimInterpreter
 from riverbus.sim.network import SimLinks
 from riverbus.sim.observer import LogState, Observer
-from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.ports import OpenAccess, SimInterpreter, SimSnapshots, SimStorage
 from riverbus.sim.process import SimProcess
-from riverbus.sim.storage import SimSnapshots, SimStorage
 from riverbus.wire.redis.protocol import parse_forwarded
 
 if TYPE_CHECKING:

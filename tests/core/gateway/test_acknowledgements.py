@@ -7,7 +7,7 @@ import pytest
 
 from riverbus.core.pusher.publishing import NewEvent, publish, publish_one
 from riverbus.messages.pusher import ClientEvent
-from riverbus.sim.interpreter import SimInterpreter
+from riverbus.sim.ports import SimInterpreter
 from tests.core.gateway.one_server import Server
 from tests.core.pusher.browser import APP, Browser
 

@@ -3,7 +3,7 @@
 import pytest
 
 from riverbus import limits
-from riverbus.sim.interpreter import SimInterpreter
+from riverbus.sim.ports import SimInterpreter
 
 
 def move(home, linked):

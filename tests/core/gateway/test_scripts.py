@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from riverbus.sim.clients import SimConnection, command
-from riverbus.sim.interpreter import SimInterpreter
+from riverbus.sim.ports import SimInterpreter
 from riverbus.sim.world import Options, World
 from tests.sim.gateway_mutants import QUIET
 from tests.sim.mutants import NO_DISK

@@ -6,7 +6,7 @@ from riverbus import limits
 from riverbus.commands import Eval
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import DiskFull
-from riverbus.sim.interpreter import SimInterpreter
+from riverbus.sim.ports import SimInterpreter
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeNode, ask, error_text, words_of
 

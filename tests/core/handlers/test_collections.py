@@ -9,7 +9,7 @@ from riverbus.commands import HSet, SAdd
 from riverbus.core.model.levels import COLLECTIONS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.refusals import TRANSACTION_TOO_LONG
 from riverbus.core.state.restore import Restore
-from riverbus.sim.interpreter import SimInterpreter
+from riverbus.sim.ports import SimInterpreter
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import (
     assert_refused_whole,

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from riverbus.conformance.redis.wire import Wire
+from riverbus.conformance.redis.server import Wire
 from tests.core.fakes import FakeNode, ask, words_of
 from tests.kit.redis_server import redis_server
 

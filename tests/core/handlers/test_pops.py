@@ -6,7 +6,7 @@ from riverbus import limits
 from riverbus.commands import ListPush
 from riverbus.core.model.counters import POP_UNDELIVERED
 from riverbus.messages import NotAccepted, OutcomeUnknown
-from riverbus.sim.interpreter import SimInterpreter
+from riverbus.sim.ports import SimInterpreter
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_blocking import send
 from tests.core.shapes import SHARDED, SHIPPED

@@ -12,7 +12,7 @@ import pytest
 from riverbus.commands import Eval, GetString
 from riverbus.core.handlers.scripting.batches import ScriptBatch
 from riverbus.messages import NotAccepted, Reply
-from riverbus.sim.interpreter import SimInterpreter
+from riverbus.sim.ports import SimInterpreter
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
 from tests.core.handlers.test_admission import LARGE, connect, eval_of, fill, nouns, overtaken
 from tests.core.handlers.test_scripts import call, with_scripts

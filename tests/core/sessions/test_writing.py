@@ -16,7 +16,7 @@ from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.sessions.transaction import QueuedTransaction
 from riverbus.limits import APPLIED_PER_TURN, BATCH_COMMANDS_MAX, COMMANDS_PER_TURN, PUBLISH_RUN_BYTES_MAX
 from riverbus.sim.clients import command
-from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.ports import OpenAccess
 from riverbus.sim.scenario import Story
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import CATEGORIES

@@ -7,7 +7,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from riverbus.conformance.redis.wire import Wire
+from riverbus.conformance.redis.server import Wire
 from tests.kit.cluster import make_cluster, operate, supervised, until
 from tests.kit.ports import free_ports
 from tests.runtime.certificates import Authority

@@ -16,8 +16,7 @@ from typing import Any
 import httpx
 
 from riverbus.conformance.pusher.site import Backend, Site, WebClient, connected, site_of
-from riverbus.conformance.redis.server import Client
-from riverbus.conformance.redis.wire import Wire
+from riverbus.conformance.redis.server import Client, Wire
 from tests.kit.cluster import READY_S, Node
 
 

@@ -1,4 +1,4 @@
-"""What the engine needs to run Lua. runtime/scripts/ implements it, and sim/interpreter.py imitates it."""
+"""What the engine needs to run Lua. runtime/scripts/ implements it, and sim/ports.py imitates it."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.model.rules import Rules
 from riverbus.limits import GIB, KIB, TICK_S
 from riverbus.messages import ID_MAX, ID_MIN
-from riverbus.sim.open_access import OpenAccess
+from riverbus.sim.ports import OpenAccess
 from tests.core.churn import Client
 from tests.core.lone_node import LoneNode
 from tests.faults.churn import request

@@ -1,4 +1,4 @@
-"""The ports through which an engine uses its simulated disk: snapshots, and the jobs of history.
+"""The ports of a simulated engine: the jobs of history and the snapshots on its disk, its scripts, and its users.
 
 Each lane runs one job at a time. A job waits for the disk, runs, and is reported a little later. So a power loss may
 leave trees that nothing names, and a full or failing disk may take a flush's first tree and refuse its second.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from random import Random
@@ -17,9 +17,14 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus._native import Export, HistoryDamaged, Import, Job, Tree
 from riverbus.core.loop.disk_jobs import Lane, Storage
+from riverbus.core.ports.interpreter import Caller, Script
 from riverbus.core.state.snapshot.trees import archive_of, trees_in
+from riverbus.messages import ErrorReply, Reply
+from riverbus.wire.redis.table import ROWS, command_in_script
+from riverbus.wire.redis.users import categories_of
 
 if TYPE_CHECKING:
+    from riverbus.core.access.rules import User
     from riverbus.sim.node import SimNode
     from riverbus.sim.swarm import Swarm
 
@@ -30,6 +35,7 @@ _STUCK_S = 0.05
 _COMMIT_S = 0.005
 _TREES_KEPT_S = 1.0
 _FETCH_S = (0.01, 0.5)
+_CATEGORIES = categories_of(ROWS)
 
 
 class SimStorage(Storage):
@@ -178,3 +184,51 @@ class SimSnapshots:
             if held:
                 node.clock.after(_TREES_KEPT_S, held.clear)
         return None
+
+
+class SimInterpreter:
+    """An `Interpreter` without Lua, which needs a process of its own: a script is a list of commands, one a line.
+
+    A script returns its last reply. An error ends it, as with `redis.call`. `defer` delays each step, so that scripts
+    interleave with each other and with the log.
+    """
+
+    def __init__(self, defer: Callable[[Callable[[], None]], object] = lambda step: step()) -> None:
+        self._defer = defer
+
+    def run(self, script: Script, caller: Caller) -> None:
+        self._answer(script, caller, iter(script.text.splitlines() if script.call else ()), None)
+
+    def _answer(self, script: Script, caller: Caller, lines: Iterator[bytes], reply: Reply) -> None:
+        if isinstance(reply, ErrorReply) or (line := next(lines, None)) is None:
+            self._defer(partial(caller.ended, reply))
+        else:
+            command = command_in_script(line.split(), script.is_read_only)
+            self._defer(partial(caller.call, command, partial(self._answer, script, caller, lines)))
+
+    def stop(self) -> bool:
+        return False
+
+
+class OpenAccess:
+    """`Access` of core/ports/interfaces.py: no user is configured, and no password is right."""
+
+    def __init__(self, config: Mapping[str, str]) -> None:
+        self._config = config
+
+    def users(self) -> Mapping[str, User]:
+        return {}
+
+    def categories(self) -> Mapping[str, frozenset[str]]:
+        return _CATEGORIES
+
+    def check_password(
+        self, user: str, password: bytes, hashes: Sequence[str], done: Callable[[bool | None], None]
+    ) -> None:
+        done(False)
+
+    def random_bytes(self, count: int) -> bytes:
+        return bytes(count)
+
+    def config(self) -> Mapping[str, str]:
+        return self._config
