@@ -7,11 +7,13 @@ started again. A gateway's clock drifts, and its wall clock may be wrong by days
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.delivery.subscriber import Subscriber
@@ -19,12 +21,14 @@ from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.model.levels import OURS
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import MessageId
-from riverbus.sim.clock import EPOCH_MS, Clock
-from riverbus.sim.feed_link import Lane, LinkEnd, connect
+from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.node import SimNode
 from riverbus.sim.process import SimProcess
 from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.protocol import GatewayProtocol
+
+if TYPE_CHECKING:
+    from riverbus.sim.cluster import SimCluster
 
 FIRST_ID = 101  # above all nodes'
 _REFUSED_S = (0.001, 0.02)  # until the next node is tried, after one that is down
@@ -38,6 +42,7 @@ _TIGHT = {
     "FEED_WORK_PER_TURN": 16,
     "BEHIND_READ_BYTES": 1500,
 }
+_RETRY_S = 0.05  # TCP sends again what has not arrived
 
 
 @contextmanager
@@ -52,22 +57,13 @@ def feed_bounds(swarm: Swarm) -> Iterator[None]:
         vars(limits).update(usual)
 
 
-class Judge(Protocol):
-    """gateway_checker.py"""
-
-    def on_sent_away(self, gateway: SimGateway, who: str, code: int) -> None: ...
-
-    def on_fed(self, gateway: SimGateway, end: LinkEnd, frame: bytes) -> None: ...
-
-
 class SimGateway(SimProcess):
     kind = "gateway"
 
-    def __init__(
-        self, number: int, swarm: Swarm, clock: Clock, nodes: Sequence[SimNode], random: Random, judge: Judge
-    ) -> None:
+    def __init__(self, number: int, world: SimCluster, random: Random) -> None:
+        swarm, nodes = world.swarm, world.nodes
         tick_s = limits.TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift)
-        super().__init__(FIRST_ID + number, clock, random, swarm.turn_s, tick_s)
+        super().__init__(FIRST_ID + number, world.clock, random, swarm.turn_s, tick_s)
         self.gateway: Gateway | None = None
         self.origin = 0
         self.parent = random.choice(nodes) if number < swarm.workers else None  # of a worker
@@ -82,7 +78,7 @@ class SimGateway(SimProcess):
         self._crowd_size = swarm.crowd
         self._nodes = nodes
         self._random = random
-        self._judge = judge
+        self._checker = world.gateway_checker
         self._wall_offset_ms = random.choice(_WRONG_MS)
         self._lanes: dict[int, tuple[Lane, Lane]] = {}
         self._next_home = random.randrange(len(nodes))
@@ -150,13 +146,11 @@ class SimGateway(SimProcess):
         return not self.is_paused and self._unready_at < since and self.was_prompt(since, is_forwarded=True)
 
     def on_sent_away(self, who: str, code: int = 0) -> None:
-        self._judge.on_sent_away(self, who, code)
+        self._checker.on_sent_away(self, who, code)
 
     # --- start and end ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        if self.is_alive:
-            return
         self._begin_boot()
         self.origin = self._random.getrandbits(64)
         self.gateway = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
@@ -207,7 +201,8 @@ class SimGateway(SimProcess):
 
     def _link_to(self, node: SimNode, near: LinkEnd, far: LinkEnd) -> None:
         self.on_dial(node)
-        connect(near, far, is_local=self.parent is not None)
+        near.is_local = far.is_local = self.parent is not None
+        near.other, far.other = far, near
         self.home, self.link = node, near
         feed = node.input().feeds.open(far, f"gateway-{self.id}", self.parent is not None)
         far.on_frame, far.on_closed = feed.on_frame, feed.on_closed
@@ -219,7 +214,7 @@ class SimGateway(SimProcess):
     def _on_fed(self, end: LinkEnd, frame: bytes) -> None:
         if end.backlog_bytes() >= limits.FEED_BACKLOG_BYTES:
             self.lags_until = max(self.lags_until, self.clock.now + limits.TICK_S)
-        self._judge.on_fed(self, end, frame)
+        self._checker.on_fed(self, end, frame)
 
     def _on_link_lost(self) -> None:
         self.home = self.link = None
@@ -227,7 +222,7 @@ class SimGateway(SimProcess):
         self.moves += 1
         if self.parent is not None:
             self.crash()
-            self.clock.after(_RESTART_S, self.start)
+            self.clock.after(_RESTART_S, self.revive)
             return
         self.input().on_link_down()
         self._dial_after(self._random.uniform(*_REFUSED_S))
@@ -259,3 +254,128 @@ class SimGateway(SimProcess):
 def _takes_gateways(node: SimNode) -> bool:
     """The first release has no feeds."""
     return node.takes_clients and node.runs == OURS
+
+
+# --- its link ---------------------------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class Lane:
+    """One direction of the route between a gateway and a node. It outlives connections, and faults change it."""
+
+    delay_s: tuple[float, float]
+    buffer_bytes: int
+    cuts: int = 0
+    bytes_per_s: float = math.inf
+
+
+class LinkEnd:
+    """What one process has of the connection between a gateway and its home (`FeedLink` of core/ports/interfaces.py).
+
+    Its owner sets `on_frame` and `on_closed`; `on_sent` is for checkers.
+
+    Frames arrive in order, after a delay that grows with their size if the route is slow. They wait while the route is
+    cut or the receiver is paused. What waits beyond the kernels' buffers is the sender's backlog, and the sender gets a
+    turn when that is gone. When an end closes or dies, some of its last frames still arrive, however late: a home may
+    hear from a gateway that has long since moved.
+    """
+
+    other: LinkEnd
+    on_frame: Callable[[bytes], None]
+    on_closed: Callable[[], None]
+
+    def __init__(self, process: SimProcess, lane: Lane, random: Random) -> None:
+        self.process = process
+        self.lane = lane  # away from this end
+        self.is_open = True
+        self.is_local = False  # both ends are on one machine
+        self.vanished_at = -math.inf
+        self.on_sent: Callable[[bytes], None] = lambda frame: None
+        self._clock = process.clock
+        self._random = random
+        self._flying: deque[tuple[float, bytes | None]] = deque()  # with their arrivals; None is the end
+        self._flying_bytes = 0
+        self._is_pumping = False
+        process.connections.append(self)
+
+    # --- the core's side ----------------------------------------------------------------------------------------------
+
+    def send(self, frame: bytes) -> None:
+        assert len(frame) <= limits.FEED_FRAME_BYTES_MAX, f"a frame of {len(frame)} bytes"
+        if self.is_open:
+            self._flying_bytes += len(frame)
+            self._put(frame)
+            self.on_sent(frame)
+
+    def backlog_bytes(self) -> int:
+        return max(0, self._flying_bytes - self.lane.buffer_bytes)
+
+    def close(self, reason: str) -> None:
+        if self.is_open:
+            self._abort()
+
+    # --- the world's side ---------------------------------------------------------------------------------------------
+
+    def shut(self) -> None:
+        """The connection is reset, and the process learns it at once."""
+        self._clock.after(0.0, lambda: self.process.while_running(self._learn_end))
+
+    def on_node_gone(self) -> None:
+        """The process has ended. If its machine lost power, nobody notifies the other end."""
+        is_notified = self._random.random() < 0.7 or self.is_local
+        self.vanished_at = -math.inf if is_notified else self._clock.now
+        self._abort(is_notified)
+
+    def _abort(self, is_notified: bool = True) -> None:
+        self.is_open = False
+        if self in self.process.connections:
+            self.process.connections.remove(self)
+        for _ in range(self._random.randint(0, len(self._flying)) if self._random.random() < 0.5 else 0):
+            self._flying.pop()
+        if is_notified:
+            self._put(None)
+
+    def _learn_end(self) -> None:
+        if self.is_open:
+            self._abort()
+            self.process.input()
+            self.on_closed()
+
+    # --- the way ------------------------------------------------------------------------------------------------------
+
+    def _put(self, frame: bytes | None) -> None:
+        low, high = self.lane.delay_s
+        at = self._clock.now + low + (high - low) * self._random.random()
+        if self._flying:
+            at = max(at, self._flying[-1][0])
+        self._flying.append((at + len(frame or b"") / self.lane.bytes_per_s, frame))
+        self._pump_at(self._flying[0][0])
+
+    def hurry(self) -> None:
+        """The lane is fast again."""
+        now = self._clock.now
+        self._flying = deque((min(at, now), frame) for at, frame in self._flying)
+        self._is_pumping = False  # the pump is set for the slow lane
+        self._pump_at(now)
+
+    def _pump_at(self, at: float) -> None:
+        if not self._is_pumping:
+            self._is_pumping = True
+            self._clock.at(at, self._pump)
+
+    def _pump(self) -> None:
+        self._is_pumping = False
+        other, now, had_backlog = self.other, self._clock.now, self.backlog_bytes() > 0
+        while self._flying and other.is_open:
+            at, frame = self._flying[0]
+            if at > now or self.lane.cuts or other.process.is_paused:
+                self._pump_at(at if at > now else now + _RETRY_S)
+                break
+            self._flying.popleft()
+            if frame is None:
+                other.process.while_running(other._learn_end)
+            else:
+                self._flying_bytes -= len(frame)
+                other.process.on_client_bytes(lambda frame=frame: other.on_frame(frame))  # type: ignore[misc]
+        if had_backlog and self.is_open and not self.backlog_bytes():
+            self.process.on_client_bytes(lambda: None)

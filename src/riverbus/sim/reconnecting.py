@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from random import Random
 
+from riverbus.core.engine import Engine
 from riverbus.messages import MessageId
 from riverbus.sim.checkers import Event, Operation, Result
 from riverbus.sim.clients import SimConnection, command
@@ -179,6 +180,10 @@ class Subscribing(Reconnecting):
     def session(self) -> str:
         return f"{self.name}/{self.connections}"
 
+    def has_all(self, engine: Engine) -> bool:
+        """It has got the newest messages of this replica, as far as it must."""
+        return True
+
     def record(
         self,
         operation: Operation,
@@ -190,6 +195,10 @@ class Subscribing(Reconnecting):
         now = self.world.clock.now
         event = (now, now, self.session(), operation, channel, value, "ok", id_, self.node_id, after, None, False)
         self.world.record(tuple.__new__(Event, event))  # in half the time of `Event(...)`
+
+    def on_gap(self, channel: str, after: MessageId, until: MessageId, pattern: str | None = None) -> None:
+        self.world.on_gap(channel, until)
+        self.record("gap", channel, pattern, until, after)
 
     def is_unreadable(self, reply: object) -> bool:
         """The node can't read its history. Only a node with a damaged tree may say so."""

@@ -10,13 +10,12 @@ reading, or vanish. The seed decides all of it.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from functools import lru_cache, partial
 from random import Random
 
 import hiredis
 
-from riverbus.core.state.machine import StateMachine
+from riverbus.core.engine import Engine
 from riverbus.limits import DURABLE_KEEP_MS_DEFAULT
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 from riverbus.sim.checkers import TWIN, Event, Result
@@ -44,6 +43,8 @@ def value_of(payload: bytes) -> str:
 class Publisher(Reconnecting):
     """Publishes unique values to some channels, `in_flight` at once. It may ask for ids."""
 
+    has_transactions = False
+
     def __init__(
         self,
         world: SimCluster,
@@ -57,9 +58,6 @@ class Publisher(Reconnecting):
         self._channels = channels
         self._stream = stream
         self._rate = rate
-        self._burst = swarm.burst
-        self._in_flight = swarm.in_flight
-        self._size = swarm.payload_bytes
         self._has_keys = swarm.retries and swarm.has_keys and stream is None
         self._has_numbers = self._has_keys and swarm.has_numbers and int(name[-1]) % 2 == 0
         # Where windows are small, an id that only the acknowledgement carries decides whether a message may be gone.
@@ -68,24 +66,16 @@ class Publisher(Reconnecting):
         # ones.
         self._is_early = swarm.is_memory and name.endswith("0")
         self._count = 0
-        self._waiting: deque[tuple[float, str, str]] = deque()
+        self.waiting: deque[tuple[float, str, str]] = deque()
         self._again: deque[tuple[str, str]] = deque()
         self._answered_at = 0.0
         self.last_ok = -1.0
+        self.is_forwarded = self.has_transactions or stream is not None  # a gateway leaves some commands to the home
         self.must_stay = not self.is_forwarded
         super().__init__(world, name, seeds)
         world.clock.after(self.random.expovariate(rate), self._publish)
         if swarm.retries:
             self.now_and_then((3.0, 15.0), self._eat_acks)
-
-    @property
-    def is_idle(self) -> bool:
-        return not self._waiting
-
-    @property
-    def is_forwarded(self) -> bool:
-        """A gateway leaves some of its commands to the home."""
-        return self._stream is not None
 
     def urge(self, since: float) -> None:
         """Publish now and then, whatever the rate is, until a publish that was sent after `since` is acknowledged."""
@@ -93,7 +83,7 @@ class Publisher(Reconnecting):
             server = self.connection and self.connection.node
             if isinstance(server, SimGateway) and not server.can_have_home:  # all nodes that run are of an old release
                 self.leave()
-            if self.connection is not None and not self._waiting:
+            if self.connection is not None and not self.waiting:
                 self._count += 1
                 channel = self._stream or self.random.choice(self._channels)
                 self.send(self._command(channel, f"{self.name}:{self._count}"))
@@ -103,15 +93,15 @@ class Publisher(Reconnecting):
         if self.is_stopped:
             return
         now = self.world.clock.now
-        if self._waiting and now - self._waiting[0][0] > self.patience_s:
+        if self.waiting and now - self.waiting[0][0] > self.patience_s:
             self.leave()
         burst = 1
-        if self.connection is not None and len(self._waiting) < self._in_flight:
+        if self.connection is not None and len(self.waiting) < self.world.swarm.in_flight:
             data = b""
             if self._again and self.random.random() < 0.5:
                 data = self._command(*self._again.popleft())
             else:
-                burst = self.random.randint(1, self._burst)
+                burst = self.random.randint(1, self.world.swarm.burst)
                 channel = self._stream or self.random.choice(self._channels)
                 goes_round = self._stream is None and burst % 4 == 0
                 for _ in range(burst):
@@ -124,9 +114,9 @@ class Publisher(Reconnecting):
         self.world.clock.after(self.random.expovariate(self._rate / burst), self._publish)
 
     def _command(self, channel: str, value: str) -> bytes:
-        self._waiting.append((self.world.clock.now, channel, value))
-        self.world.published += 1
-        payload = value.encode().ljust(self._size, b".")
+        self.waiting.append((self.world.clock.now, channel, value))
+        self.world.tally.published += 1
+        payload = value.encode().ljust(self.world.swarm.payload_bytes, b".")
         if self._stream is not None:
             cap = (b"MAXLEN", b"~", b"1000000000") if self._count // 32 % 2 else ()
             return command(b"XADD", channel.encode(), *cap, b"*", b"message", payload)
@@ -141,18 +131,18 @@ class Publisher(Reconnecting):
 
     def _eat_acks(self) -> None:
         """Open publishes are never answered. They are sent again at once, on another connection."""
-        if self._waiting:
+        if self.waiting:
             self.leave()
 
     def on_connected(self) -> None:
         if self.is_stopped:
             return  # the final reads may be under way
-        again = [self._again.popleft() for _ in range(min(len(self._again), self._in_flight))]
+        again = [self._again.popleft() for _ in range(min(len(self._again), self.world.swarm.in_flight))]
         if again and self.connection is not None:
             self.send(b"".join(self._command(*each) for each in again))
 
     def on_reply(self, reply: object) -> None:
-        invoked, channel, value = self._waiting.popleft()
+        invoked, channel, value = self.waiting.popleft()
         if self._has_numbers and isinstance(reply, list):
             [reply] = reply
         match reply:
@@ -163,7 +153,7 @@ class Publisher(Reconnecting):
                 self._record(invoked, channel, value, "ok", None, is_early)
             case hiredis.ReplyError():
                 self._record(invoked, channel, value, result_of(reply), None)
-                self.world.refused += 1
+                self.world.tally.refused += 1
                 if self.connection is not None and not self.is_forwarded:
                     self.world.gateway_checker.on_refused(self.connection.node, value, invoked, str(reply))
                 if self.world.swarm.retries:
@@ -176,18 +166,18 @@ class Publisher(Reconnecting):
         self._answered_at = self.world.clock.now
 
     def on_closed(self) -> None:
-        for invoked, channel, value in self._waiting:
+        for invoked, channel, value in self.waiting:
             self._record(invoked, channel, value, "info", None)
             if self.world.swarm.retries and not self.is_stopped:
                 self._again.append((channel, value))
-        self._waiting.clear()
+        self.waiting.clear()
 
     def _record(
         self, invoked: float, channel: str, value: str, result: Result, id_: MessageId | None, is_early: bool = False
     ) -> None:
         now = self.world.clock.now
         if result == "ok":
-            self.world.acked += 1
+            self.world.tally.acked += 1
             self.last_ok = invoked
         key = value if self._has_keys else None
         node = self.node_id
@@ -215,18 +205,15 @@ class Listener(Subscribing):
         *_, channel, payload = reply
         if channel == GAP_CHANNEL:
             name, after, until = payload.rsplit(b" ", 2)
-            self._on_gap(parse_id(after), parse_id(until), name.decode() if name.endswith(b"*") else None)
+            pattern = name.decode() if name.endswith(b"*") else None
+            self.on_gap(self.channel, parse_id(after), parse_id(until), pattern)
         else:
             self._on_message(payload, None)
 
     def _on_message(self, payload: bytes, id_: MessageId | None) -> None:
-        self.world.delivered += 1
+        self.world.tally.delivered += 1
         self.last_value = value_of(payload)
         self.record("deliver", self.channel, self.last_value, id_)
-
-    def _on_gap(self, after: MessageId, until: MessageId, pattern: str | None = None) -> None:
-        self.world.on_gap(self.channel, until)
-        self.record("gap", self.channel, pattern, until, after)
 
 
 class Follower(Listener):
@@ -238,6 +225,10 @@ class Follower(Listener):
         if is_lazy:
             self.now_and_then((7.0, 12.0), self._doze, first_s=(1.0, 5.0))
         self.now_and_then((5.0, 40.0), lambda: self.leave(vanishing=0.5))
+
+    def has_all(self, engine: Engine) -> bool:
+        name = self.channel.encode()
+        return self.last >= engine.machine(name).last_id(name)
 
     def _doze(self) -> None:
         if self.connection is not None:
@@ -264,7 +255,7 @@ class Follower(Listener):
         elif reply[0] == b"bus.gap":
             _, _, after, until = reply
             self.last = max(self.last, parse_id(until))
-            self._on_gap(parse_id(after), parse_id(until))
+            self.on_gap(self.channel, parse_id(after), parse_id(until))
         # else the confirmation, and HELLO's reply
 
 
@@ -315,9 +306,10 @@ class DurableSubscriber(Listener):
             self.last_value = None
         self._opened_ms = now_ms
 
-    def has_all(self, machine: StateMachine) -> bool:
+    def has_all(self, engine: Engine) -> bool:
         """It has the newest retained message, or never got one: then it may have subscribed too late."""
-        newest = machine.range(self.channel.encode(), ID_MIN, ID_MAX, 1, reverse=True)
+        name = self.channel.encode()
+        newest = engine.machine(name).range(name, ID_MIN, ID_MAX, 1, reverse=True)
         return self.last_value is None or not newest or value_of(newest[0].body) == self.last_value
 
     def session(self) -> str:
@@ -334,30 +326,30 @@ class Reader(Asking):
         self._channels = channels
         self._period_s = period_s
         self._reads = 0
-        self._on_done: Callable[[bool], None] | None = None
+        self.has_read_finally = False
         super().__init__(world, name)
 
     def on_connected(self) -> None:
-        if self._on_done is None:
-            self.world.clock.after(self.random.uniform(0, self._period_s), self._maybe_read)
+        self.world.clock.after(self.random.uniform(0, self._period_s), self._maybe_read)
 
     def _maybe_read(self) -> None:
         if self.connection is not None and not self.is_stopped and not self.awaited:
-            self.read(self.random.choice(self._channels), self.random.random() < 0.1, None)
+            self.read(self.random.choice(self._channels), self.random.random() < 0.1)
 
-    def read(self, channel: str, is_whole: bool, on_done: Callable[[bool], None] | None) -> None:
-        self._on_done = on_done
+    def read(self, channel: str, is_whole: bool, is_final: bool = False) -> None:
+        """After a final read it stays at its node."""
         option = (b"CHANNEL",) if self.world.swarm.is_apart and channel not in self.world.streams else ()
         key, count = channel.encode(), b"%d" % _TAIL_COUNT
         words = (b"XRANGE", key, b"-", b"+") if is_whole else (b"XREVRANGE", key, b"+", b"-", b"COUNT", count)
-        self.ask(partial(self._on_read, channel, self.world.clock.now, is_whole), (*words, *option), blocks_s=0.0)
+        self.ask(
+            partial(self._on_read, channel, self.world.clock.now, is_whole, is_final), (*words, *option), blocks_s=0.0
+        )
 
-    def _on_read(self, channel: str, invoked: float, is_whole: bool, reply: object) -> None:
+    def _on_read(self, channel: str, invoked: float, is_whole: bool, is_final: bool, reply: object) -> None:
         if isinstance(reply, list):
             self._record(channel, invoked, reply if is_whole else reply[::-1], is_whole)
-        if (on_done := self._on_done) is not None:
-            self._on_done = None
-            on_done(isinstance(reply, list))
+        if is_final:
+            self.has_read_finally = isinstance(reply, list)
         else:
             self.leave()
 
@@ -377,12 +369,6 @@ class Reader(Asking):
                 for id_, (_, fields) in zip(ids, entries, strict=True)
             ]
         )
-
-    def on_closed(self) -> None:
-        super().on_closed()
-        if (on_done := self._on_done) is not None:
-            self._on_done = None
-            on_done(False)
 
 
 class Administrator(Reconnecting):

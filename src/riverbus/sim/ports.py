@@ -1,4 +1,4 @@
-"""The ports through which an engine uses its simulated disk: snapshots, and the jobs of history.
+"""The ports of a simulated engine: the jobs of history and the snapshots on its disk, its scripts, and its users.
 
 Each lane runs one job at a time. A job waits for the disk, runs, and is reported a little later. So a power loss may
 leave trees that nothing names, and a full or failing disk may take a flush's first tree and refuse its second.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from random import Random
@@ -17,11 +17,14 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus._native import Export, HistoryDamaged, Import, Job, Tree
 from riverbus.core.loop.disk_jobs import Lane, Storage
+from riverbus.core.ports.interfaces import Caller, Script
 from riverbus.core.state.snapshot.trees import archive_of, trees_in
-from riverbus.sim.clock import Clock
-from riverbus.sim.disk import Disk
+from riverbus.messages import ErrorReply, Reply
+from riverbus.wire.redis.table import ROWS, command_in_script
+from riverbus.wire.redis.users import categories_of
 
 if TYPE_CHECKING:
+    from riverbus.core.access.rules import User
     from riverbus.sim.node import SimNode
     from riverbus.sim.swarm import Swarm
 
@@ -32,6 +35,7 @@ _STUCK_S = 0.05
 _COMMIT_S = 0.005
 _TREES_KEPT_S = 1.0
 _FETCH_S = (0.01, 0.5)
+_CATEGORIES = categories_of(ROWS)
 
 
 class SimStorage(Storage):
@@ -47,10 +51,6 @@ class SimStorage(Storage):
         self._random = random
         self._lanes: dict[Lane, deque[tuple[Job, Callable[[], None]]]] = defaultdict(deque)
 
-    @property
-    def _is_current(self) -> bool:
-        return self._node.boot == self._boot and self._node.is_alive
-
     def run(self, job: Job, lane: Lane, done: Callable[[], None]) -> None:
         self._lanes[lane].append((job, done))
         if len(self._lanes[lane]) == 1:
@@ -64,7 +64,7 @@ class SimStorage(Storage):
         self._after(delay, partial(self._work, lane))
 
     def _after(self, delay: float, event: Callable[[], None]) -> None:
-        self._node.clock.after(delay, lambda: self._node.while_running(event) if self._is_current else None)
+        self._node.clock.after(delay, lambda: self._node.while_running(event) if self._node.is_in(self._boot) else None)
 
     def _work(self, lane: Lane) -> None:
         disk = self._node.disk
@@ -76,23 +76,18 @@ class SimStorage(Storage):
         disk.trees.fail_writes(failure, self._random.randrange(2))
         job.run()
         disk.trees.fail_writes(None, 0)
-        self._after(_REPORT_S, partial(self._report, done))
+        self._after(_REPORT_S, partial(self._node.on_client_bytes, done))
         if self._lanes[lane]:
             self._schedule(lane)
-
-    def _report(self, done: Callable[[], None]) -> None:
-        self._node.input()
-        done()
 
 
 class SimSnapshotFile:
     """`SnapshotFile` of core/ports/interfaces.py."""
 
-    def __init__(self, disk: Disk, clock: Clock, key: tuple[int, int], is_current: Callable[[], bool]) -> None:
-        self._disk = disk
-        self._clock = clock
+    def __init__(self, node: SimNode, boot: int, key: tuple[int, int]) -> None:
+        self._node = node
+        self._boot = boot
         self._key = key
-        self._is_current = is_current
         self._slices: list[bytes] = []
         self.backlog_bytes = 0
 
@@ -101,15 +96,15 @@ class SimSnapshotFile:
 
     def commit(self, done: Callable[[str | None], None]) -> None:
         def finish() -> None:
-            if not self._is_current():
+            if not self._node.is_in(self._boot):
                 return
-            if self._disk.is_full:
+            if self._node.disk.is_full:
                 done("no space left on device")
                 return
-            self._disk.snapshots[self._key] = self._slices
+            self._node.disk.snapshots[self._key] = self._slices
             done(None)
 
-        self._clock.after(_COMMIT_S, finish)
+        self._node.clock.after(_COMMIT_S, finish)
 
     def abort(self) -> None:
         self._slices = []
@@ -122,11 +117,8 @@ class SimSnapshots:
         self._node = node
         self._boot = node.boot
 
-    def _is_current(self) -> bool:
-        return self._node.boot == self._boot and self._node.is_alive
-
     def create(self, shard: int, index: int) -> SimSnapshotFile:
-        return SimSnapshotFile(self._node.disk, self._node.clock, (shard, index), self._is_current)
+        return SimSnapshotFile(self._node, self._boot, (shard, index))
 
     def indexes(self, shard: int) -> list[int]:
         return sorted(index for number, index in self._node.disk.snapshots if number == shard)
@@ -143,7 +135,7 @@ class SimSnapshots:
     def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> Iterator[bytes]:
         """None of the slices, some or all arrive before the fetch ends, whether it ends well or not."""
         node = self._node
-        offered = node.others[peer].disk.snapshots.get((shard, index), [])
+        offered = node.network.nodes[peer].disk.snapshots.get((shard, index), [])
         early, is_over = offered[: len(offered) * (index % 3) // 2], False
 
         def arriving() -> Iterator[bytes]:
@@ -154,14 +146,13 @@ class SimSnapshots:
 
         def report(outcome: str | None) -> None:
             nonlocal is_over
-            node.input()
             is_over = True
             done(outcome)
 
         def finish() -> None:
-            if not self._is_current():
+            if not self._node.is_in(self._boot):
                 return
-            source = node.others[peer]
+            source = node.network.nodes[peer]
             if not source.is_running or node.network.is_cut(peer, node.id) or node.network.is_cut(node.id, peer):
                 outcome: str | None = "the peer cannot be reached"
             elif (slices := source.disk.snapshots.get((shard, index))) is None:
@@ -170,7 +161,7 @@ class SimSnapshots:
                 outcome = "no space left on device"
             elif (outcome := self._copy_trees(source, slices)) is None:
                 node.disk.snapshots[shard, index] = list(slices)
-            node.while_running(lambda: report(outcome))
+            node.on_client_bytes(lambda: report(outcome))
 
         node.clock.after(node.random.uniform(*_FETCH_S), finish)
         return arriving()
@@ -193,3 +184,51 @@ class SimSnapshots:
             if held:
                 node.clock.after(_TREES_KEPT_S, held.clear)
         return None
+
+
+class SimInterpreter:
+    """An `Interpreter` without Lua, which needs a process of its own: a script is a list of commands, one a line.
+
+    A script returns its last reply. An error ends it, as with `redis.call`. `defer` delays each step, so that scripts
+    interleave with each other and with the log.
+    """
+
+    def __init__(self, defer: Callable[[Callable[[], None]], object] = lambda step: step()) -> None:
+        self._defer = defer
+
+    def run(self, script: Script, caller: Caller) -> None:
+        self._answer(script, caller, iter(script.text.splitlines() if script.call else ()), None)
+
+    def _answer(self, script: Script, caller: Caller, lines: Iterator[bytes], reply: Reply) -> None:
+        if isinstance(reply, ErrorReply) or (line := next(lines, None)) is None:
+            self._defer(partial(caller.ended, reply))
+        else:
+            command = command_in_script(line.split(), script.is_read_only)
+            self._defer(partial(caller.call, command, partial(self._answer, script, caller, lines)))
+
+    def stop(self) -> bool:
+        return False
+
+
+class OpenAccess:
+    """`Access` of core/ports/interfaces.py: no user is configured, and no password is right."""
+
+    def __init__(self, config: Mapping[str, str]) -> None:
+        self._config = config
+
+    def users(self) -> Mapping[str, User]:
+        return {}
+
+    def categories(self) -> Mapping[str, frozenset[str]]:
+        return _CATEGORIES
+
+    def check_password(
+        self, user: str, password: bytes, hashes: Sequence[str], done: Callable[[bool | None], None]
+    ) -> None:
+        done(False)
+
+    def random_bytes(self, count: int) -> bytes:
+        return bytes(count)
+
+    def config(self) -> Mapping[str, str]:
+        return self._config
