@@ -19,7 +19,7 @@ from riverbus.core.cluster.changes import Edit
 from riverbus.core.model.membership import NodeFacts, Refusal
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime.admin.guards import Guard
-from riverbus.runtime.admin.server import AdminServer
+from riverbus.runtime.admin.server import AdminServer, application
 from riverbus.runtime.reload import Reloaded
 from tests.malformed.mutations import BYTES, Mutation, mutate, pick, splice
 
@@ -124,7 +124,9 @@ class HttpSubject:
     def __init__(self, seed: int) -> None:
         self.loop = asyncio.new_event_loop()
         errors_of(self.loop)
-        self.state = AdminServer(_Source(), lambda: b"metric 1\n", Guard(TOKEN if seed % 2 else None))._server
+        self.state = AdminServer(
+            application(_Source(), lambda: b"metric 1\n", Guard(TOKEN if seed % 2 else None))
+        )._server
         self.has_token = seed % 2 == 1
 
     def feed(self, data: bytes) -> str:

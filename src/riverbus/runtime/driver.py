@@ -1,9 +1,7 @@
 """Runs an engine in an event loop. `Node` and `EmbeddedNode` inherit this, and add their data, peers and clients.
 
-Every input of the engine belongs to a turn (turning.py): what the log has written, messages of other nodes, clients'
+Every input of the engine belongs to a turn (turn.py): what the log has written, messages of other nodes, clients'
 commands, a tick, and the engine's own timers. The end of the turn acts on all of them at once.
-
-An exception in the engine stops the node, because its state may be wrong from then on.
 """
 
 from __future__ import annotations
@@ -39,8 +37,7 @@ from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import DiskStorage
 from riverbus.runtime.scripts.interpreter import ScriptProcess, is_available
 from riverbus.runtime.security.accounts import Accounts
-from riverbus.runtime.turn import Histogram
-from riverbus.runtime.turning import Turning
+from riverbus.runtime.turn import Histogram, Turning
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 
 _POLL_S = 1.0
@@ -54,8 +51,7 @@ class Driver(Turning):
 
     def __init__(self, config: Config, data: Path | None) -> None:
         """`data` is the node's directory. Without one the node keeps everything in memory."""
-        super().__init__()
-        self.config = config
+        super().__init__(config)
         self.data = data
         self._shards = config.node.shards or limits.SHARDS_DEFAULT
         self.engine: Engine | None = None

@@ -7,14 +7,16 @@ and a worker gets sockets from its node. An exception in the gateway stops the p
 from __future__ import annotations
 
 import asyncio
+import resource
 import secrets
 from collections.abc import Callable, Sequence
 from functools import partial
 
 import structlog
 
+from riverbus import system
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.runtime.admin.usage import usage
+from riverbus.core.model.status import Usage
 from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
@@ -24,8 +26,7 @@ from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import descriptor_budget
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.pusher.server import PusherServer
-from riverbus.runtime.security.tls import NodeCertificates
-from riverbus.runtime.turning import Turning
+from riverbus.runtime.service import Process
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.protocol import GatewayProtocol
 from riverbus.wire.redis.table import ROWS
@@ -43,21 +44,20 @@ class _Connection(ClientConnection):
     protocol_type = GatewayProtocol
 
 
-class GatewayDriver(Turning):
+class GatewayDriver(Process):
     """`open()`, `attach(link)`, `await started`, `await listen()`, `await stopped`, then `await close()`."""
+
+    failures = (GatewayFailure,)
 
     def __init__(self, config: Config, processes: int = 1) -> None:
         """So many `processes` share the configuration's limits."""
-        super().__init__()
+        super().__init__(config)
         self.processes = processes
-        self.config = config
         self.started: asyncio.Future[None] = self.loop.create_future()  # a home has answered
-        self.stopped: asyncio.Future[None] = self.loop.create_future()  # by `stop`, or with a GatewayFailure
         self.link: Link | None = None
-        self.certificates = NodeCertificates(config)
         origin, journal_bytes = secrets.randbits(64), config.journal.size // processes
         self.gateway = Gateway(origin, categories_of(ROWS), secrets.token_bytes, self.turn.touch, journal_bytes)
-        self.gateway.reporter.usage = usage
+        self.gateway.reporter.usage = _usage
         encoders = Resp2Encoder(), Resp3Encoder()
         self.clients = ClientServer(
             self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection, tally=self.gateway.pusher.tally
@@ -98,10 +98,6 @@ class GatewayDriver(Turning):
             draining.append(self.pusher.send_away(self.config.http.drain / 1000))
         await asyncio.gather(*draining)
 
-    def stop(self) -> None:
-        if not self.stopped.done():
-            self.stopped.set_result(None)
-
     async def close(self) -> None:
         """Idempotent. The link closes last, because the clients' ends have something to send to the home."""
         self.stop()
@@ -119,16 +115,10 @@ class GatewayDriver(Turning):
         self._running = None
         self.clients.abort()
         self.pusher.http.drain()
-        if not self.stopped.done():
-            is_worded = isinstance(error, GatewayFailure)
-            self.stopped.set_exception(error if is_worded else GatewayFailure(f"{type(error).__name__}: {error}"))
+        self._stop_with(error)
 
-    def on_loop_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """The loop's exception handler, in a process that runs only this gateway: log the traceback, and stop."""
-        error, message = context.get("exception"), str(context.get("message", "an error that nobody handled"))
-        cause = error if isinstance(error, BaseException) else None
-        log.critical(f"the gateway stops: {message}", error=repr(error), exc_info=cause)
-        self.fail(cause or GatewayFailure(message))
+    def _log_failure(self, message: str, **details: object) -> None:
+        log.critical(f"the gateway stops: {message}", **details)
 
     # --- the home -----------------------------------------------------------------------------------------------------
 
@@ -155,9 +145,6 @@ class GatewayDriver(Turning):
 
     # --- turns --------------------------------------------------------------------------------------------------------
 
-    def _after_work(self) -> None:
-        """Only a worker has something to do here."""
-
     def _end_turn(self) -> None:
         super()._end_turn()
         if not self.started.done() and self.gateway.is_started and self._running is not None:
@@ -167,3 +154,10 @@ class GatewayDriver(Turning):
         if self._running is not None:
             self.take(self.gateway.on_tick)
             self._set_tick()
+
+
+def _usage() -> Usage:
+    """What this process uses of its machine. A gateway reports it to its home."""
+    used = resource.getrusage(resource.RUSAGE_SELF)
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return Usage(system.resident_bytes(), used.ru_utime, used.ru_stime, system.open_files(), files_max)

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from random import Random, SystemRandom
 from typing import Any
 
@@ -25,10 +24,9 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import BOOTSTRAP_TERM
 from riverbus.core.engine import Engine
 from riverbus.core.model.membership import Membership
-from riverbus.runtime.admin import logs
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.metrics import Metrics
-from riverbus.runtime.admin.server import AdminServer
+from riverbus.runtime.admin.server import AdminServer, application
 from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.sentinel import SentinelPort
 from riverbus.runtime.clients.server import ClientServer
@@ -42,15 +40,12 @@ from riverbus.runtime.descriptors import descriptor_budget, shortage
 from riverbus.runtime.disk.storage import fitting_bytes
 from riverbus.runtime.feeds.port import FeedPort
 from riverbus.runtime.membership import LocalMember
-from riverbus.runtime.notify import ServiceManager
 from riverbus.runtime.operated import OperatedNode
-from riverbus.runtime.peers.connection import report_failure
 from riverbus.runtime.peers.joining import Removed
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.pusher.server import PusherServer
 from riverbus.runtime.reload import Reloaded, changed, merged
 from riverbus.runtime.security.accounts import read_secret
-from riverbus.runtime.security.tls import NodeCertificates
 from riverbus.runtime.workers.workers import Workers
 from riverbus.wire.peers.frame_types import Hello, JoinRequest, Known, Refusal, Waits
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
@@ -68,19 +63,18 @@ class NodeFailure(Exception):
 class Node(OperatedNode):
     """`await start()`, then `await run()` until `stop()` or a failure, then `await close()`."""
 
+    failures = (NodeFailure, Removed)
+
     def __init__(self, config: Config, reread: Callable[[], Config] | None = None) -> None:
         """`reload` calls `reread` to load the configuration again. It raises ConfigError."""
         super().__init__(config)
         self._reread = reread
-        self.loop.set_exception_handler(self._on_loop_exception)
-        self.certificates = NodeCertificates(config)
+        self.loop.set_exception_handler(self.on_loop_exception)
         self.pusher: PusherServer | None = None
         self._worker_count = workers_of(config)
         self._edges = FeedPort(self)
         self._opening: asyncio.Future[None] | None = None  # done when the engine can serve clients
-        self._draining: asyncio.Task[None] | None = None
         self._retiring: asyncio.Task[None] | None = None  # this node was removed, and its clients leave
-        self._manager = ServiceManager(self.loop, self.unready)
         self._secret = b""
         histograms = {
             "turns": self.turn.durations,
@@ -92,8 +86,8 @@ class Node(OperatedNode):
             self.status, histograms, lambda: None if self.engine is None else self.engine.registry.counters
         )
         guard = Guard(_secret_text(config.admin.token), _secret_text(config.admin.operator_token))
-        self._admin = AdminServer(self, metrics.render, guard)
-        self._socket = AdminServer(self, metrics.render, Guard(is_private=True))
+        self._admin = AdminServer(application(self, metrics.render, guard))
+        self._socket = AdminServer(application(self, metrics.render, Guard(is_private=True)))
 
     # --- start and end ------------------------------------------------------------------------------------------------
 
@@ -134,11 +128,11 @@ class Node(OperatedNode):
             if not identity.is_bootstrapped:
                 self._manager.start()
             taking = asyncio.ensure_future(member.take(durable_log))
-            ends: list[asyncio.Future[Any]] = [taking, self._stopped]
+            ends: list[asyncio.Future[Any]] = [taking, self.stopped]
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            if self._stopped.done():
+            if self.stopped.done():
                 taking.cancel()
-                self._stopped.result()
+                self.stopped.result()
                 return
             if taking.result() is not durable_log:
                 durable_log, self._shards = taking.result(), identity.shards
@@ -153,11 +147,11 @@ class Node(OperatedNode):
         if not members.peers:
             self.campaign()
         self._opening = self.loop.create_future()
-        await asyncio.wait([self._opening, self._stopped], timeout=OPEN_S, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([self._opening, self.stopped], timeout=OPEN_S, return_when=asyncio.FIRST_COMPLETED)
         self._opening = None
         if self.workers is not None:
-            await asyncio.wait([self.workers.ready, self._stopped], return_when=asyncio.FIRST_COMPLETED)
-        if not self._stopped.done():
+            await asyncio.wait([self.workers.ready, self.stopped], return_when=asyncio.FIRST_COMPLETED)
+        if not self.stopped.done():
             await self._open_ports(config, identity.cluster_id)
 
     def _start_feeds(self, cluster_id: str) -> None:
@@ -181,10 +175,7 @@ class Node(OperatedNode):
             await self._listen_for_web_clients()
         self._opened.callback(self._edges.close)
         await self._edges.start(cluster_id, self.certificates.get("gateway.tls"))
-        self._takes_clients = True
-        self._manager.start()
-        if not config.resp.listen.is_loopback and not config.tls.is_on:
-            log.warning("clients' passwords and messages cross the network in the clear: see tls.cert and tls.key")
+        self._on_listening()
         log.info("node started", node=config.node.id, resp=str(config.resp.listen), data=str(config.node.data))
 
     async def _open_sentinel(self, engine: Engine) -> None:
@@ -226,15 +217,14 @@ class Node(OperatedNode):
     async def run(self) -> None:
         """Runs until `stop` is called. Raises NodeFailure if the node fails."""
         self.stalls.begin()
-        await self._stopped
+        await self.stopped
 
     def leave(self) -> None:
         """Stop as soon as other nodes have this one's shards and clients. A second call stops at once."""
         if self.engine is None or not self._takes_clients or self._draining is not None:
             self.stop()
         else:
-            self._draining = self.loop.create_task(self._drain(self.engine), name="draining")
-            self._draining.add_done_callback(partial(report_failure, self.loop))
+            self._draining = self._spawn(self._drain(self.engine), "draining")
 
     async def _drain(self, engine: Engine) -> None:
         has_handed_over = asyncio.Event()
@@ -274,33 +264,16 @@ class Node(OperatedNode):
         own, nodes, *_ = engine.topology()
         return [Address(each.host, each.port) for each in nodes if each.node != own]
 
-    def stop(self) -> None:
-        if not self._stopped.done():
-            self._stopped.set_result(None)
-
     async def close(self) -> None:
-        for task in (self._draining, self._retiring):
-            if task is not None:
-                task.cancel()
-        self.stop()
-        self._manager.stop()
-        self.stalls.stop()
+        self._begin_closing(self._retiring)
         self.certificates.close()
         await super().close()
 
     async def _close_admin(self) -> None:
         await asyncio.gather(self._admin.close(), self._socket.close())
 
-    def _on_loop_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """No callback has handled an exception, so it is an internal error: log its traceback, and stop."""
-        error = context.get("exception")
-        message = str(context.get("message", "an error that nobody handled"))
-        log.critical(
-            f"the node stops: {message}",
-            error=repr(error),
-            exc_info=error if isinstance(error, BaseException) else None,
-        )
-        self.fail(error if isinstance(error, BaseException) else NodeFailure(message))
+    def _log_failure(self, message: str, **details: object) -> None:
+        log.critical(f"the node stops: {message}", **details)
 
     def _give_up(self, reason: str) -> None:
         self.fail(NodeFailure(reason))
@@ -309,9 +282,7 @@ class Node(OperatedNode):
         super().fail(error)
         if self.workers is not None:
             self.workers.abort()
-        if not self._stopped.done():
-            is_worded = isinstance(error, NodeFailure | Removed)
-            self._stopped.set_exception(error if is_worded else NodeFailure(f"{type(error).__name__}: {error}"))
+        self._stop_with(error)
 
     # --- while it runs ------------------------------------------------------------------------------------------------
 
@@ -344,9 +315,7 @@ class Node(OperatedNode):
             self.workers.configure(config)
         if self.pusher is not None:
             self.pusher.configure(apps_of(config.app, config.http.listen.is_loopback))
-        if any(name.startswith("log.") for name in reloaded.taken):
-            logs.configure(config.log.level, config.log.format)
-        log.info("the configuration was read again", taken=reloaded.taken, needs_restart=reloaded.needs_restart)
+        self._on_reloaded(*reloaded)
         return reloaded
 
     def _act_on_tick(self, engine: Engine) -> None:
@@ -372,8 +341,7 @@ class Node(OperatedNode):
         if self.member is not None:
             self.member.poll(engine)
         if engine.regrouping.is_removed and self._retiring is None:
-            self._retiring = self.loop.create_task(self._retire(engine), name="retiring")
-            self._retiring.add_done_callback(partial(report_failure, self.loop))
+            self._retiring = self._spawn(self._retire(engine), "retiring")
         self._note_guards()
         self._poll_watches(engine)
 

@@ -5,10 +5,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 import time
+from abc import abstractmethod
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import suppress
 
@@ -42,23 +42,21 @@ from riverbus.runtime.disk.online_backup import OnlineBackup
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.peers.links import PeerLinks
-from riverbus.runtime.stalls import StallWatch
+from riverbus.runtime.reload import Reloaded
+from riverbus.runtime.service import Service
 from riverbus.runtime.tracing.recorder import Recorder
 from riverbus.runtime.tracing.tracing import Tracing
 from riverbus.runtime.workers.workers import Workers
 
 
-class OperatedNode(Driver):
+class OperatedNode(Driver, Service):
     def __init__(self, config: Config) -> None:
         super().__init__(config, config.node.data)
-        self._stopped: asyncio.Future[None] = self.loop.create_future()
-        self.stalls = StallWatch(self.loop)
         self._machine = MachineWatch(self.stalls, config)
         self.links: PeerLinks | None = None
         self.member: LocalMember | None = None
         self.workers: Workers | None = None
         self._sentinel: SentinelPort | None = None
-        self._takes_clients = False
         self._noted_guards: tuple[str, ...] | None = None
         self._backup_at = 0  # in Unix seconds
         self._warnings = WarningLog(self.loop.time)
@@ -100,14 +98,17 @@ class OperatedNode(Driver):
     def _on_backup(self) -> None:
         self._backup_at = int(time.time())
 
-    # --- calls from the admin endpoints (StatusSource) ----------------------------------------------------------------
+    # --- calls from the admin endpoints -------------------------------------------------------------------------------
+
+    @abstractmethod
+    def reload(self) -> Reloaded: ...
 
     def status(self) -> BasicStatus:
         if self.engine is not None and self._takes_clients:
             return self._engine_status(self.engine)
         config, links = self.config, self.links
         return BasicStatus(
-            state="stopping" if self._stopped.done() else "starting",
+            state="stopping" if self.stopped.done() else "starting",
             version=riverbus.__version__,
             process=os.getpid(),
             node=config.node.id,
@@ -153,6 +154,7 @@ class OperatedNode(Driver):
         return upgrade_of(self._ready_engine())
 
     def facts(self) -> Mapping[int, NodeFacts]:
+        """What the members in reach say about themselves, by peer."""
         return self._ready_engine().maintenance.agreement.facts
 
     def _add_reports(self) -> None:
@@ -187,18 +189,21 @@ class OperatedNode(Driver):
         return Seen([] if self.links is None else self.links.visitors.report(), trouble)
 
     async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
+        """Asks all nodes for a report, or only this one: see core/delivery/reports.py. Raises ValueError, BusError."""
         engine = self._ready_engine()
         ask, peers = (engine.registry.ask_this, ()) if is_alone else (engine.registry.ask_all, engine.members.peers)
         reports: list[NodeReport] = await self.turn.call(ask, report_name, given)
         return joined(reports, [engine.settings.node, *peers])
 
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
+        """`key`: the same message may come again, and has no second effect. Raises BadRequest, BusError."""
         ids: list[MessageId] = await self.turn.call(
             publishing.publish_one, self._ready_engine().registry, channel, payload, key
         )
         return ids[0]
 
     async def claim(self, given: Mapping[str, str]) -> bool:
+        """See console/groups.py. False: the entry is not pending. Raises ValueError, BusError."""
         claim = claim_of(given)
         reply = await self.turn.call(submit_one, self._ready_engine(), None, claim)
         if isinstance(reply, ErrorReply):
@@ -206,6 +211,7 @@ class OperatedNode(Driver):
         return bool(reply)
 
     async def change_members(self, edit: Edit) -> None:
+        """Returns when it has happened. Raises Refusal, BusError."""
         await self.turn.call(self.take, self._ready_engine().change_members, edit)
 
     def warnings(self) -> dict[str, str]:

@@ -22,7 +22,7 @@ from riverbus.runtime.admin import operating
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
 from riverbus.runtime.admin.operating import Given, Operated, Operation, Refusal
-from riverbus.runtime.admin.server import AdminServer
+from riverbus.runtime.admin.server import AdminServer, application
 from riverbus.runtime.asgi import CONNECTIONS_MAX
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.config.units import Address
@@ -101,7 +101,7 @@ class Node:
 @asynccontextmanager
 async def admin_server(guard):
     node = Node()
-    server = AdminServer(node, lambda: b"", guard)
+    server = AdminServer(application(node, lambda: b"", guard))
     address = await server.start(Address("127.0.0.1", 0))
     try:
         async with asyncio.timeout(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
@@ -236,7 +236,7 @@ async def test_the_socket_needs_no_token_and_only_its_user_can_open_it(tmp_path:
     data.mkdir()
     (data / SOCKET_NAME).write_bytes(b"")
 
-    server = AdminServer(Node(), lambda: b"", Guard(is_private=True))
+    server = AdminServer(application(Node(), lambda: b"", Guard(is_private=True)))
     await server.start_in(data)
     assert (data / SOCKET_NAME).stat().st_mode & 0o777 == 0o600
     code, answer = await asyncio.to_thread(ask, data, "/reload", method="POST")

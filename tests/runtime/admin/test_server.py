@@ -23,7 +23,7 @@ from riverbus.runtime import asgi, http_server
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.metrics import Metrics
-from riverbus.runtime.admin.server import AdminServer
+from riverbus.runtime.admin.server import AdminServer, application
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.config.users import Tls
 from riverbus.runtime.reload import Reloaded
@@ -96,7 +96,7 @@ class Source:
 @asynccontextmanager
 async def admin_server(token=None):
     source = Source()
-    server = AdminServer(source, Metrics(source.status, {}).render, Guard(token))
+    server = AdminServer(application(source, Metrics(source.status, {}).render, Guard(token)))
     address = await server.start(Address("127.0.0.1", 0))
     try:
         async with asyncio.timeout(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
@@ -195,7 +195,7 @@ async def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without
         rendered += 1
         return b""
 
-    server = AdminServer(Source(), render)
+    server = AdminServer(application(Source(), render, Guard()))
     address = await server.start(Address("127.0.0.1", 0))
     held = [await asyncio.open_connection(*address) for _ in range(asgi.CONNECTIONS_MAX - 1)]
     try:
@@ -219,7 +219,7 @@ async def test_over_https_a_probe_gets_through_beside_unfinished_handshakes(
     certificate, key = authority.issue("server")
     certificates = Certificates("admin.tls", Tls(cert=certificate, key=key))
 
-    server = AdminServer(Source(), lambda: b"")
+    server = AdminServer(application(Source(), lambda: b"", Guard()))
     address = await server.start(Address("127.0.0.1", 0), certificates)
     held = [await asyncio.open_connection(*address) for _ in range(5)]
     assert await held[0][0].read() == b"", "the oldest has made room"
@@ -265,7 +265,7 @@ async def test_requests_before_one_that_is_none_leave_no_traceback(caplog: pytes
 async def test_a_port_that_is_taken_is_an_error_and_not_the_end_of_the_process() -> None:
     async with admin_server() as (source, _, address):
         with pytest.raises(OSError, match="in use"):
-            await AdminServer(source, lambda: b"").start(address)
+            await AdminServer(application(source, lambda: b"", Guard())).start(address)
 
 
 def test_metrics_are_the_status_in_base_units_with_bounded_labels() -> None:

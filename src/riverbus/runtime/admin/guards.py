@@ -58,9 +58,6 @@ class Guard(NamedTuple):
         return PlainTextResponse(f"give {name} as a bearer token\n", 401, {"WWW-Authenticate": "Bearer"})
 
 
-EVERYBODY_READS = Guard()
-
-
 def _has(request: Request, token: str) -> bool:
     given = request.headers.get("authorization", "")
     return hmac.compare_digest(given.encode(), f"Bearer {token}".encode())

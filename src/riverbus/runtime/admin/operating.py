@@ -8,8 +8,8 @@ only read (GET under /api/) are not, since the console sends them every second.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 import structlog
@@ -19,20 +19,21 @@ from starlette.responses import Response, StreamingResponse
 from riverbus.console.channels import joined_channels
 from riverbus.core.cluster.changes import Edit
 from riverbus.core.delivery.reports import name_of_text
-from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.membership import Refusal as Refused
 from riverbus.core.observe.explain.following import Answers, counts_of
 from riverbus.core.observe.explain.timeline import timeline_of
 from riverbus.core.observe.health import alarming
 from riverbus.core.pusher.publishing import BadRequest
-from riverbus.messages import BusError, DiskFull, MessageId, NotAccepted, OutcomeUnknown
-from riverbus.runtime.admin.answers import MembersAnswer, Reload, Upgrade
+from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown
+from riverbus.runtime.admin.answers import Reload
 from riverbus.runtime.admin.checkup import examined
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.config.config import ConfigError
-from riverbus.runtime.reload import Reloaded
 from riverbus.wire.redis.parsing import CommandError, checked_channel, writable_key
+
+if TYPE_CHECKING:
+    from riverbus.runtime.operated import OperatedNode
 
 log = structlog.get_logger("riverbus.admin")
 
@@ -51,57 +52,19 @@ class Refusal(Exception):
         self.status = status
 
 
-class Operated(Protocol):
-    """The node, as operations see it."""
-
-    def reload(self) -> Reloaded:
-        """Read the configuration again. Raises ConfigError."""
-        ...
-
-    def warnings(self) -> dict[str, str]: ...
-
-    def members(self) -> MembersAnswer: ...
-
-    async def change_members(self, edit: Edit) -> None:
-        """Returns when it has happened. Raises Refusal, BusError."""
-        ...
-
-    def upgrade(self) -> Upgrade: ...
-
-    def facts(self) -> Mapping[int, NodeFacts]:
-        """What the members in reach say about themselves, by peer."""
-        ...
-
-    async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
-        """Asks all nodes for a report, or only this one: see core/delivery/reports.py. Raises ValueError, BusError."""
-        ...
-
-    async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
-        """`key`: the same message may come again, and has no second effect. Raises BadRequest, BusError."""
-        ...
-
-    async def claim(self, given: Mapping[str, str]) -> bool:
-        """See console/groups.py. False: the entry is not pending. Raises ValueError, BusError."""
-        ...
-
-    async def backup(self) -> AsyncGenerator[bytes, None]:
-        """The content of a backup file. Raises BusError."""
-        ...
-
-
 Given = Mapping[str, Any]
 
 
 class Operation(NamedTuple):
     method: str
     path: str
-    carry_out: Callable[[Operated, Given], Awaitable[object]]  # a Response is answered as it is
+    carry_out: Callable[[OperatedNode, Given], Awaitable[object]]  # a Response is answered as it is
     needs_operator: bool = True  # False: it only reads, so admin.token is enough
     logged: Sequence[str] = ()  # the fields of the request that its line in the log shows
     takes: Sequence[str] = ()  # the fields of a request that changes something. Any other is refused: a typing error
 
 
-async def _reload(node: Operated, given: Given) -> object:
+async def _reload(node: OperatedNode, given: Given) -> object:
     try:
         reloaded = node.reload()
     except ConfigError as error:
@@ -109,11 +72,11 @@ async def _reload(node: Operated, given: Given) -> object:
     return Reload(taken=reloaded.taken, needs_restart=reloaded.needs_restart, warnings=alarming(node.warnings()))
 
 
-async def _members(node: Operated, given: Given) -> object:
+async def _members(node: OperatedNode, given: Given) -> object:
     return with_seen(node.members(), await node.about("members", {}))
 
 
-async def _change_members(node: Operated, given: Given) -> object:
+async def _change_members(node: OperatedNode, given: Given) -> object:
     try:
         edit = edit_of({"change": "lead", **given})
         members = node.members()
@@ -130,7 +93,7 @@ async def _change_members(node: Operated, given: Given) -> object:
     return node.members()
 
 
-async def _change(node: Operated, edit: Edit) -> None:
+async def _change(node: OperatedNode, edit: Edit) -> None:
     try:
         await node.change_members(edit)
     except Refused as refused:
@@ -146,11 +109,11 @@ async def _change(node: Operated, edit: Edit) -> None:
         raise Refusal(no_majority(node.members()) or error.reason, reason, status=503) from None
 
 
-async def _upgrade(node: Operated, given: Given) -> object:
+async def _upgrade(node: OperatedNode, given: Given) -> object:
     return node.upgrade()
 
 
-async def _finalize(node: Operated, given: Given) -> object:
+async def _finalize(node: OperatedNode, given: Given) -> object:
     without = given.get("without", [])
     if not isinstance(without, list) or not all(map(is_number, without)):
         raise Refusal('name the nodes that are down: {"without": [3]}', status=400)
@@ -158,7 +121,7 @@ async def _finalize(node: Operated, given: Given) -> object:
     return node.upgrade()
 
 
-async def _backup(node: Operated, given: Given) -> object:
+async def _backup(node: OperatedNode, given: Given) -> object:
     """Streams a backup. It has every message, and the digests of all passwords."""
     try:
         return StreamingResponse(await node.backup(), media_type="application/octet-stream")
@@ -182,7 +145,7 @@ def query(
     only this node is asked, because the others know the same.
     """
 
-    async def carry_out(node: Operated, given: Given) -> object:
+    async def carry_out(node: OperatedNode, given: Given) -> object:
         asked = {name: str(value) for name, value in given.items()}
         try:
             found: Any = await node.about(report_name, asked, is_alone)
@@ -199,7 +162,7 @@ def _first(answers: list[Any], _: Mapping[str, str]) -> object:
     return answers[0]
 
 
-async def _publish(node: Operated, given: Given) -> object:
+async def _publish(node: OperatedNode, given: Given) -> object:
     texts = [given.get("channel"), given.get("text"), given.get("key", "")]
     if not all(isinstance(text, str) for text in texts) or not texts[0]:
         raise Refusal('say what to publish where: {"channel": "news", "text": "hello"}', status=400)
@@ -214,7 +177,7 @@ async def _publish(node: Operated, given: Given) -> object:
     return {"id": str(id_)}
 
 
-async def _claim(node: Operated, given: Given) -> object:
+async def _claim(node: OperatedNode, given: Given) -> object:
     asked = {name: str(value) for name, value in given.items()}
     try:
         for name in asked.values():
@@ -229,7 +192,7 @@ async def _claim(node: Operated, given: Given) -> object:
     return {"id": given["id"]}
 
 
-async def _explain(node: Operated, given: Given) -> object:
+async def _explain(node: OperatedNode, given: Given) -> object:
     """What became of a message (`channel`, `id`: a Timeline), or of all for one client (`subscriber`: a Following).
 
     With a `channel` alone: each node's Newest messages. See core/observe/explain/.
@@ -249,7 +212,7 @@ async def _explain(node: Operated, given: Given) -> object:
         raise Refusal(str(error), status=400) from None
 
 
-async def _doctor(node: Operated, given: Given) -> object:
+async def _doctor(node: OperatedNode, given: Given) -> object:
     return await examined(node.about)
 
 
@@ -284,7 +247,7 @@ OPERATIONS = (
 )
 
 
-async def answer(operation: Operation, node: Operated, request: Request, guard: Guard) -> Response:
+async def answer(operation: Operation, node: OperatedNode, request: Request, guard: Guard) -> Response:
     """Carry out an operation that this client may ask for."""
     given: Given = {}
     try:

@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from prometheus_client import CONTENT_TYPE_LATEST
@@ -27,37 +27,23 @@ from starlette.routing import BaseRoute, Match, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from riverbus.console import static_files
-from riverbus.core.model.status import BasicStatus, Status
+from riverbus.core.model.status import Status
 from riverbus.core.observe.health import alarming
 from riverbus.messages import BusError
-from riverbus.runtime.admin.guards import EVERYBODY_READS, Guard
+from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, bind_in
-from riverbus.runtime.admin.operating import OPERATIONS, Operated, Operation, answer
+from riverbus.runtime.admin.operating import OPERATIONS, Operation, answer
 from riverbus.runtime.asgi import asgi_server, exempt_from_eviction
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.security.tls import Certificates, Gate
 
+if TYPE_CHECKING:
+    from riverbus.runtime.operated import OperatedNode
+    from riverbus.runtime.service import Service
+
 CHECKS = ("/livez", "/readyz")
 FOR_ALL = (*CHECKS, "/api/rights")  # these paths need no token
 Prepare = Callable[[], Awaitable[None]]
-
-
-class Checked(Protocol):
-    """A node or an edge, as health checks and monitoring see it."""
-
-    def status(self) -> BasicStatus: ...
-
-    def unready(self) -> list[str]:
-        """The reasons why this node can't take writes now. Empty if it can."""
-        ...
-
-    def warnings(self) -> dict[str, str]:
-        """Problems about which an operator should know, though the node can take writes, by subject."""
-        ...
-
-
-class StatusSource(Checked, Operated, Protocol):
-    """The node, as the admin server sees it."""
 
 
 def _route(path: str, answer: Callable[[Request], Response], guard: Guard, prepare: Prepare | None = None) -> Route:
@@ -73,7 +59,7 @@ def _route(path: str, answer: Callable[[Request], Response], guard: Guard, prepa
 
 
 def _monitoring(
-    source: Checked, render_metrics: Callable[[], bytes], guard: Guard, refresh: Prepare | None = None
+    source: Service, render_metrics: Callable[[], bytes], guard: Guard, refresh: Prepare | None = None
 ) -> list[Route]:
     def livez(request: Request) -> Response:
         return JSONResponse({"live": True})
@@ -96,7 +82,7 @@ def _monitoring(
     return [*checks, _route("/status", status, guard, refresh), _route("/metrics", metrics, guard, refresh)]
 
 
-def application(source: StatusSource, render_metrics: Callable[[], bytes], guard: Guard) -> Starlette:
+def application(source: OperatedNode, render_metrics: Callable[[], bytes], guard: Guard) -> Starlette:
     async def refresh() -> None:
         if isinstance(status := source.status(), Status) and status.gateways.workers:
             with suppress(BusError):  # the node stops
@@ -116,6 +102,11 @@ def application(source: StatusSource, render_metrics: Callable[[], bytes], guard
     routes = _monitoring(source, render_metrics, guard, refresh)
     routes += [*map(operation_route, OPERATIONS), _route("/api/rights", rights, guard)]
     return _served(routes, static_files.routes())
+
+
+def edge_application(source: Service, render_metrics: Callable[[], bytes], guard: Guard) -> Starlette:
+    """An edge has only health checks, /status and /metrics. All else about it is reported by its home."""
+    return _served(_monitoring(source, render_metrics, guard))
 
 
 def _served(routes: list[Route], unlisted: Sequence[BaseRoute] = ()) -> Starlette:
@@ -147,7 +138,7 @@ class _InLine:
         await self._served(scope, receive, send)
 
 
-class _Server:
+class AdminServer:
     """Serves an application at one address: a port or a socket."""
 
     def __init__(self, served: Starlette) -> None:
@@ -171,19 +162,3 @@ class _Server:
         await self._server.close()
         if self._file is not None:
             self._file.unlink(missing_ok=True)
-
-
-class AdminServer(_Server):
-    """Serves `application`. The node starts and closes it."""
-
-    def __init__(
-        self, source: StatusSource, render_metrics: Callable[[], bytes], guard: Guard = EVERYBODY_READS
-    ) -> None:
-        super().__init__(application(source, render_metrics, guard))
-
-
-class EdgeAdminServer(_Server):
-    """An edge has only health checks, /status and /metrics. All else about it is reported by its home."""
-
-    def __init__(self, source: Checked, render_metrics: Callable[[], bytes], guard: Guard = EVERYBODY_READS) -> None:
-        super().__init__(_served(_monitoring(source, render_metrics, guard)))

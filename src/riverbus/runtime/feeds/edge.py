@@ -12,7 +12,6 @@ import re
 import socket
 import ssl
 from collections.abc import Callable, Sequence
-from functools import partial
 from random import Random
 
 import structlog
@@ -20,10 +19,9 @@ import structlog
 import riverbus
 from riverbus.core.model.status import Status
 from riverbus.messages.pusher import App
-from riverbus.runtime.admin import logs
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.metrics import Metrics
-from riverbus.runtime.admin.server import EdgeAdminServer
+from riverbus.runtime.admin.server import AdminServer, edge_application
 from riverbus.runtime.admin.watch import Watch
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.config import Config, ConfigError
@@ -33,12 +31,10 @@ from riverbus.runtime.feeds.dialer import Dialer
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import NAME_LENGTH_MAX, ClientPorts
 from riverbus.runtime.gateway import GatewayDriver
-from riverbus.runtime.notify import ServiceManager
-from riverbus.runtime.peers.connection import report_failure
 from riverbus.runtime.reload import changed, merged_at_edge
 from riverbus.runtime.security.accounts import read_edge_secrets
 from riverbus.runtime.security.tls import DialingCertificates
-from riverbus.runtime.stalls import StallWatch
+from riverbus.runtime.service import Service
 
 log = structlog.get_logger("riverbus.edge")
 
@@ -50,7 +46,7 @@ def name_of(config: Config) -> str:
     return f"{re.sub(r'[^!-~]', '?', socket.gethostname())}:{config.resp.listen.port}"[-NAME_LENGTH_MAX:]
 
 
-class EdgeProcess(GatewayDriver):
+class EdgeProcess(GatewayDriver, Service):
     """`await run()` until `leave()` or a failure, then `await close()`."""
 
     def __init__(self, config: Config, reread: Callable[[], Config]) -> None:
@@ -61,17 +57,13 @@ class EdgeProcess(GatewayDriver):
         client_ports = ClientPorts(config.resp.listen, config.tls.asks_for_certificates, config.http.listen)
         self._dialer = Dialer(name_of(config), client_ports, self._tls_for, Random())
         self._finding: asyncio.Task[None] | None = None
-        self._drain_task: asyncio.Task[None] | None = None
-        self._takes_clients = False
         self._poll_at = 0.0
         self._said_home: Address | None = None
-        self._stalls = StallWatch(self.loop)
         self._watch = Watch(lambda: 0)
-        self._manager = ServiceManager(self.loop, self.unready)
-        histograms = {"turns": self.turn.durations, "lag": self._stalls.lags}
+        histograms = {"turns": self.turn.durations, "lag": self.stalls.lags}
         metrics = Metrics(self.status, histograms, lambda: self.gateway.registry.counters)
-        token = config.admin.token
-        self._admin = EdgeAdminServer(self, metrics.render, Guard(None if token is None else token.get_secret_value()))
+        guard = Guard(None if config.admin.token is None else config.admin.token.get_secret_value())
+        self._admin = AdminServer(edge_application(self, metrics.render, guard))
         self.gateway.on_apps = self._on_apps
 
     # --- start and end ------------------------------------------------------------------------------------------------
@@ -88,22 +80,19 @@ class EdgeProcess(GatewayDriver):
         await asyncio.wait([self.started, self.stopped], return_when=asyncio.FIRST_COMPLETED)
         if not self.stopped.done():
             await self.listen()
-            self._takes_clients = True
-            if not config.resp.listen.is_loopback and not config.tls.is_on:
-                log.warning("clients' passwords and messages cross the network in the clear: see tls.cert and tls.key")
+            self._on_listening()
             log.info("edge started", edge=name_of(config), resp=str(config.resp.listen), http=str(config.http.listen))
             on_started()
-            self._stalls.begin()
+            self.stalls.begin()
         await self.stopped
 
     def leave(self) -> None:
         """Stop as soon as the clients have left for other edges. A second call stops at once."""
         self._take_while_running(self.gateway.reporter.on_stop)
-        if not self._takes_clients or self._drain_task is not None:
+        if not self._takes_clients or self._draining is not None:
             self.stop()
         else:
-            self._drain_task = self.loop.create_task(self._leave(), name="drain")
-            self._drain_task.add_done_callback(partial(report_failure, self.loop))
+            self._draining = self._spawn(self._leave(), "drain")
 
     async def _leave(self) -> None:
         try:
@@ -114,12 +103,7 @@ class EdgeProcess(GatewayDriver):
         self.stop()
 
     async def close(self) -> None:
-        self.stop()
-        for task in (self._finding, self._drain_task):
-            if task is not None:
-                task.cancel()
-        self._manager.stop()
-        self._stalls.stop()
+        self._begin_closing(self._finding)
         await super().close()
         await self._admin.close()
 
@@ -136,9 +120,7 @@ class EdgeProcess(GatewayDriver):
         taken = changed(self.config, config)
         self.configure(config)
         self._use_homes(edge_secrets[0])
-        if any(name.startswith("log.") for name in taken):
-            logs.configure(config.log.level, config.log.format)
-        log.info("the configuration was read again", taken=taken, needs_restart=changed(config, new))
+        self._on_reloaded(taken, changed(config, new))
 
     # --- homes --------------------------------------------------------------------------------------------------------
 
@@ -158,8 +140,7 @@ class EdgeProcess(GatewayDriver):
         if self._finding is not None:
             self._finding.cancel()
         if not self.stopped.done():
-            self._finding = self.loop.create_task(self._link_up(), name="finding a home")
-            self._finding.add_done_callback(partial(report_failure, self.loop))
+            self._finding = self._spawn(self._link_up(), "finding a home")
 
     async def _link_up(self) -> None:
         transport, received = await self._dialer.find()
@@ -192,11 +173,11 @@ class EdgeProcess(GatewayDriver):
         status.version, status.process = riverbus.__version__, os.getpid()
         status.cluster_id = self._dialer.cluster_id or None
         status.reasons = self.unready()
-        status.ready, status.stalls = not status.reasons, self._stalls.count
+        status.ready, status.stalls = not status.reasons, self.stalls.count
         return status
 
     def unready(self) -> list[str]:
-        if self._drain_task is not None or self.stopped.done():
+        if self._draining is not None or self.stopped.done():
             return ["this edge is stopping"]
         reasons = self.gateway.unready() or ([] if self._takes_clients else ["this edge is starting"])
         return [*reasons, *self._dialer.troubles()] if reasons and not self.gateway.home else reasons

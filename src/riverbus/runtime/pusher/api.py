@@ -30,8 +30,7 @@ from riverbus.runtime.pusher.channel_info import PRESENCE, Attributes, ChannelIn
 from riverbus.runtime.pusher.dispatch import GET, POST, Exchange, Handler, Route
 from riverbus.runtime.pusher.origins import is_foreign
 from riverbus.runtime.pusher.responses import Response, failure, json, text
-from riverbus.runtime.turn import Turn
-from riverbus.runtime.turning import Core
+from riverbus.runtime.turn import Core, Turn
 
 ATTRIBUTES = ("user_count", "subscription_count", "cache")
 _COUNTED = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}

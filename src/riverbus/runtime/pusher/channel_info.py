@@ -24,8 +24,7 @@ from riverbus.core.pusher.members import members_of
 from riverbus.core.pusher.ports import AppTraffic
 from riverbus.messages import Kind, Unavailable
 from riverbus.messages.pusher import CHANNEL_NAME, App
-from riverbus.runtime.turn import Turn
-from riverbus.runtime.turning import Core
+from riverbus.runtime.turn import Core, Turn
 from riverbus.wire.pusher.encoder import read_event, text_of
 
 PRESENCE = "presence-"

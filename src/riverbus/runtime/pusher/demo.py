@@ -22,8 +22,7 @@ from riverbus.runtime.pusher import origins
 from riverbus.runtime.pusher.api import acknowledge, decode
 from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Handler, Route
 from riverbus.runtime.pusher.responses import HEALTHY, Response, json
-from riverbus.runtime.turn import Turn
-from riverbus.runtime.turning import Core
+from riverbus.runtime.turn import Core, Turn
 
 CHANNEL = "presence-chat"
 _STATIC = Path(__file__).with_name("static")

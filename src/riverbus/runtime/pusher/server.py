@@ -33,8 +33,7 @@ from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, PusherConnect
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
 from riverbus.runtime.security.tls import Certificates, Gate
-from riverbus.runtime.turn import Turn
-from riverbus.runtime.turning import Core
+from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.pusher.encoder import PusherEncoder

@@ -1,0 +1,157 @@
+"""What the processes of a cluster share: how they stop and fail, and what they report to a service manager.
+
+A node, an edge and a worker are each a `Process`. A node and an edge are also a `Service`, which an operator runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from abc import abstractmethod
+from collections.abc import Callable, Coroutine
+from functools import partial
+
+import structlog
+
+from riverbus import system
+from riverbus.core.model.status import BasicStatus
+from riverbus.runtime.admin import logs
+from riverbus.runtime.config.config import Config
+from riverbus.runtime.peers.connection import report_failure
+from riverbus.runtime.security.tls import NodeCertificates
+from riverbus.runtime.stalls import StallWatch
+from riverbus.runtime.turn import Turning
+
+log = structlog.get_logger("riverbus.node")
+
+BEAT_S = 1.0
+
+
+class Process(Turning):
+    """A core with an event loop of its own. It runs until `stopped` is done: by `stop`, or with a failure."""
+
+    failures: tuple[type[Exception], ...]  # their text is for the operator; any other error becomes the first
+
+    def __init__(self, config: Config) -> None:
+        super().__init__(config)
+        self.stopped: asyncio.Future[None] = self.loop.create_future()
+        self.certificates = NodeCertificates(config)
+
+    def stop(self) -> None:
+        if not self.stopped.done():
+            self.stopped.set_result(None)
+
+    def _stop_with(self, error: BaseException) -> None:
+        if not self.stopped.done():
+            is_worded = isinstance(error, self.failures)
+            self.stopped.set_exception(error if is_worded else self.failures[0](f"{type(error).__name__}: {error}"))
+
+    def on_loop_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
+        """No callback has handled an exception, so it is an internal error: log its traceback, and stop."""
+        error, message = context.get("exception"), str(context.get("message", "an error that nobody handled"))
+        cause = error if isinstance(error, BaseException) else None
+        self._log_failure(message, error=repr(error), exc_info=cause)
+        self.fail(cause or self.failures[0](message))
+
+    @abstractmethod
+    def _log_failure(self, message: str, **details: object) -> None: ...
+
+
+class Service(Process):
+    """A node or an edge, as health checks, monitoring and the service manager see it."""
+
+    def __init__(self, config: Config) -> None:
+        super().__init__(config)
+        self.stalls = StallWatch(self.loop)
+        self._manager = ServiceManager(self.loop, self.unready)
+        self._takes_clients = False
+        self._draining: asyncio.Task[None] | None = None
+
+    @abstractmethod
+    def status(self) -> BasicStatus: ...
+
+    @abstractmethod
+    def unready(self) -> list[str]:
+        """The reasons why it can't take writes now. Empty if it can."""
+
+    @abstractmethod
+    def warnings(self) -> dict[str, str]:
+        """Problems about which an operator should know, though it can take writes, by subject."""
+
+    def _spawn(self, work: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
+        """An exception in the task stops the process."""
+        task = self.loop.create_task(work, name=name)
+        task.add_done_callback(partial(report_failure, self.loop))
+        return task
+
+    def _on_listening(self) -> None:
+        self._takes_clients = True
+        self._manager.start()
+        if not self.config.resp.listen.is_loopback and not self.config.tls.is_on:
+            log.warning("clients' passwords and messages cross the network in the clear: see tls.cert and tls.key")
+
+    def _on_reloaded(self, taken: list[str], needs_restart: list[str]) -> None:
+        if any(name.startswith("log.") for name in taken):
+            logs.configure(self.config.log.level, self.config.log.format)
+        log.info("the configuration was read again", taken=taken, needs_restart=needs_restart)
+
+    def _begin_closing(self, *tasks: asyncio.Task[None] | None) -> None:
+        """Cancels the drain and these tasks, and ends the reports."""
+        for task in filter(None, (self._draining, *tasks)):
+            task.cancel()
+        self.stop()
+        self._manager.stop()
+        self.stalls.stop()
+
+
+class ServiceManager:
+    """Reports to a service manager, such as systemd, by sd_notify(3). Without NOTIFY_SOCKET it does nothing.
+
+    Once a second the node says that it is ready and alive, and why it can't take writes, if so. Each message has all of
+    that, so a lost one does no harm. A manager with a watchdog kills a node that falls silent.
+
+    READY does not wait for a majority of the nodes. Otherwise the manager would not finish the start of a cluster's
+    first node, and perhaps never begin that of the others.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, reasons: Callable[[], list[str]]) -> None:
+        """`reasons` returns why the node can't take writes, or an empty list."""
+        self._loop = loop
+        self._reasons = reasons
+        self._address = system.socket_address(os.environ.get("NOTIFY_SOCKET", ""))
+        self._socket: socket.socket | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_heard = True
+
+    def start(self) -> None:
+        """Idempotent. Call it when the node waits for others, or has read its data: meanwhile it could not beat."""
+        if self._address and self._socket is None:
+            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+            self._socket.setblocking(False)
+            self._beat()
+
+    def stop(self) -> None:
+        """Idempotent."""
+        if self._timer is not None and self._socket is not None:
+            self._timer.cancel()
+            self._timer = None
+            self._send(self._socket, "STOPPING=1", "stops")
+            self._socket.close()
+
+    def _beat(self) -> None:
+        assert self._socket is not None
+        self._timer = self._loop.call_later(BEAT_S, self._beat)
+        self._send(self._socket, "READY=1\nWATCHDOG=1", "; ".join(self._reasons()) or "takes writes")
+
+    def _send(self, to_manager: socket.socket, state: str, status: str) -> None:
+        status = " ".join(status.split())  # after a line break the manager would read another assignment
+        try:
+            to_manager.sendto(f"{state}\nSTATUS={status}".encode(), self._address)
+            self._is_heard = True
+        except BlockingIOError:
+            pass  # the manager is busy, and the next beat says the same
+        except OSError as error:
+            if self._is_heard:
+                log.warning("the service manager does not hear this node", reason=error.strerror or str(error))
+            self._is_heard = False
