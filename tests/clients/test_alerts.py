@@ -15,8 +15,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from riverbus.runtime.admin.alerts import ALERTS, alerts_text
-from riverbus.runtime.admin.dashboard import dashboard
+from riverbus.runtime.admin.dashboard import ALERTS, alerts_text, dashboard
 from tests.kit.edges import with_edges
 
 pytestmark = pytest.mark.needs("promtool")

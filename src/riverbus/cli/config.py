@@ -39,7 +39,7 @@ def dashboard() -> None:
 @config_commands.command()
 def alerts() -> None:
     """Print alert rules for Prometheus. Each says what to do."""
-    from riverbus.runtime.admin.alerts import alerts_text
+    from riverbus.runtime.admin.dashboard import alerts_text
 
     output.say(*alerts_text().splitlines())
 

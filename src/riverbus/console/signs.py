@@ -172,7 +172,7 @@ CLOCK, CONFIGURATION = "clock of node ", "configuration of node "
 DISK_BUDGET, DAMAGED = "disk budget", "damaged history"
 FILES = ("snapshots", "identity.json")
 REPLICAS, CHANGE, UPGRADE = "hashes of replicas", "change of members", "unfinished upgrade"  # runtime/admin/patrol.py
-APP_RULE = "rule without its app"  # runtime/admin/rule_watch.py
+APP_RULE = "rule without its app"  # runtime/admin/patrol.py
 
 
 def _warnings(facts: Facts) -> dict[str, tuple[str, list[str]]]:

@@ -29,10 +29,8 @@ from riverbus.messages import ErrorReply, MessageId, NotAccepted
 from riverbus.runtime.admin.answers import MembersAnswer, Upgrade
 from riverbus.runtime.admin.logs import WarningLog
 from riverbus.runtime.admin.machine import MachineWatch
-from riverbus.runtime.admin.members import Seen, members_of
-from riverbus.runtime.admin.patrol import Patrol, replicas_of
-from riverbus.runtime.admin.rule_watch import RuleWatch
-from riverbus.runtime.admin.upgrade import upgrade_of
+from riverbus.runtime.admin.members import Seen, members_of, upgrade_of
+from riverbus.runtime.admin.patrol import Patrol, RuleWatch, replicas_of
 from riverbus.runtime.admin.watch import Watch
 from riverbus.runtime.clients.sentinel import SentinelPort
 from riverbus.runtime.config.config import Config

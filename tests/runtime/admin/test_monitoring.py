@@ -12,8 +12,7 @@ from typer.main import get_command
 
 from riverbus.cli.main import app
 from riverbus.runtime.admin import metrics
-from riverbus.runtime.admin.alerts import ALERTS, alerts_text
-from riverbus.runtime.admin.dashboard import dashboard
+from riverbus.runtime.admin.dashboard import ALERTS, alerts_text, dashboard
 from riverbus.runtime.config.config import Config
 
 ROWS = (

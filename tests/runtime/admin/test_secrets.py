@@ -12,9 +12,8 @@ from pathlib import Path
 import httpx
 from starlette.routing import Route
 
-from riverbus.runtime.admin.guards import Guard
+from riverbus.runtime.admin.guards import Guard, for_reader
 from riverbus.runtime.admin.operating import OPERATIONS
-from riverbus.runtime.admin.readers import for_reader
 from riverbus.runtime.admin.server import application
 from riverbus.runtime.config.config import load
 from riverbus.runtime.node import Node

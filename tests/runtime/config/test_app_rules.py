@@ -6,7 +6,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.console.signs import APP_RULE
-from riverbus.runtime.admin.rule_watch import MISSED_S, RuleWatch
+from riverbus.runtime.admin.patrol import MISSED_S, RuleWatch
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.checks import contradictions
 from riverbus.runtime.config.config import Config

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -13,19 +13,13 @@ from riverbus.console.facts import Facts, Machine
 from riverbus.core.delivery.reports import NO_ANSWER
 from riverbus.core.local.groups import GroupReport
 from riverbus.core.sessions.clients import Busiest, ClientReport, GapReport
+from riverbus.runtime.admin.answers import ByNode
 
 About = Callable[[str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]
 
 
 class _Clients(msgspec.Struct):
     clients: list[ClientReport]
-
-
-class _Answers(NamedTuple):
-    """The answers by node, and the nodes that gave none, with the reason."""
-
-    answers: dict[str, Any]
-    silent: dict[str, str]
 
 
 class Examined(msgspec.Struct, frozen=True):
@@ -52,17 +46,17 @@ async def facts_of(about: About, listed: int = 1) -> Facts:
         _ask(about, "gaps", {}, list[GapReport]),
     )
     return Facts(
-        silent=[node for node, reason in machines.silent.items() if reason == NO_ANSWER],
-        older=[node for node, reason in machines.silent.items() if reason != NO_ANSWER],
-        machines=machines.answers,
-        busiest=busiest.answers,
-        late={node: report.clients for node, report in late.answers.items()},
-        groups=[group for report in groups.answers.values() for group in report],
-        gaps=[gap for report in gaps.answers.values() for gap in report],
+        silent=[node for node, reason in machines["silent"].items() if reason == NO_ANSWER],
+        older=[node for node, reason in machines["silent"].items() if reason != NO_ANSWER],
+        machines=machines["nodes"],
+        busiest=busiest["nodes"],
+        late={node: report.clients for node, report in late["nodes"].items()},
+        groups=[group for report in groups["nodes"].values() for group in report],
+        gaps=[gap for report in gaps["nodes"].values() for gap in report],
     )
 
 
-async def _ask(about: About, report_name: str, given: Mapping[str, str], kind: Any) -> _Answers:
+async def _ask(about: About, report_name: str, given: Mapping[str, str], kind: Any) -> ByNode[Any]:
     """A node whose answer has another form is of another release."""
     gathered = await about(report_name, given)
     answers, silent = {}, dict(gathered["silent"])
@@ -71,4 +65,4 @@ async def _ask(about: About, report_name: str, given: Mapping[str, str], kind: A
             answers[node] = msgspec.json.decode(msgspec.json.encode(answer), type=kind)
         except msgspec.ValidationError as error:
             silent[node] = str(error)
-    return _Answers(answers, silent)
+    return ByNode(nodes=answers, silent=silent)

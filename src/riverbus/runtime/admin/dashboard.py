@@ -1,14 +1,17 @@
-"""A Grafana dashboard of /metrics, for `riverbus config dashboard`.
+"""What Grafana and Prometheus need: `riverbus config dashboard` and `riverbus config alerts`.
 
-Its first panels answer the most urgent questions. Then each table of metrics.py is a closed row with a panel for every
-metric, so that a new metric needs nothing here.
+The dashboard's first panels answer the most urgent questions. Then each table of metrics.py is a closed row with a
+panel for every metric, so that a new metric needs nothing here. The alerts are those of console/troubles.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import json
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from riverbus.console.trouble_types import Alert
+from riverbus.console.troubles import TABLE
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.admin.metrics import Row
 
@@ -18,6 +21,8 @@ _LINE = 24
 _SOURCE = {"type": "prometheus", "uid": "${source}"}
 _UNITS = {"seconds": "s", "bytes": "bytes"}
 _ALL = 'job=~"$job"'
+# An alert knows less than doctor does. These stand for the fields of a cure.
+_FIELDS = {"node": "{{ $labels.instance }}", "number": "NODE", "admit": "", "cure": ""}
 
 
 class Panel(NamedTuple):
@@ -98,7 +103,6 @@ ROWS: dict[str, Sequence[Row]] = {
     "History on disk": metrics.HISTORY,
     "Log": metrics.LOG,
 }
-_HISTOGRAMS = frozenset(row.name for row in (*metrics.HISTOGRAMS, *metrics.LATENCIES))
 
 
 def panel_of(row: Row) -> Panel:
@@ -111,7 +115,7 @@ def panel_of(row: Row) -> Panel:
         labels += " {{app_id}}"
     elif row is metrics.PEERS:
         labels += " to {{peer}}"
-    if name in _HISTOGRAMS:
+    if row in metrics.HISTOGRAMS or row in metrics.LATENCIES:
         return Panel(name, ((quantile(0.99, name, "le, instance"), labels),), "s", f"p99: {row.help}")
     stem = name.removesuffix("_total")
     unit = next((unit for end, unit in _UNITS.items() if stem.endswith((end, f"{end}_max"))), "short")
@@ -173,3 +177,38 @@ def _laid_out(panels: Iterable[Panel], top: int) -> Iterable[dict[str, Any]]:
             "fieldConfig": {"defaults": {"unit": panel.unit, "custom": {"axisSoftMin": 0}}, "overrides": []},
             "targets": targets,
         }
+
+
+def _alerts() -> Iterator[Alert]:
+    """Each alert's advice begins with the cure of its trouble, unless only doctor can work that out."""
+    for row in TABLE:
+        if isinstance(row, Alert):
+            yield row
+        elif (alert := row.alert) is not None:
+            if cure := row.cure.format(**_FIELDS):
+                sentences = f"What to do: {cure}.", alert.advice, "`riverbus doctor` has the details."
+                alert = alert._replace(advice=" ".join(filter(None, sentences)))
+            yield alert
+
+
+ALERTS = tuple(_alerts())
+
+
+def alerts_text() -> str:
+    """A file for Prometheus' rule_files."""
+    return "\n".join(_rule_lines()) + "\n"
+
+
+def _rule_lines() -> Iterator[str]:
+    yield "# Made by `riverbus config alerts`. Name this file in rule_files of prometheus.yml."
+    yield "groups:"
+    yield "  - name: riverbus"
+    yield "    rules:"
+    for alert in ALERTS:
+        yield f"      - alert: {alert.name}"
+        yield f"        expr: {json.dumps(alert.query)}"
+        yield f"        for: {alert.minutes}m"
+        yield f"        labels: {{severity: {alert.severity}}}"
+        yield "        annotations:"
+        yield f"          summary: {json.dumps(alert.summary)}"
+        yield f"          description: {json.dumps(alert.advice)}"

@@ -9,13 +9,13 @@ from __future__ import annotations
 import os
 import platform
 import resource
+import shutil
 import sys
 import sysconfig
 import time
 from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import NamedTuple
 
 from riverbus import system
@@ -83,7 +83,7 @@ class MachineWatch:
         times = now, time.process_time() + status.gateways.workers_processor_s, time.thread_time()
         self._samples.append(_Sample(*times, *self._ticks, flushed_batch, self._stalls.take_worst_s(), status))
         if not self._free or now - self._free[-1][0] >= _DISK_EVERY_S:
-            self._free.append((now, _free_bytes(self._data)))
+            self._free.append((now, shutil.disk_usage(self._data).free))
 
     def report(self, status: Status, engine: Engine, config: Config, links: PeerLinks) -> Machine:
         """The report `machine`."""
@@ -229,11 +229,6 @@ def is_optimised(arguments: str, version: str) -> bool:
     """
     is_distributed = "--prefix=/usr'" in arguments or "conda" in version
     return "--enable-optimizations" in arguments or is_distributed or not arguments
-
-
-def _free_bytes(path: Path) -> int:
-    room = os.statvfs(path)
-    return room.f_bavail * room.f_frsize
 
 
 def _certificates(config: Config) -> dict[str, float]:

@@ -1,4 +1,4 @@
-"""Shows an operator the cluster's members, and has the operations that change them.
+"""Shows an operator the cluster's members and their upgrade, and has the operations that change them.
 
 Any node carries a change out (core/cluster/changes.py), and answers when it has happened. The shards follow it by
 themselves.
@@ -16,7 +16,7 @@ from riverbus.core.consensus.reach import missing_majority
 from riverbus.core.engine import Engine
 from riverbus.core.model.membership import Member, Membership, disk_number_of, name_of, node_of
 from riverbus.limits import NODES_MAX
-from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode
+from riverbus.runtime.admin.answers import MemberAnswer, MembersAnswer, RefusedNode, Upgrade
 
 Given = Mapping[str, Any]
 
@@ -119,15 +119,14 @@ def obstacle_of(members: MembersAnswer, given: Given) -> str | None:
                         "To replace that disk too, stop the node first"
                     )
                 return f"node {member['node']} is in reach, so its disk is not lost: stop the node first"
+    voters = [member for member in members["members"] if member["wants"] == "voter"]
     if given.get("change") in ("remove", "demote"):
-        voters = [member for member in members["members"] if member["wants"] == "voter"]
         left = [member for member in voters if member["node"] not in given["nodes"]]
         missing = [member["name"] for member in left if not member["is_linked"]]
         if len(left) < len(voters) and missing and 2 * len(missing) >= len(left):
             nodes = ", ".join(missing)
             return f"the rest would be no majority, as node {nodes} is out of reach: start it again or remove it first"
     if given.get("change") == "drain" and not given.get("end"):
-        voters = [member for member in members["members"] if member["wants"] == "voter"]
         able = [member["node"] for member in voters if not member["is_drained"]]
         if able and set(able) <= set(given["nodes"]):
             ends = (f"run `riverbus drain {member['node']} --end` first" for member in voters if member["is_drained"])
@@ -148,6 +147,42 @@ def no_majority(members: MembersAnswer) -> str | None:
         "they run, mend the network between them. Only if their disks are lost for ever, stop the other nodes and use "
         "`riverbus salvage`"
     )
+
+
+def upgrade_of(engine: Engine) -> Upgrade:
+    """The state of a rolling upgrade: each node's release, the level in force, and what to do next."""
+    membership, facts = engine.members.membership, engine.maintenance.agreement.facts
+    newest = max(each.levels.high for each in facts.values())
+    shards_done = sum(shard.replica.machine.level >= membership.level for shard in engine.shards)
+    obstacles = membership.obstacles(newest, facts) if newest > membership.level else []
+    if obstacles:
+        todo = f"level {newest} has to wait: {'; '.join(obstacles)}"
+    elif newest > membership.level:
+        todo = (
+            f"all nodes can work at level {newest}: `riverbus upgrade finalize` puts it in force. Until then each node "
+            "can go back to the release before"
+        )
+    elif shards_done < len(engine.shards):
+        todo = f"{shards_done} of {len(engine.shards)} shards have followed"
+    else:
+        todo = "nothing: no upgrade is under way"
+    return {
+        "level": membership.level,
+        "newest": newest,
+        "shards": len(engine.shards),
+        "shards_done": shards_done,
+        "obstacles": obstacles,
+        "next": todo,
+        "members": [
+            {
+                "name": name_of(member.peer),
+                "release": facts.get(member.peer, member).release,
+                "levels": facts.get(member.peer, member).levels,
+                "is_linked": member.peer in facts,
+            }
+            for member in membership.members
+        ],
+    }
 
 
 # --- what can be asked for --------------------------------------------------------------------------------------------

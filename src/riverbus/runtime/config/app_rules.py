@@ -1,7 +1,7 @@
 """Finds rules that seem meant for an app's channels, and miss them because those begin with the app's prefix.
 
 In a configuration it can only go by a rule's pattern. A running node goes by the channels that get messages
-(runtime/admin/rule_watch.py), and so it also finds the rules of BUS.RULE.
+(runtime/admin/patrol.py), and so it also finds the rules of BUS.RULE.
 """
 
 from __future__ import annotations
