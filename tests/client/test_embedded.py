@@ -151,6 +151,6 @@ async def test_keys_grow_old_while_the_machine_sleeps(monkeypatch: pytest.Monkey
     async with asyncio.timeout(20), riverbus.embedded() as bus:
         await bus.execute("SET", "k", "v", "EX", 600)
         assert await bus.execute("GET", "k") == b"v"
-        monkeypatch.setattr("riverbus.runtime.config.machine.suspended_s", lambda: 10**9)
+        monkeypatch.setattr("riverbus.system.suspended_s", lambda: 10**9)
         while await bus.execute("GET", "k") is not None:
             pass

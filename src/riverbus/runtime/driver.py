@@ -28,7 +28,7 @@ from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.config.machine import Sleep, cache_of, capacity_of, client_memory_of
+from riverbus.runtime.config.machine import cache_of, capacity_of, client_memory_of
 from riverbus.runtime.config.restored import completed
 from riverbus.runtime.disk.identity import Identity, open_identity
 from riverbus.runtime.disk.log import open_log
@@ -41,6 +41,7 @@ from riverbus.runtime.turn import Histogram, Turning
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 
 _POLL_S = 1.0
+_SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
 
 
 class Driver(Turning):
@@ -60,7 +61,7 @@ class Driver(Turning):
         self.flushes, self.applies = Histogram(), Histogram()  # in seconds, for /metrics
         self._timed_batch, self._timed_since = 0, 0.0  # one batch at a time, on its way to the disk
         self._opened = AsyncExitStack()
-        self._sleep = Sleep()
+        self._suspended_s = system.suspended_s()  # the monotonic clock stands still while the machine is suspended
         self._poll_at = 0.0
         self._applied_entries = 0  # at the last poll
         self.storage = Storage()
@@ -238,8 +239,10 @@ class Driver(Turning):
         self._set_tick()
 
     def _act_on_tick(self, engine: Engine) -> None:
-        if (slept_s := self._sleep.poll()) and not system.counts_suspension(self.loop):
-            engine.clocks.on_slept(slept_s)
+        if (slept_s := system.suspended_s() - self._suspended_s) > _SUSPENDED_S_MIN:
+            self._suspended_s += slept_s
+            if not system.counts_suspension(self.loop):
+                engine.clocks.on_slept(slept_s)
         if engine.disk.is_tight:
             self._measure_disk(engine)
         engine.on_tick()

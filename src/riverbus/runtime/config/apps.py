@@ -9,15 +9,8 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr
 
+from riverbus import limits
 from riverbus.core.pusher.hooks import EVENTS, is_event
-from riverbus.limits import (
-    HOOK_BATCH_MAX,
-    KIB,
-    WEB_EVENT_BYTES_MAX,
-    WEB_EVENTS_PER_SECOND,
-    WEB_GRACE_S,
-    WEB_MEMBERS_MAX,
-)
 from riverbus.messages.pusher import App, Webhook
 from riverbus.runtime.config.units import Address, parse_bytes, parse_duration
 from riverbus.runtime.config.users import Section
@@ -70,17 +63,17 @@ HookPattern = Annotated[str, Field(min_length=1, max_length=50), AfterValidator(
 Origin = Annotated[str, AfterValidator(_origin)]
 Retry = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=24 * 3_600_000)]
 Grace = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=60_000)]
-Data = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=100 * KIB)]
+Data = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=100 * limits.KIB)]
 
 
 class WebhookSection(Section):
-    """A URL that an app wants its channels' events posted to."""
+    """A URL that an app wants its channels' events posted to. text.py describes the keys."""
 
     url: Annotated[HttpUrl, AfterValidator(_askable)]
-    events: tuple[HookPattern, ...] = Field(default=("*",), description='patterns, such as "member_*"')
-    channels: str = Field(default="*", max_length=200, description="a pattern")
-    batch: int = Field(default=1, ge=1, le=HOOK_BATCH_MAX, description="so many events may share a request")
-    retry: Retry = Field(default=300_000, description="what is refused is tried again for so long")
+    events: tuple[HookPattern, ...] = ("*",)
+    channels: str = Field(default="*", max_length=200)
+    batch: int = Field(default=1, ge=1, le=limits.HOOK_BATCH_MAX)
+    retry: Retry = 300_000
 
     def webhook(self) -> Webhook:
         return Webhook(
@@ -93,37 +86,24 @@ class WebhookSection(Section):
 
 
 class AppSection(Section):
-    """An app for browsers and their backends. It is the same on all nodes."""
+    """An app for browsers and their backends. It is the same on all nodes. text.py describes the keys."""
 
-    id: str = Field(
-        pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.\-]{0,63}$",
-        coerce_numbers_to_str=True,
-        description="a number or a word; Pusher's Python library takes only numbers",
-    )
-    key: Key = Field(description="public: clients connect by it")
-    secret: SecretStr = Field(min_length=1, description="for the backend only: it signs")
-    old_secret: SecretStr | None = Field(default=None, description="still taken while the secret is being changed")
-    prefix: str | None = Field(
-        default=None,
-        max_length=200,
-        description="what its channels' names begin with on the bus; default: the id and a colon",
-    )
-    origins: Annotated[tuple[Origin, ...], BeforeValidator(_listed)] = Field(
-        default=(), description="from where browsers may connect; none: from anywhere"
-    )
-    native_clients: bool = Field(default=False, description="with origins, also admit clients that are not browsers")
-    client_events: bool = Field(default=True, description="may clients send events to each other?")
-    subscription_count: bool = Field(default=False, description="notify clients of how many subscribers a channel has")
-    members: int = Field(default=WEB_MEMBERS_MAX, ge=1, le=10_000, description="users in a presence channel")
-    data: Data = Field(default=WEB_EVENT_BYTES_MAX, description="of an event")
-    client_events_per_second: int = Field(default=WEB_EVENTS_PER_SECOND, ge=1, description="of each client")
-    connections: int = Field(default=0, ge=0, description="at each node; 0: no limit")
-    connections_per_second: int = Field(default=0, ge=0, description="new ones from one address, at each node")
-    events_per_second: int = Field(default=0, ge=0, description="that backends may publish, at each node")
-    grace: Grace = Field(
-        default=int(WEB_GRACE_S * 1000),
-        description="a user whose last connection is gone stays so long: it may reload",
-    )
+    id: str = Field(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.\-]{0,63}$", coerce_numbers_to_str=True)
+    key: Key
+    secret: SecretStr = Field(min_length=1)
+    old_secret: SecretStr | None = None
+    prefix: str | None = Field(default=None, max_length=200)  # None: the id and a colon
+    origins: Annotated[tuple[Origin, ...], BeforeValidator(_listed)] = ()
+    native_clients: bool = False
+    client_events: bool = True
+    subscription_count: bool = False
+    members: int = Field(default=limits.WEB_MEMBERS_MAX, ge=1, le=10_000)
+    data: Data = limits.WEB_EVENT_BYTES_MAX
+    client_events_per_second: int = Field(default=limits.WEB_EVENTS_PER_SECOND, ge=1)
+    connections: int = Field(default=0, ge=0)
+    connections_per_second: int = Field(default=0, ge=0)
+    events_per_second: int = Field(default=0, ge=0)
+    grace: Grace = int(limits.WEB_GRACE_S * 1000)
     webhooks: Annotated[tuple[WebhookSection, ...], BeforeValidator(_webhooks)] = Field(default=(), max_length=16)
     enabled: bool = True
 

@@ -6,23 +6,22 @@ sections.py has the keys. A configuration with which strangers could use the nod
 from __future__ import annotations
 
 import os
+import re
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
-from riverbus.runtime.config.acl_file import read_acl_file
 from riverbus.runtime.config.apps import AppSection, with_variables
 from riverbus.runtime.config.checks import node_problems
 from riverbus.runtime.config.sections import LAYERS, Config
-from riverbus.runtime.config.users import Section
-from riverbus.runtime.config.variables import ENVIRONMENT_PREFIX, settings_in
+from riverbus.runtime.config.users import Section, read_acl_file
 from riverbus.text_files import read_text
 
-__all__ = ["Config", "ConfigError", "load"]
+__all__ = ["Config", "ConfigError", "ignored_in", "load"]
 
 FLAGS = {  # the keys that flags of `riverbus serve` and `riverbus edge` set
     "node.data": "--data",
@@ -41,6 +40,20 @@ FLAGS = {  # the keys that flags of `riverbus serve` and `riverbus edge` set
     "tls.key": "--tls-key",
     "tls.ca": "--tls-ca",
 }
+ENVIRONMENT_PREFIX = "RIVERBUS_"
+_OF_COMMANDS = frozenset({"CONFIG", "URL", "USER", "PASSWORD"})
+# Kubernetes sets these for each Service whose name is or begins with "riverbus".
+_SERVICE_LINK = re.compile(
+    r"(\w+_)?(SERVICE_HOST|SERVICE_PORT\w*|PORT_\d+_(TCP|UDP|SCTP)\w*|PORT=(tcp|udp|sctp)://.*)(=.*)?"
+)
+_RESERVED = "admin app channel durable history http journal limits log node peer resp tls user"
+_RESERVED_KEYS = """
+admit advertise age bytes bytes_per_second ca cert client_certificates client_memory cluster commands_per_second
+connections_per_address count data disk_reserve drain failed_logins format gap_marker id join keep key leave level
+listen operator_token proxies relative_to retained save secret_file sessions shards shared size snapshot_age
+snapshot_log tls token user_bytes_per_second user_commands_per_second
+"""
+_LIKENESS = 0.8  # of a misspelt section and its name
 
 
 class ConfigError(Exception):
@@ -115,7 +128,7 @@ def _anchor_paths(tree: dict[str, Any], model: type[BaseModel], directory: Path)
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
     """`RIVERBUS_NODE_SECRET_FILE=x` -> {"node": {"secret_file": "x"}}. Sections may contain sections."""
     tree: dict[str, Any] = {}
-    for variable in reversed(settings_in(environ, Config)):  # a value for a whole section comes last, and is refused
+    for variable in reversed(settings_in(environ)):  # a value for a whole section comes last, and is refused
         words = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
         table = tree
         model: type[BaseModel] = Config
@@ -147,6 +160,50 @@ def _section_of(model: type[BaseModel], name: str) -> type[BaseModel] | None:
     field = model.model_fields.get(name)
     annotation = None if field is None else field.annotation
     return annotation if isinstance(annotation, type) and issubclass(annotation, Section) else None
+
+
+# --- which variables are settings -------------------------------------------------------------------------------------
+
+
+def settings_in(environ: Mapping[str, str]) -> list[str]:
+    """The variables that are settings, or look like attempts at one.
+
+    Clients, Kubernetes and users' own scripts use the prefix too. Their variables must not stop a node, but a misspelt
+    setting must. So names are reserved that begin like one of `_RESERVED`, or are a key without its section. These two
+    lists never grow: a new setting takes only its exact name, or an upgrade could stop a node that ran before.
+    """
+    return [variable for variable in _candidates(environ) if _is_like_setting(variable)]
+
+
+def ignored_in(environ: Mapping[str, str]) -> list[str]:
+    """The variables with the prefix that have no known purpose."""
+    return [variable for variable in _candidates(environ) if not _is_like_setting(variable)]
+
+
+def _candidates(environ: Mapping[str, str]) -> list[str]:
+    return [
+        variable
+        for variable, value in sorted(environ.items())
+        if (name := variable.removeprefix(ENVIRONMENT_PREFIX)) != variable
+        and name not in _OF_COMMANDS
+        and not _SERVICE_LINK.fullmatch(f"{name}={value}")
+        and not (name == "ADMIN_LISTEN" and "," in value)  # several nodes, for `riverbus status`
+    ]
+
+
+def _is_like_setting(variable: str) -> bool:
+    name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
+    is_key = name in _RESERVED_KEYS.split()
+    sections = get_close_matches(name.partition("_")[0], _RESERVED.split(), cutoff=_LIKENESS)
+    return is_key or bool(sections) or name in _names_in(Config)
+
+
+def _names_in(model: type[BaseModel], prefix: str = "") -> Iterator[str]:
+    for name in model.model_fields:
+        if (section := _section_of(model, name)) is not None:
+            yield from _names_in(section, f"{prefix}{name}_")
+        else:
+            yield prefix + name
 
 
 # --- what is wrong ----------------------------------------------------------------------------------------------------

@@ -1,25 +1,20 @@
-"""Asks the machine for its memory and cores, which budgets and workers fit into these, and whether it was suspended."""
+"""Asks the machine for its memory and cores, and works out which budgets and workers fit into these."""
 
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.model.budget import Capacity
 from riverbus.limits import MIB
-from riverbus.runtime.config.sections import WORKERS_MAX
+from riverbus.runtime.config.sections import WORKERS_MAX, Config
 from riverbus.runtime.config.units import format_bytes
-from riverbus.system import memory_limit, suspended_s, usable_cores
-
-if TYPE_CHECKING:
-    from riverbus.runtime.config.config import Config
+from riverbus.system import memory_limit, usable_cores
 
 _PROCESS_BYTES = 128 * MIB  # the interpreter with its modules, and the log's cache
 _COPIES = 2  # a snapshot holds on to what is dropped while it is written, and a received one is loaded beside the state
 _RETAINED_PART_MIN = 16  # even the smallest machine gives this part of its memory to data
 _CACHE_PART = 16  # the default cache takes at most this part of the memory
-_SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
 _CORES_FOR_WORKERS_MIN = 4  # with fewer, a single worker would only add a hop
 _CORES_OF_NODE = 2  # its event loop, and its threads for Raft and the disk
 _WORKER_BYTES = 64 * MIB  # its interpreter with its modules
@@ -93,18 +88,3 @@ def memory_bytes() -> int:
     """The machine's memory, or the limit of this process' control group."""
     size = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return min(size, memory_limit() or size)
-
-
-class Sleep:
-    """Notices when the machine was suspended. Its monotonic clock stands still then."""
-
-    def __init__(self) -> None:
-        self._seen_s = suspended_s()
-
-    def poll(self) -> float:
-        """For how many seconds the machine was suspended since the last call."""
-        slept_s = suspended_s() - self._seen_s
-        if slept_s <= _SUSPENDED_S_MIN:
-            return 0.0
-        self._seen_s += slept_s
-        return slept_s

@@ -1,4 +1,4 @@
-"""Checks passwords, by their SHA-256 digest or by scrypt.
+"""Checks passwords, by their SHA-256 digest or by scrypt, and knows the forms of a cluster's secret.
 
 A long random password is safe as a SHA-256 digest. A password that a person made up needs scrypt, which is slow on
 purpose: a check takes about 50 ms and 16 MiB. It runs in a thread, and at most PASSWORD_CHECKS_MAX checks may wait.
@@ -15,10 +15,12 @@ import hmac
 import re
 import secrets
 from base64 import b64decode, b64encode
-from binascii import Error as Base64Error
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import lru_cache
+from itertools import product
+from json import detect_encoding
 from typing import NamedTuple
 
 from riverbus.limits import MIB, PASSWORD_CHECKS_MAX
@@ -35,6 +37,7 @@ _OTHER_HASH = re.compile(
     r"\s*[\w+/=$.,:-]{22,}",
     re.IGNORECASE,
 )
+_ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be")
 
 
 class Slow(NamedTuple):
@@ -52,9 +55,7 @@ _NOBODY = Slow(COST, bytes(_SALT_BYTES), bytes(_DIGEST_BYTES))
 
 
 def _scrypt(password: bytes, salt: bytes, cost: int) -> bytes:
-    return hashlib.scrypt(
-        password, salt=salt, n=cost, r=BLOCK, p=PARALLEL, maxmem=256 * MIB, dklen=_DIGEST_BYTES
-    )  # fmt: skip
+    return hashlib.scrypt(password, salt=salt, n=cost, r=BLOCK, p=PARALLEL, maxmem=256 * MIB, dklen=_DIGEST_BYTES)
 
 
 def hash_slowly(password: bytes) -> str:
@@ -86,7 +87,7 @@ def read_slow(text: str) -> Slow:
     try:
         name, cost, salt, digest = text.split(":")
         slow = Slow(int(cost), b64decode(salt, validate=True), b64decode(digest, validate=True))
-    except (ValueError, Base64Error):
+    except ValueError:
         raise ValueError("scrypt: needs COST:SALT:DIGEST, as `riverbus config password` prints them") from None
     if name != "scrypt" or not 2 <= slow.cost <= _COST_MAX or slow.cost & (slow.cost - 1):
         raise ValueError(f"scrypt's cost is a power of two, at most {_COST_MAX}")
@@ -158,3 +159,19 @@ class Passwords:
     def close(self) -> None:
         if self._thread is not None:
             self._thread.shutdown(wait=False, cancel_futures=True)
+
+
+@lru_cache(maxsize=1)
+def forms_of(secret: bytes) -> tuple[bytes, ...]:
+    """What `read_secret` returns for each way to save this text, plain UTF-8 first. Other bytes have only one form.
+
+    So a cluster secret matches in any encoding and with any line ends. A node proves itself with the bytes of its own
+    file, because older releases accept nothing else. It accepts a proof with any form of the same text.
+    """
+    # Stripping the file may have cut its last character, a line end, in two.
+    text = secret.decode(detect_encoding(secret), "ignore").replace("\r\n", "\n").rstrip("\r\n")
+    forms = dict.fromkeys(
+        (mark + text + end).replace("\n", newline).encode(encoding).strip()
+        for encoding, mark, end, newline in product(_ENCODINGS, ("", "\ufeff"), ("", "\n"), ("\n", "\r\n"))
+    )
+    return tuple(forms) if secret in forms else (secret,)

@@ -5,6 +5,7 @@ Values have units, such as "10m" or "64MiB" (units.py). Secrets are of the type 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
@@ -16,16 +17,9 @@ from riverbus import limits
 from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
 from riverbus.runtime.config.apps import AppSection, apps_of
-from riverbus.runtime.config.units import (
-    Address,
-    parse_address,
-    parse_addresses,
-    parse_bytes,
-    parse_cluster,
-    parse_duration,
-)
+from riverbus.runtime.config.units import Address, parse_address, parse_addresses, parse_cluster
 from riverbus.runtime.config.users import ClientTls, GatewayTls, Section, Tls, User
-from riverbus.units import parse_choice
+from riverbus.units import parse_bytes, parse_choice, parse_duration
 
 LAYERS = ("flags", "environment", "file")  # the first one that has a key wins
 _HISTORY_MAX = 2**62  # UNLIMITED in core/model/rules.py
@@ -40,16 +34,13 @@ def _address(value: object) -> Address:
     return parse_address(value)
 
 
-def _addresses(value: object) -> object:
-    return parse_addresses(value) if isinstance(value, str) else value
+def _if_text(parse: Callable[[str], object]) -> BeforeValidator:
+    """A flag or a variable has text where the file may have a list or a table."""
+    return BeforeValidator(lambda value: parse(value) if isinstance(value, str) else value)
 
 
-def _parts(value: object) -> object:
-    return tuple(part.strip() for part in value.split(",") if part.strip()) if isinstance(value, str) else value
-
-
-def _cluster(value: object) -> object:
-    return parse_cluster(value) if isinstance(value, str) else value
+def _parts(text: str) -> tuple[str, ...]:
+    return tuple(part.strip() for part in text.split(",") if part.strip())
 
 
 def _workers(value: object) -> object:
@@ -62,6 +53,7 @@ def _workers(value: object) -> object:
 
 
 Listen = Annotated[Address, BeforeValidator(_address)]
+Addresses = Annotated[tuple[Listen, ...], _if_text(parse_addresses), Field(max_length=limits.NODES_MAX)]
 Milliseconds = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=_HISTORY_MAX)]
 Bytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=0, le=_HISTORY_MAX)]
 Count = Annotated[int, Field(ge=0, le=_HISTORY_MAX)]
@@ -79,14 +71,13 @@ class Node(Section):
         description="number of Raft groups that share the channels, 1 if a cluster is founded without it; it can't be "
         "changed later",
     )
-    cluster: Annotated[dict[Annotated[int, Field(ge=1, lt=2**32)], Listen], BeforeValidator(_cluster)] = Field(
+    cluster: Annotated[dict[Annotated[int, Field(ge=1, lt=2**32)], Listen], _if_text(parse_cluster)] = Field(
         default={},
         max_length=limits.NODES_MAX,
         description='peer addresses of all nodes: "1=HOST:PORT,2=HOST:PORT,..."',
     )
-    join: Annotated[tuple[Listen, ...], BeforeValidator(_addresses)] = Field(
+    join: Addresses = Field(
         default=(),
-        max_length=limits.NODES_MAX,
         description="peer addresses of members of a running cluster, which this node is to join: HOST:PORT,...",
     )
     admit: Annotated[Literal["invited", "secret"], BeforeValidator(parse_choice)] = Field(
@@ -157,7 +148,7 @@ class Http(Section):
     drain: Milliseconds = Field(
         default=limits.DRAIN_MS_DEFAULT, description="how long a node that stops takes to send its browsers to others"
     )
-    proxies: Annotated[tuple[IPvAnyNetwork, ...], BeforeValidator(_parts)] = Field(
+    proxies: Annotated[tuple[IPvAnyNetwork, ...], _if_text(_parts)] = Field(
         default=(), description="networks of your proxies, whose X-Forwarded-For is believed: 10.0.0.0/8,..."
     )
     tls: Tls = Tls()
@@ -191,11 +182,7 @@ class Gateway(Section):
     """The link between edges and nodes. Both ends read this section."""
 
     listen: Listen | None = Field(default=None, description="HOST:PORT where a node takes edges; default: no such port")
-    homes: Annotated[tuple[Listen, ...], BeforeValidator(_addresses)] = Field(
-        default=(),
-        max_length=limits.NODES_MAX,
-        description="for an edge, the gateway.listen of the nodes: HOST:PORT,...",
-    )
+    homes: Addresses = Field(default=(), description="for an edge, the gateway.listen of the nodes: HOST:PORT,...")
     secret_file: Path | None = Field(
         default=None,
         description="file with the edges' secrets, one a line: a node accepts them all, and an edge uses the first",

@@ -1,4 +1,4 @@
-"""The sections of the configuration for users and certificates. sections.py has the others."""
+"""The configuration's users and certificates. sections.py has the other sections."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, SecretStr, model_validator
 
+from riverbus.core.access.rules import RuleError, bytes_of, checked_name, hashed, merged, read_user
 from riverbus.runtime.config.passwords import Slow, canonical, read_slow
+from riverbus.text_files import read_text
 from riverbus.units import parse_choice
 
 
@@ -51,8 +53,8 @@ class User(Section):
 
     name: str = Field(default="default", min_length=1)
     password: SecretStr | None = Field(default=None, min_length=1)
-    passwords: tuple[SecretStr, ...] = Field(default=(), description="several passwords, for example during a change")
-    rules: str = Field(default="~* &* +@all", description="Redis ACL rules: what the user may do")
+    passwords: tuple[SecretStr, ...] = ()  # several, for example during a change
+    rules: str = "~* &* +@all"  # Redis ACL rules: what the user may do
     enabled: bool = True
 
     @model_validator(mode="after")
@@ -90,3 +92,39 @@ class User(Section):
     def slow(self) -> Slow | None:
         """The hash that `riverbus config password` made, or None. Raises ValueError."""
         return next((read_slow(text) for text in self._texts() if text.startswith("scrypt:")), None)
+
+
+def read_acl_file(path: Path) -> list[User]:
+    """Reads a Redis ACL file, or the output of ACL LIST.
+
+    Raises OSError, or ValueError with the line's number. That quotes no word, as any may be part of a password.
+    """
+    users = []
+    for number, line in enumerate(bytes_of(read_text(path)).splitlines(), 1):
+        words = line.split()
+        if not words or words[0].startswith(b"#"):
+            continue
+        if words[0] != b"user" or len(words) < 2:
+            raise ValueError(f"line {number}: write `user NAME RULE...`")
+        try:
+            users.append(_user_of(words[1], words[2:]))
+        except RuleError as error:
+            raise ValueError(f"line {number}: {error.reason.partition(' starting at ')[0]}") from None
+    return users
+
+
+def _user_of(name: bytes, rules: list[bytes]) -> User:
+    texts = [hashed(rule) for rule in merged(rules)]
+    user = read_user(checked_name(name), texts)
+    grants: list[str] = []  # as they were written, so that their names are checked like those of [[user]]
+    for text in texts:
+        if text.lower() == "reset":
+            grants.clear()
+        elif text[0] not in "#!" and text.lower() not in ("on", "off", "nopass", "resetpass"):
+            grants.append(text)
+    return User(
+        name=user.name,
+        passwords=tuple(SecretStr(f"sha256:{digest}") for digest in user.hashes),
+        rules=" ".join(["nopass"] * user.is_nopass + grants),
+        enabled=user.is_on and (user.is_nopass or bool(user.hashes)),
+    )

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from riverbus.core.model.levels import MEMBERSHIP, OURS, RELEASES, Levels
 from riverbus.core.model.membership import Member, Membership, name_of, uninvited
-from riverbus.runtime.config.secret_forms import forms_of
+from riverbus.runtime.config.passwords import forms_of
 from riverbus.runtime.disk.identity import Identity
 from riverbus.wire.peers.frame_types import Accepted, Frame, Hello, OtherVersion, Proof, Refusal, Refused, Role
 from riverbus.wire.peers.frames import PROTOCOL_VERSION, FrameError, encode
