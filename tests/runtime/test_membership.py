@@ -16,7 +16,7 @@ from riverbus.core.model.membership import Membership, Refusal, founded, name_of
 from riverbus.runtime import membership
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.disk.log import open_log
+from riverbus.runtime.disk.identity import open_log
 from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.peers.connection import Owner, PeerConnection
 from riverbus.wire.peers.frame_types import Hello, JoinRequest, Known, Waits

@@ -30,11 +30,9 @@ from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.machine import cache_of, capacity_of, client_memory_of
 from riverbus.runtime.config.restored import completed
-from riverbus.runtime.disk.identity import Identity, open_identity
-from riverbus.runtime.disk.log import open_log
-from riverbus.runtime.disk.room import room_of
+from riverbus.runtime.disk.identity import Identity, open_identity, open_log
 from riverbus.runtime.disk.snapshots import SnapshotStore
-from riverbus.runtime.disk.storage import DiskStorage
+from riverbus.runtime.disk.storage import DiskStorage, room_of
 from riverbus.runtime.scripts.interpreter import ScriptProcess, is_available
 from riverbus.runtime.security.accounts import Accounts
 from riverbus.runtime.turn import Histogram, Turning

@@ -24,7 +24,7 @@ from riverbus.core.model.membership import Membership, NodeFacts, Refusal, found
 from riverbus.messages import BusError
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import Address, parse_address
-from riverbus.runtime.disk.log import open_log
+from riverbus.runtime.disk.identity import open_log
 from riverbus.runtime.peers.joining import Joiner, Removed
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.wire.peers.frame_types import Hello, JoinRequest, Known, Waits

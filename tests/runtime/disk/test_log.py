@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from riverbus._native import Raft
-from riverbus.runtime.disk.identity import IdentityError, open_identity
-from riverbus.runtime.disk.log import open_log
+from riverbus.runtime.disk.identity import IdentityError, open_identity, open_log
 
 SHARDS = 2
 

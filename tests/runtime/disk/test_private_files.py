@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 
 from riverbus.runtime.disk.files import OTHERS
-from riverbus.runtime.disk.identity import open_identity
-from riverbus.runtime.disk.log import open_log
+from riverbus.runtime.disk.identity import open_identity, open_log
 
 
 @pytest.fixture(autouse=True)

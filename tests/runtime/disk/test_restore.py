@@ -18,10 +18,9 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
 from riverbus.core.state.snapshot.writer import FRAME
 from riverbus.runtime.disk.files import OTHERS
-from riverbus.runtime.disk.identity import IdentityError, open_identity
-from riverbus.runtime.disk.log import open_log
+from riverbus.runtime.disk.identity import IdentityError, open_identity, open_log
 from riverbus.runtime.disk.restore import member_of, restore
-from riverbus.runtime.disk.snapshot_format import name_of, read_snapshot
+from riverbus.runtime.disk.snapshots import name_of, read_snapshot
 from tests.core.state.traffic import visible
 from tests.runtime.disk.backups import CLUSTER, TERM, backup_of, empty_state, small_backup, some_state
 

@@ -6,14 +6,18 @@ restored a copy, may have made it readable for others. So a node corrects its mo
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import stat
 import tempfile
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO
+from queue import SimpleQueue
+from threading import Thread
+from traceback import clear_frames
+from typing import BinaryIO, TypeVar
 
 import structlog
 
@@ -25,6 +29,7 @@ DIRECTORY_MODE = 0o700
 OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 log = structlog.get_logger("riverbus.data")
+T = TypeVar("T")
 
 
 class SyncFailed(Exception):
@@ -40,27 +45,12 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
 
     Raises FileExistsError if anything has the name, even a link that leads nowhere; and OSError.
     """
-    with naming_full_disk(path):
-        yield from _new_file(path)
-
-
-@contextmanager
-def naming_full_disk(path: Path) -> Iterator[None]:
-    """The error of a full disk names no file, or the one that was copied. This is the one that found no room."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno in FULL:
-            raise OSError(error.errno, error.strerror, str(path)) from error
-        raise
-
-
-def _new_file(path: Path) -> Iterator[BinaryIO]:
     _refuse_existing(path)
     if not path.parent.is_dir():
         raise FileNotFoundError(errno.ENOENT, "there is no such directory", str(path.parent))
-    descriptor, part = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".part", dir=path.parent)
-    try:
+    with naming_full_disk(path), ExitStack() as cleanup:
+        descriptor, part = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".part", dir=path.parent)
+        cleanup.callback(Path(part).unlink, missing_ok=True)
         with open(descriptor, "w+b") as file:
             yield file
             file.flush()
@@ -73,8 +63,17 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
             _refuse_existing(path)
             os.rename(part, path)
         sync_directory(path.parent)
-    finally:
-        Path(part).unlink(missing_ok=True)
+
+
+@contextmanager
+def naming_full_disk(path: Path) -> Iterator[None]:
+    """The error of a full disk names no file, or the one that was copied. This is the one that found no room."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in FULL:
+            raise OSError(error.errno, error.strerror, str(path)) from error
+        raise
 
 
 def _refuse_existing(path: Path) -> None:
@@ -167,3 +166,69 @@ def _restrict(path: Path) -> bool:
     except PermissionError:
         return False
     return not mode & OTHERS
+
+
+class FileThread:
+    """Runs jobs one after another, so that the event loop never waits for a disk.
+
+    An unexpected exception in a job stops the node.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
+        self._loop = loop
+        self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._thread = Thread(target=self._run, name=name, daemon=True)
+        self._is_closed = False
+        self._thread.start()
+
+    def submit(self, job: Callable[[], None]) -> None:
+        """Queue a job. After `close` it is dropped."""
+        if not self._is_closed:
+            self._jobs.put(job)
+
+    def submit_then(self, job: Callable[[], T], done: Callable[[T], None]) -> None:
+        """Queue a job, and call `done(result)` on the event loop, unless the thread is closed by then."""
+
+        def run() -> None:
+            result = job()
+            self._loop.call_soon_threadsafe(lambda: None if self._is_closed else done(result))
+
+        self.submit(run)
+
+    async def run(self, job: Callable[[], T], undo: Callable[[T], None] | None = None) -> T:
+        """Wait for a job's result. Raises its OSError. If the caller was cancelled, `undo` gets the result."""
+        future: asyncio.Future[T] = self._loop.create_future()
+
+        def try_job() -> T | OSError:
+            try:
+                return job()
+            except OSError as error:
+                clear_frames(error.__traceback__)  # they may hold files, and the error ends up in a reference cycle
+                return error
+
+        def finish(result: T | OSError) -> None:
+            if isinstance(result, OSError):
+                if not future.done():
+                    future.set_exception(result)
+            elif not future.done():
+                future.set_result(result)
+            elif undo is not None:
+                undo(result)
+
+        self.submit_then(try_job, finish)
+        return await future
+
+    def close(self) -> None:
+        """Finish the queued jobs, without their callbacks."""
+        if not self._is_closed:
+            self._is_closed = True
+            self._jobs.put(None)
+            self._thread.join()
+
+    def _run(self) -> None:
+        while (job := self._jobs.get()) is not None:
+            try:
+                job()
+            except BaseException as error:  # noqa: BLE001 - the loop's exception handler gets it
+                context = {"message": f"{self._thread.name} failed", "exception": error}
+                self._loop.call_soon_threadsafe(self._loop.call_exception_handler, context)

@@ -17,7 +17,9 @@ import fcntl
 import hashlib
 import json
 import os
+import shutil
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -25,10 +27,18 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from riverbus._native import Log, Raft
 from riverbus.core.model.membership import Membership, disk_number_of, fault_of, founded, from_bytes, peer_of, to_bytes
-from riverbus.limits import NODES_MAX, SHARDS_DEFAULT, SHARDS_MAX
-from riverbus.runtime.disk.file_thread import FileThread
-from riverbus.runtime.disk.files import FULL, make_directory, make_private, naming, write_durably
+from riverbus.limits import MIB, NODES_MAX, SHARDS_DEFAULT, SHARDS_MAX
+from riverbus.runtime.disk.files import (
+    DIRECTORY_MODE,
+    FULL,
+    FileThread,
+    make_directory,
+    make_private,
+    naming,
+    write_durably,
+)
 
 FILE_NAME = "identity.json"
 LOCK_NAME = "lock"
@@ -87,6 +97,7 @@ def cluster_id_of(incarnations: Mapping[int, str]) -> str:
     return hashlib.sha256(b"riverbus cluster\n" + lines.encode()).hexdigest()[:32]
 
 
+@dataclass(eq=False)
 class Identity:
     """An open data directory. `incarnations` has all founders, and is empty until the cluster is founded.
 
@@ -97,12 +108,14 @@ class Identity:
     a disk may hang, and the event loop must go on.
     """
 
-    def __init__(self, path: Path, lock: int, node_id: int, shards: int, members: tuple[int, ...], incarnation: str):
-        self.path = path
-        self.node_id = node_id
-        self.shards = shards
-        self.members = members
-        self.incarnation = incarnation
+    path: Path
+    _lock: int
+    node_id: int
+    shards: int
+    members: tuple[int, ...]
+    incarnation: str
+
+    def __post_init__(self) -> None:
         self.cluster_id = ""
         self.incarnations: dict[int, str] = {}
         self.disk_number = 0
@@ -112,7 +125,6 @@ class Identity:
         self._has_all_shards = False  # see `seat`
         self.failure: str | None = None  # why the thread's last write failed
         self._thread: FileThread | None = None
-        self._lock = lock
 
     @property
     def peer(self) -> int:
@@ -422,3 +434,34 @@ def _check_has_no_data(path: Path) -> None:
 
 def _ids(nodes: Iterable[int]) -> str:
     return ", ".join(map(str, sorted(nodes)))
+
+
+def open_log(data: Path, identity: Identity, shards: int) -> Log:
+    """Opens the log. Until the cluster is founded, each start makes a new one, because the members may have changed.
+
+    Before a cluster is founded, its nodes write the first records of each shard to their logs. So if the cluster is
+    founded and the log is empty, somebody has deleted the log, or mounted another disk. Such a node must not go on: it
+    could vote twice in a term, and it has forgotten messages that it acknowledged.
+
+    Raises IdentityError, LogError, LogDamaged, OSError.
+    """
+    path = data / "log"
+    if not identity.is_bootstrapped and path.exists():
+        shutil.rmtree(path)
+    path.mkdir(DIRECTORY_MODE, exist_ok=True)
+    # The log gives space back in whole files, so a small disk gets small ones.
+    log = Log.open(str(path), file_bytes=max(2 * MIB, min(shutil.disk_usage(path).total // 64, 32 * MIB)))
+    if not identity.is_bootstrapped:
+        for shard in range(shards):
+            Raft.bootstrap(log, shard, sorted(identity.members))
+        log.flush()
+        log.sync()
+        return log
+    lost = [shard for shard in range(shards) if not Raft.is_bootstrapped(log, shard)]
+    if lost and identity.is_caught_up:
+        log.close()
+        raise IdentityError(
+            f"{path} holds nothing of shards {lost}, though this node has taken part in its cluster: its log is lost. "
+            "Mount or restore what was there; a node that lost its log cannot come back under its old identity"
+        )
+    return log

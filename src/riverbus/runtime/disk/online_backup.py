@@ -11,6 +11,7 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
 from typing import TypeVar
@@ -31,23 +32,14 @@ log = structlog.get_logger("riverbus.backup")
 T = TypeVar("T")
 
 
+@dataclass(eq=False)
 class OnlineBackup:
-    """`take` gives the engine an input, within a turn (runtime/driver.py)."""
-
-    def __init__(
-        self,
-        take: Callable[..., None],
-        engine: Engine,
-        snapshots: SnapshotStore,
-        cluster_id: str,
-        guards: tuple[str, ...] | None = None,
-    ) -> None:
-        self._guards = guards
-        self._take = take
-        self._engine = engine
-        self._snapshots = snapshots
-        self._cluster_id = cluster_id
-        self._loop = asyncio.get_running_loop()
+    _take: Callable[..., None]  # gives the engine an input, within a turn (runtime/turn.py)
+    _engine: Engine
+    _snapshots: SnapshotStore
+    _cluster_id: str
+    _guards: tuple[str, ...] | None
+    _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
 
     async def begin(self, on_whole: Callable[[], None]) -> AsyncGenerator[bytes, None]:
         """Returns the file's content once this node has all that was acknowledged. Raises BusError.

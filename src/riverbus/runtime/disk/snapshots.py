@@ -1,4 +1,8 @@
-"""Snapshot files, one for each shard and index. A thread writes them. snapshot_format.py says what is in them.
+"""Snapshot files, one for each shard and index. A thread writes them.
+
+file   := slice*, footer                                       little endian
+slice  := u32 length, u64 xxh3_64 of the payload, payload      as core/state/snapshot/writer.py frames them
+footer := magic, u64 bytes of the slices, xxh3_128 of them
 
 A file ends in `.part` until it is committed: footer, fsync, rename to `.snap`, fsync of the directory. So every `.snap`
 file was complete once. If a node restarts while it fetches a snapshot from a peer, it continues the `.part` file later.
@@ -12,6 +16,7 @@ import errno
 import math
 import os
 import re
+import struct
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -22,20 +27,9 @@ import xxhash
 
 from riverbus import system
 from riverbus._native import Volume, remove_file
-from riverbus.core.state.snapshot.writer import is_intact
-from riverbus.limits import DISK_RESERVE_BYTES, SNAPSHOT_SYNC_BYTES
-from riverbus.runtime.disk.file_thread import FileThread
-from riverbus.runtime.disk.files import FULL, SyncFailed, make_directory, sync_directory, write_all
-from riverbus.runtime.disk.snapshot_format import (
-    FOOTER,
-    FOOTER_MAGIC,
-    SNAP,
-    name_of,
-    read_footer,
-    read_slices,
-    read_snapshot,
-    uncache,
-)
+from riverbus.core.state.snapshot.writer import FRAME, is_intact
+from riverbus.limits import DISK_RESERVE_BYTES, PEER_FRAME_BYTES_MAX, SNAPSHOT_SYNC_BYTES
+from riverbus.runtime.disk.files import FULL, FileThread, SyncFailed, make_directory, sync_directory, write_all
 
 log = structlog.get_logger("riverbus.snapshots")
 
@@ -43,6 +37,60 @@ Done = Callable[[str | None], None]
 Fetcher = Callable[[int, int, int, Done], None]
 
 FETCHED = re.compile(r"shard-(\d+)-(\d+)\.[0-9a-f]{32}\.part")
+FOOTER = struct.Struct("<8sQ16s")
+FOOTER_MAGIC = b"RBSNAP1\n"
+SNAP = re.compile(r"shard-(\d+)-(\d+)\.snap")
+
+
+def name_of(shard: int, index: int) -> str:
+    return f"shard-{shard}-{index}.snap"
+
+
+def read_snapshot(path: Path, at: int = 0) -> Iterator[bytes]:
+    """The slices of a committed file, from an offset on. Raises OSError if it is missing or damaged."""
+    with path.open("rb") as file:
+        system.advise_sequential(file.fileno())
+        size, _ = read_footer(file.fileno())
+        for framed in read_slices(file.fileno(), at, size):
+            at += len(framed)
+            uncache(file.fileno(), at)
+            yield framed
+        if at != size:
+            raise OSError(errno.EIO, "a slice is damaged or cut short", file.name)
+
+
+def uncache(descriptor: int, size: int) -> None:
+    """Take the first `size` bytes of a file out of the page cache.
+
+    There a snapshot would double the state's memory, and its removal would free all of that at once (decision 28).
+    """
+    if size:  # 0 would mean all
+        system.advise_unneeded(descriptor, size)
+
+
+def read_footer(descriptor: int) -> tuple[int, bytes]:
+    """The size of the slices, and their digest. Raises OSError if the footer is wrong."""
+    size = os.fstat(descriptor).st_size - FOOTER.size
+    data = os.pread(descriptor, FOOTER.size, max(size, 0))
+    if size >= 0 and len(data) == FOOTER.size:
+        magic, slices, digest = FOOTER.unpack(data)
+        if magic == FOOTER_MAGIC and slices == size:
+            return slices, digest
+    raise OSError(errno.EIO, "a snapshot file is cut short or damaged")
+
+
+def read_slices(descriptor: int, at: int, size: int) -> Iterator[bytes]:
+    """The slices between two offsets. Ends early at a slice that is cut short."""
+    while at + FRAME.size <= size:
+        head = os.pread(descriptor, FRAME.size, at)
+        length = FRAME.unpack(head)[0] if len(head) == FRAME.size else size
+        if length > PEER_FRAME_BYTES_MAX or at + FRAME.size + length > size:
+            return
+        framed = os.pread(descriptor, FRAME.size + length, at)
+        if len(framed) < FRAME.size + length:
+            return
+        yield framed
+        at += len(framed)
 
 
 class SnapshotFile:
@@ -51,16 +99,16 @@ class SnapshotFile:
     The loop calls the methods before `_open`, the thread the rest.
     """
 
-    def __init__(self, store: SnapshotStore, shard: int, index: int, part: Path, descriptor: int = -1) -> None:
+    def __init__(self, store: SnapshotStore, shard: int, index: int, part: Path) -> None:
         self.shard = shard
         self.index = index
         self.part = part
         self.size = 0  # bytes written; only the thread changes it
         self._store = store
-        self._descriptor = descriptor
+        self._descriptor = -1
         self._hash = xxhash.xxh3_128()
         self._unsynced = 0
-        self._failure: str | None = None
+        self.failure: str | None = None  # why writing has failed; `commit` will say the same
         self._gathered: list[bytes] = []  # slices that the thread has not been given yet
         self._queued_bytes = 0
         self._handed_bytes = 0
@@ -72,11 +120,6 @@ class SnapshotFile:
     @property
     def backlog_bytes(self) -> int:
         return self._queued_bytes - self._written_bytes
-
-    @property
-    def failure(self) -> str | None:
-        """Why writing has failed, or None. `commit` will say the same."""
-        return self._failure
 
     def write(self, framed_slice: bytes) -> None:
         assert not self._is_over
@@ -101,12 +144,21 @@ class SnapshotFile:
         except FileNotFoundError:  # it was committed or removed a moment ago
             return b""
 
-    def commit(self, done: Done) -> None:
-        self._finish(done, None)
+    def commit(self, done: Done, expected: tuple[int, bytes] | None = None) -> None:
+        """If the file does not have the `expected` size and digest, it is removed."""
+        assert not self._is_over
+        self._is_over = True
+        self._hand_over()
 
-    def commit_as(self, size: int, digest: bytes, done: Done) -> None:
-        """Commit the file if it has this size and digest. Otherwise remove it."""
-        self._finish(done, (size, digest))
+        def on_committed(failure: str | None) -> None:
+            if failure is None:
+                self._store.on_committed(self.shard, self.index)
+            if not self._is_aborted:
+                done(failure)
+            elif failure is None:
+                self._store.delete(self.shard, self.index)
+
+        self._store.writer.submit_then(lambda: self._commit(expected), on_committed)
 
     def abort(self) -> None:
         """Remove the file. This works after `commit` too, and then `done` is not called."""
@@ -121,21 +173,6 @@ class SnapshotFile:
             self._is_over = True
             self._hand_over()
             self._store.writer.submit(self._close)
-
-    def _finish(self, done: Done, expected: tuple[int, bytes] | None) -> None:
-        assert not self._is_over
-        self._is_over = True
-        self._hand_over()
-
-        def on_committed(failure: str | None) -> None:
-            if failure is None:
-                self._store.on_committed(self.shard, self.index)
-            if not self._is_aborted:
-                done(failure)
-            elif failure is None:
-                self._store.delete(self.shard, self.index)
-
-        self._store.writer.submit_then(lambda: self._commit(expected), on_committed)
 
     def _open(self) -> None:
         self._descriptor = os.open(self.part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -154,7 +191,7 @@ class SnapshotFile:
     def _write(self, data: bytes) -> None:
         began_at = time.monotonic()
         try:
-            if self._failure is None:
+            if self.failure is None:
                 if self._descriptor < 0:
                     self._open()
                 self._write_all(data)
@@ -183,8 +220,8 @@ class SnapshotFile:
                 uncache(self._descriptor, self.size + len(data))
 
     def _commit(self, expected: tuple[int, bytes] | None) -> str | None:
-        if self._failure is not None:
-            return self._failure
+        if self.failure is not None:
+            return self.failure
         try:
             if self._is_aborted:
                 raise OSError(errno.ECANCELED, "aborted")
@@ -214,9 +251,9 @@ class SnapshotFile:
             ) from error
 
     def _fail(self, error: OSError) -> str:
-        self._failure = f"cannot write snapshot {self.index} of shard {self.shard}: {error.strerror or error}"
+        self.failure = f"cannot write snapshot {self.index} of shard {self.shard}: {error.strerror or error}"
         self._discard()
-        return self._failure
+        return self.failure
 
     def _discard(self) -> None:
         self._close()

@@ -12,11 +12,13 @@ import os
 import re
 import shutil
 import tempfile
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
 from itertools import chain
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from riverbus._native import ENTRY_CONF_CHANGE, Archive, HistoryDamaged, Log, LogDamaged, Raft, Volume
 from riverbus.core.model.levels import LEVEL_MIN
@@ -27,15 +29,9 @@ from riverbus.core.state.mending import mended
 from riverbus.core.state.restore import DamagedSnapshot, Restore, fed_with
 from riverbus.core.state.snapshot.trees import import_live_rows, live_rows
 from riverbus.limits import MIB
-from riverbus.runtime.disk.identity import (
-    FILE_NAME,
-    LOCK_NAME,
-    DamagedIdentity,
-    cluster_id_of,
-    read_identity,
-)
+from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, DamagedIdentity, cluster_id_of, read_identity
 from riverbus.runtime.disk.legacy import read_guards
-from riverbus.runtime.disk.snapshot_format import SNAP, name_of, read_snapshot
+from riverbus.runtime.disk.snapshots import SNAP, name_of, read_snapshot
 from riverbus.runtime.disk.storage import open_volume
 
 _MARKER = "marker"  # see native/src/log/marker.rs
@@ -64,42 +60,39 @@ class Scratch(NamedTuple):
             yield part
 
 
-class Source(Protocol):
+@dataclass(eq=False)
+class Source(ABC):
     path: Path
-    cluster: str  # empty if it is no longer known
-    membership_version: int
-    voters: tuple[int, ...]  # the peers that vote, by this version of the membership
-    salvaged: tuple[int, ...]  # the peers whose directories have gone into it
-    guards: tuple[str, ...] | None  # see legacy.py
-    lasts: list[Last]  # by shard
-    faults: list[str]  # what can't be read
+    cluster: str = ""  # empty if it is no longer known
+    membership_version: int = 0
+    voters: tuple[int, ...] = ()  # the peers that vote, by this version of the membership
+    salvaged: tuple[int, ...] = ()  # the peers whose directories have gone into it
+    guards: tuple[str, ...] | None = None  # see legacy.py
+    lasts: list[Last] = field(default_factory=list)  # by shard
+    faults: list[str] = field(default_factory=list)  # what can't be read
 
+    @abstractmethod
     def snapshots(self, shard: int) -> dict[int, int]:
         """The entries after which it has the state, each with the number of entries that this state lacks."""
-        ...
 
+    @abstractmethod
     def state(self, shard: int, index: int, scratch: Scratch) -> StateMachine | None:
         """Reads a snapshot, and copies its trees. None if any of that can't be read."""
-        ...
 
     def bounds(self, shard: int) -> range:
-        """The entries that its log should have."""
-        ...
+        """The entries that its log should have. A backup has no log."""
+        return range(0)
 
     def entry(self, shard: int, index: int) -> tuple[int, bytes] | None:
         """An entry's term and content. None if it isn't there, or can't be read."""
-        ...
+        return None
 
 
-class DirectorySource:
+class DirectorySource(Source):
     def __init__(self, path: Path, room: Path, opened: ExitStack) -> None:
         """`room` is a folder for a copy of the log. Raises SalvageError, IdentityError, LogError, OSError."""
-        self.path = path
-        self.faults: list[str] = []
+        super().__init__(path)
         _lock(path, opened)
-        self.cluster, self.membership_version = "", 0
-        self.voters: tuple[int, ...] = ()
-        self.salvaged: tuple[int, ...] = ()
         self._known_parts: dict[int, list[tuple[Log, range]]] = {}  # by shard
         self._logs = self._open_logs(room, opened)
         try:
@@ -238,13 +231,12 @@ class DirectorySource:
         return None
 
 
-class BackupSource:
+class BackupSource(Source):
     """A backup, or what an earlier salvage has written. If it is damaged, the shards before that count."""
 
     def __init__(self, path: Path) -> None:
         """Reads all of it. Raises SalvageError, OSError."""
-        self.path = path
-        self.faults: list[str] = []
+        super().__init__(path)
         with path.open("rb") as file:
             try:
                 reader = BackupReader(file)
@@ -283,12 +275,6 @@ class BackupSource:
                 for _ in slices:
                     pass
         raise AssertionError("the shard was there when this began")
-
-    def bounds(self, shard: int) -> range:
-        return range(0)
-
-    def entry(self, shard: int, index: int) -> tuple[int, bytes] | None:
-        return None
 
 
 def _incarnation_in(identity: Path) -> str:

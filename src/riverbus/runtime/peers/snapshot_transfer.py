@@ -27,8 +27,7 @@ from riverbus import limits
 from riverbus._native import Export, HistoryDamaged, Tree
 from riverbus.core.model.membership import name_of
 from riverbus.core.state.snapshot.trees import archive_of, trees_in
-from riverbus.runtime.disk.snapshot_format import read_slices, uncache
-from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source
+from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source, read_slices, uncache
 from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure
 from riverbus.runtime.peers.tree_intake import TreeIntake
 from riverbus.wire.peers.frame_types import (
@@ -194,7 +193,7 @@ class Bulk:
             await self._check_room(file, progress.left)
             await self._receive(talk, connection, file, offer, progress)
             committed: asyncio.Future[str | None] = self._loop.create_future()
-            file.commit_as(offer.size, offer.digest, committed.set_result)
+            file.commit(committed.set_result, (offer.size, offer.digest))
             failure = await committed
             if failure is not None:
                 raise FullDiskError(failure)
