@@ -42,8 +42,7 @@ from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.reload import Reloaded
 from riverbus.runtime.service import Service
-from riverbus.runtime.tracing.recorder import Recorder
-from riverbus.runtime.tracing.tracing import Tracing
+from riverbus.runtime.tracing.recorder import Recorder, Tracing
 from riverbus.runtime.workers.workers import Workers
 
 

@@ -17,6 +17,7 @@ import re
 import sys
 import threading
 from collections import deque
+from dataclasses import dataclass
 from pathlib import Path
 from time import monotonic, thread_time
 
@@ -46,16 +47,14 @@ class Stall(msgspec.Struct, frozen=True):
     stack: tuple[str, ...]
 
 
+@dataclass(eq=False, slots=True)
 class _Suspicion:
     """The loop should have recorded a heartbeat at `due`, and has not."""
 
-    __slots__ = ("due", "samples_asleep", "stack", "waited_s")
-
-    def __init__(self, due: float, stack: tuple[str, ...], waited_s: float) -> None:
-        self.due = due
-        self.stack = stack
-        self.waited_s = waited_s
-        self.samples_asleep = 0
+    due: float
+    stack: tuple[str, ...]
+    waited_s: float
+    samples_asleep: int = 0
 
 
 def was_held(late_s: float, ran_s: float, waited_s: float, asleep_s: float) -> bool:

@@ -86,7 +86,7 @@ async def test_two_traces_at_once_are_refused_and_the_end_leaves_nothing_behind(
 
 @pytest.mark.parametrize("seconds", ["0", "-1", "61", "nan", "inf", "soon", ""])
 def test_a_trace_has_a_longest_time(seconds: str) -> None:
-    from riverbus.runtime.tracing.tracing import _seconds
+    from riverbus.runtime.tracing.recorder import _seconds
 
     with pytest.raises(ValueError, match="up to 60 seconds"):
         _seconds(seconds)

@@ -9,7 +9,7 @@ client/embedded_cluster.py is the interface for programs.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from itertools import permutations
 from random import SystemRandom
 
@@ -18,13 +18,20 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.ports.interfaces import SnapshotFile
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.embedded.node import EmbeddedConnection, EmbeddedNode, Membership
+from riverbus.runtime.embedded.node import (
+    EmbeddedConnection,
+    EmbeddedNode,
+    ForgottenSnapshots,
+    Membership,
+    MemorySnapshotFile,
+    NoLinks,
+)
 
 READY_S = 15.0  # time for two elections on a busy machine
 POLL_S = 0.01
 
 
-class MemoryLinks:
+class MemoryLinks(NoLinks):
     """Implements `Links` of core/ports/interfaces.py. Messages of one turn arrive in a later one, in order."""
 
     def __init__(self, cluster: EmbeddedCluster, node: int) -> None:
@@ -38,14 +45,8 @@ class MemoryLinks:
             self._cluster.loop.call_soon(self._deliver, peer)
         self._gathered[peer].append(message)
 
-    def flush(self) -> None:
-        return None
-
     def is_up(self, peer: int) -> bool:
         return self._cluster.is_linked(self._node, peer)
-
-    def backlog_bytes(self, peer: int) -> int:
-        return 0
 
     def _deliver(self, peer: int) -> None:
         messages = self._gathered.pop(peer)
@@ -53,48 +54,16 @@ class MemoryLinks:
             self._cluster.nodes[peer].on_messages(self._node, messages)
 
 
-class MemorySnapshotFile:
-    """Implements `SnapshotFile` of core/ports/interfaces.py."""
-
-    backlog_bytes = 0
-
-    def __init__(self, files: dict[tuple[int, int], list[bytes]], key: tuple[int, int]) -> None:
-        self._files = files
-        self._key = key
-        self._slices: list[bytes] = []
-
-    def write(self, framed_slice: bytes) -> None:
-        self._slices.append(framed_slice)
-
-    def commit(self, done: Callable[[str | None], None]) -> None:
-        self._files[self._key] = self._slices
-        asyncio.get_running_loop().call_soon(done, None)
-
-    def abort(self) -> None:
-        self._slices = []
-
-
-class MemorySnapshots:
-    """Implements `Snapshots` of core/ports/interfaces.py."""
+class MemorySnapshots(ForgottenSnapshots):
+    """Keeps its files, for a restart and for the other nodes."""
 
     def __init__(self, cluster: EmbeddedCluster, node: int) -> None:
+        super().__init__()
         self._cluster = cluster
         self._node = node
-        self.files: dict[tuple[int, int], list[bytes]] = {}
 
     def create(self, shard: int, index: int) -> SnapshotFile:
-        return MemorySnapshotFile(self.files, (shard, index))
-
-    def indexes(self, shard: int) -> list[int]:
-        return sorted(index for number, index in self.files if number == shard)
-
-    def read(self, shard: int, index: int) -> Iterator[bytes]:
-        if (shard, index) not in self.files:
-            raise FileNotFoundError(f"snapshot {index} of shard {shard}")
-        return iter(list(self.files[shard, index]))
-
-    def delete(self, shard: int, index: int) -> None:
-        self.files.pop((shard, index), None)
+        return MemorySnapshotFile(lambda slices: self.files.update({(shard, index): slices}))
 
     def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> None:
         def finish() -> None:

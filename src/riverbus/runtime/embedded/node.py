@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
@@ -41,35 +42,49 @@ class NoLinks:
         return 0
 
 
-class ForgottenSnapshot:
-    """A snapshot that nobody will read. The log in memory can be cut because it was taken."""
+@dataclass(eq=False)
+class MemorySnapshotFile:
+    """Implements `SnapshotFile` of core/ports/interfaces.py."""
 
-    backlog_bytes = 0
+    keep: Callable[[list[bytes]], None] | None  # gets the slices at the commit. None: nobody will read them
+    slices: list[bytes] = field(default_factory=list)
+    backlog_bytes: int = 0
 
     def write(self, framed_slice: bytes) -> None:
-        return None
+        if self.keep is not None:
+            self.slices.append(framed_slice)
 
     def commit(self, done: Callable[[str | None], None]) -> None:
+        if self.keep is not None:
+            self.keep(self.slices)
         asyncio.get_running_loop().call_soon(done, None)
 
     def abort(self) -> None:
-        return None
+        self.slices = []
 
 
 class ForgottenSnapshots:
-    """Implements `Snapshots` of core/ports/interfaces.py for a node that never restarts and has no peers."""
+    """Implements `Snapshots` of core/ports/interfaces.py for a node that never restarts and has no peers.
+
+    It keeps no file. The log in memory can be cut because a snapshot was taken.
+    """
+
+    def __init__(self) -> None:
+        self.files: dict[tuple[int, int], list[bytes]] = {}  # by shard and index, if a subclass keeps them
 
     def create(self, shard: int, index: int) -> SnapshotFile:
-        return ForgottenSnapshot()
+        return MemorySnapshotFile(None)
 
     def indexes(self, shard: int) -> list[int]:
-        return []
+        return sorted(index for number, index in self.files if number == shard)
 
     def read(self, shard: int, index: int) -> Iterator[bytes]:
-        raise FileNotFoundError(f"snapshot {index} of shard {shard} was not kept")
+        if (shard, index) not in self.files:
+            raise FileNotFoundError(f"snapshot {index} of shard {shard} was not kept")
+        return iter(list(self.files[shard, index]))
 
     def delete(self, shard: int, index: int) -> None:
-        return None
+        self.files.pop((shard, index), None)
 
     def fetch(self, peer: int, shard: int, index: int, done: Callable[[str | None], None]) -> None:
         done("there are no peers")

@@ -8,7 +8,6 @@ pauses reading, the other end's buffer grows until its protocol is asked to paus
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
 from typing import Any, cast
 
 from riverbus.limits import OUTBOX_HIGH_BYTES, OUTBOX_LOW_BYTES
@@ -44,9 +43,6 @@ class MemoryTransport(asyncio.Transport):
         if len(self._buffer) > self._high and not self._is_writer_paused:
             self._is_writer_paused = True
             self._protocol.pause_writing()
-
-    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
-        self.write(b"".join(list_of_data))
 
     def close(self) -> None:
         if not self._is_closing:

@@ -8,8 +8,11 @@ be traced.
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from inspect import isfunction
 from time import perf_counter_ns as clock
@@ -20,11 +23,12 @@ from riverbus._native import Log
 from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import SEQ_MASK, feed_of
+from riverbus.core.delivery.reports import Given
 from riverbus.core.engine import Engine
 from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.peers.connection import PeerConnection
 from riverbus.runtime.peers.links import PeerLinks
-from riverbus.runtime.tracing.records import PACKED, Queue, Reason, Step
+from riverbus.runtime.tracing.records import FORMAT, PACKED, Begun, Head, Part, Queue, Reason, Step
 from riverbus.runtime.turn import Turn
 from riverbus.wire.redis.protocol import RedisProtocol
 
@@ -36,12 +40,12 @@ _SHORT_NS = 10_000  # a shorter call that has no values is not worth a record
 _plain_parser = RedisProtocol.receive_data
 
 
+@dataclass(eq=False)
 class _TimedLog:
     """Looks like the log that it was given."""
 
-    def __init__(self, log: Log, on_flushed: Callable[[int, int], None]) -> None:
-        self._log = log
-        self._on_flushed = on_flushed
+    _log: Log
+    _on_flushed: Callable[[int, int], None]
 
     def flush(self) -> int:
         start = clock()
@@ -334,3 +338,89 @@ class Recorder:
             return waits
 
         return noted
+
+
+@dataclass(eq=False)
+class Tracing:
+    """What other nodes and `riverbus trace` ask of a node: to begin a trace, to hand out its records, to end it.
+
+    The caller gives the trace a name, and asks again every second. A trace that nobody asks about for TRACE_SILENCE_S
+    is forgotten. There is one at a time.
+
+        begin  name, seconds     {} or {"refused": why}
+        part   name, [part]      how many parts there are, and the one with this number, in base64; to ask for one ends
+                                 the recording
+        end    name              {}, whether there is such a trace or not
+    """
+
+    _loop: asyncio.AbstractEventLoop
+    _node: int  # this one's peer number
+    _start: Callable[[], Recorder]  # begins to record
+    _name: str = ""
+    _recorder: Recorder | None = None
+    _asked_at: float = 0.0
+    _timers: list[asyncio.TimerHandle] = field(default_factory=list)
+
+    def begin(self, given: Given) -> Begun:
+        name, seconds = given.get("name", ""), _seconds(given.get("seconds", ""))
+        if self._recorder is not None or Recorder.is_on():
+            return {} if name == self._name else {"refused": "another trace is being recorded"}
+        self._name = name
+        self._recorder = self._start()
+        self._asked_at = self._loop.time()
+        self._timers = [
+            self._loop.call_later(seconds, self._recorder.stop),
+            self._loop.call_later(limits.TRACE_SILENCE_S, self._poll),
+        ]
+        return {}
+
+    def part(self, given: Given) -> Head:
+        recorder = self._known(given)
+        self._asked_at = self._loop.time()
+        records, size = recorder.records, limits.TRACE_PART_BYTES
+        is_whole = len(records) <= limits.TRACE_BYTES_MAX
+        head = Head(
+            format=FORMAT, node=self._node, is_whole=is_whole, wall_ns=time.time_ns(), clock_ns=time.perf_counter_ns()
+        )
+        if "part" not in given:
+            return head
+        recorder.stop()
+        start = int(given["part"]) * size
+        return Part(**head, parts=-(-len(records) // size), records=bytes(records[start : start + size]))
+
+    def end(self, given: Given) -> object:
+        if given.get("name") == self._name:
+            self.close()
+        return {}
+
+    def close(self) -> None:
+        """Idempotent."""
+        for timer in self._timers:
+            timer.cancel()
+        if self._recorder is not None:
+            self._recorder.stop()
+        self._recorder = None
+
+    def _known(self, given: Given) -> Recorder:
+        if self._recorder is None or given.get("name") != self._name:
+            raise ValueError("there is no such trace at this node: it was ended, or the node has started anew")
+        return self._recorder
+
+    def _poll(self) -> None:
+        """Is anybody still there?"""
+        silent_s = self._loop.time() - self._asked_at
+        if silent_s >= limits.TRACE_SILENCE_S:
+            self.close()
+        else:
+            self._timers[1] = self._loop.call_later(limits.TRACE_SILENCE_S - silent_s, self._poll)
+
+
+def _seconds(text: str) -> float:
+    """Raises ValueError."""
+    try:
+        seconds = float(text)
+    except ValueError:
+        seconds = 0.0
+    if not 0 < seconds <= limits.TRACE_S_MAX:
+        raise ValueError(f"a trace takes up to {limits.TRACE_S_MAX:.0f} seconds, and not {text[:20]!r}")
+    return seconds
