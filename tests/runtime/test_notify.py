@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from riverbus.runtime import service
-from riverbus.runtime.service import ServiceManager
+from riverbus.runtime import process
+from riverbus.runtime.process import ServiceManager
 from tests.kit.ports import free_ports
 from tests.kit.processes import DEADLINE_S, free_listeners, serving, stop
 
@@ -57,7 +57,7 @@ def test_a_node_that_waits_for_the_others_is_ready_for_its_manager_and_says_why_
 async def test_each_message_has_the_present_state_and_a_reason_cannot_add_a_line(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(service, "BEAT_S", 0.01)
+    monkeypatch.setattr(process, "BEAT_S", 0.01)
     abstract = f"riverbus-test-{uuid.uuid4()}"
     monkeypatch.setenv("NOTIFY_SOCKET", "@" + abstract)
     with listening("\0" + abstract) as end:
@@ -78,7 +78,7 @@ async def test_each_message_has_the_present_state_and_a_reason_cannot_add_a_line
 async def test_a_manager_that_is_not_there_is_a_line_in_the_log_and_one_that_does_not_read_is_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "BEAT_S", 0.0)
+    monkeypatch.setattr(process, "BEAT_S", 0.0)
     address = str(tmp_path / "notify")
     monkeypatch.setenv("NOTIFY_SOCKET", address)
     with capture_logs() as lines:

@@ -1,6 +1,6 @@
 """Runs an engine in an event loop. `Node` and `EmbeddedNode` inherit this, and add their data, peers and clients.
 
-Every input of the engine belongs to a turn (turn.py): what the log has written, messages of other nodes, clients'
+Every input of the engine belongs to a turn (process.py): what the log has written, messages of other nodes, clients'
 commands, a tick, and the engine's own timers. The end of the turn acts on all of them at once.
 """
 
@@ -33,9 +33,10 @@ from riverbus.runtime.config.restored import completed
 from riverbus.runtime.disk.identity import Identity, open_identity, open_log
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import DiskStorage, room_of
+from riverbus.runtime.process import Turning
 from riverbus.runtime.scripts.interpreter import ScriptProcess, is_available
 from riverbus.runtime.security.accounts import Accounts
-from riverbus.runtime.turn import Histogram, Turning
+from riverbus.runtime.turn import Histogram
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 
 _POLL_S = 1.0

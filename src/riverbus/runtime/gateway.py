@@ -25,8 +25,8 @@ from riverbus.runtime.config.machine import client_memory_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import descriptor_budget
 from riverbus.runtime.feeds.link import Link
+from riverbus.runtime.process import Process
 from riverbus.runtime.pusher.server import PusherServer
-from riverbus.runtime.service import Process
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 from riverbus.wire.redis.protocol import GatewayProtocol
 from riverbus.wire.redis.table import ROWS

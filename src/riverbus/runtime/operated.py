@@ -40,8 +40,8 @@ from riverbus.runtime.disk.online_backup import OnlineBackup
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.peers.links import PeerLinks
+from riverbus.runtime.process import Service
 from riverbus.runtime.reload import Reloaded
-from riverbus.runtime.service import Service
 from riverbus.runtime.tracing.recorder import Recorder, Tracing
 from riverbus.runtime.workers.workers import Workers
 

@@ -39,7 +39,7 @@ from riverbus.runtime.security.tls import Certificates, Gate
 
 if TYPE_CHECKING:
     from riverbus.runtime.operated import OperatedNode
-    from riverbus.runtime.service import Service
+    from riverbus.runtime.process import Service
 
 CHECKS = ("/livez", "/readyz")
 FOR_ALL = (*CHECKS, "/api/rights")  # these paths need no token

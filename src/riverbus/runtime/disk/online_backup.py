@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 @dataclass(eq=False)
 class OnlineBackup:
-    _take: Callable[..., None]  # gives the engine an input, within a turn (runtime/turn.py)
+    _take: Callable[..., None]  # gives the engine an input, within a turn (runtime/process.py)
     _engine: Engine
     _snapshots: SnapshotStore
     _cluster_id: str

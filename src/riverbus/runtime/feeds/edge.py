@@ -31,10 +31,10 @@ from riverbus.runtime.feeds.dialer import Dialer
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import NAME_LENGTH_MAX, ClientPorts
 from riverbus.runtime.gateway import GatewayDriver
+from riverbus.runtime.process import Service
 from riverbus.runtime.reload import changed, merged_at_edge
 from riverbus.runtime.security.accounts import read_edge_secrets
 from riverbus.runtime.security.tls import DialingCertificates
-from riverbus.runtime.service import Service
 
 log = structlog.get_logger("riverbus.edge")
 

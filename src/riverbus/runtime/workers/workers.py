@@ -25,7 +25,7 @@ from riverbus.runtime.config.units import Address
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.listening import listen_at_all, listen_at_first
 from riverbus.runtime.peers.connection import report_failure
-from riverbus.runtime.turn import Turning
+from riverbus.runtime.process import Turning
 from riverbus.runtime.workers.child import Child
 from riverbus.runtime.workers.control import Configure, Drain, Stop, write_whole_lines
 from riverbus.runtime.workers.dealer import Dealer

@@ -1,6 +1,10 @@
-"""What the processes of a cluster share: how they stop and fail, and what they report to a service manager.
+"""Runs a core, which is an engine or a gateway, on an event loop: its turns, ticks and timers, and how it stops.
 
-A node, an edge and a worker are each a `Process`. A node and an edge are also a `Service`, which an operator runs.
+Every input of the core belongs to a turn (turn.py), whose end acts on all of them at once. An exception in the core
+stops the process, because its state may be wrong from then on.
+
+Each class adds to the one before. An embedded node is only `Turning`, a worker is a `Process`, and a node or an edge is
+a `Service`, which an operator runs.
 """
 
 from __future__ import annotations
@@ -8,24 +12,106 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from abc import abstractmethod
+import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from functools import partial
 
 import structlog
 
-from riverbus import system
+from riverbus import limits, system
 from riverbus.core.model.status import BasicStatus
+from riverbus.core.turn.base import CoreBase
 from riverbus.runtime.admin import logs
+from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.peers.connection import report_failure
 from riverbus.runtime.security.tls import NodeCertificates
 from riverbus.runtime.stalls import StallWatch
-from riverbus.runtime.turn import Turning
+from riverbus.runtime.turn import Turn
 
 log = structlog.get_logger("riverbus.node")
 
 BEAT_S = 1.0
+
+
+class Turning(ABC):
+    """A subclass sets `_running` to its core and its Redis clients. No turn does anything while that is None."""
+
+    def __init__(self, config: Config) -> None:
+        self.config = config
+        self.loop = asyncio.get_running_loop()
+        self.turn = Turn(self.loop, self._begin_turn, self._end_turn)
+        self._running: tuple[CoreBase, ClientServer] | None = None
+        self._tick: asyncio.TimerHandle | None = None
+        self._tick_at = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at: float | None = None
+        self._woken_at = 0.0  # what the last timer was set for
+
+    def _after_work(self) -> None:  # noqa: B027 - an edge has nothing to do then
+        """The turn's work is done, and no client has heard of it yet."""
+
+    @abstractmethod
+    def _on_tick(self) -> None: ...
+
+    @abstractmethod
+    def fail(self, error: BaseException) -> None:
+        """An internal error has happened: stop."""
+
+    def take(self, act: Callable[..., None], *arguments: object) -> None:
+        """Give the core an input, within a turn."""
+        self.turn.enter()
+        try:
+            act(*arguments)
+        except BaseException as error:
+            self.fail(error)
+            raise
+
+    def _take_while_running(self, act: Callable[..., None], *arguments: object) -> None:
+        if self._running is not None:
+            self.take(act, *arguments)
+
+    def _begin_turn(self) -> None:
+        if self._running is not None:
+            core, _ = self._running
+            core.begin_turn(max(self.loop.time(), self._woken_at), time.time_ns() // 1_000_000)
+
+    def _end_turn(self) -> None:
+        if self._running is None:
+            return
+        core, clients = self._running
+        try:
+            next_at = core.end_turn(clients.flush, self._after_work)
+        except BaseException as error:
+            self.fail(error)
+            raise
+        if next_at != self._timer_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_at = next_at
+            self._timer = None if next_at is None else self.loop.call_at(next_at, self._on_timer, next_at)
+
+    def _on_timer(self, at: float) -> None:
+        """uvloop's clock moves in milliseconds, and may show a little less than `at`.
+
+        For the core it is `at` now. Otherwise nothing would be due, and the process would spin until the clock moves.
+        """
+        self._timer = self._timer_at = None
+        self._woken_at = max(self._woken_at, at)
+        self.turn.enter()
+
+    def _set_tick(self) -> None:
+        """After a stall comes one tick, not all those that were missed: a stall must not become an election."""
+        now = self.loop.time()
+        last_at = now if self._tick is None else self._tick_at
+        self._tick_at = max(last_at + limits.TICK_S, now + limits.TICK_S / 2)
+        self._tick = self.loop.call_at(self._tick_at, self._on_tick)
+
+    def _cancel_timers(self) -> None:
+        for handle in (self._tick, self._timer):
+            if handle is not None:
+                handle.cancel()
 
 
 class Process(Turning):
