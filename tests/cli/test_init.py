@@ -16,8 +16,7 @@ from typer.testing import CliRunner
 
 from riverbus import system
 from riverbus.cli.main import app
-from riverbus.runtime.config.checks import edge_problems
-from riverbus.runtime.config.config import load
+from riverbus.runtime.config.config import edge_problems, load
 from riverbus.runtime.security.accounts import read_edge_secrets, server_context
 from tests.runtime.certificates import strict_client
 

@@ -97,8 +97,7 @@ def check(
     edge: Annotated[bool, typer.Option("--edge", help="Check it for `riverbus edge`.")] = False,
 ) -> None:
     """Check a configuration, together with the environment's settings and the files that it names."""
-    from riverbus.runtime.config.checks import edge_problems, node_problems
-    from riverbus.runtime.config.config import ConfigError, load
+    from riverbus.runtime.config.config import ConfigError, edge_problems, load, node_problems
     from riverbus.runtime.config.doubts import doubts, edge_doubts
     from riverbus.runtime.security.accounts import edge_context, read_edge_secrets, read_secret, server_context, user_of
 

@@ -47,8 +47,7 @@ def edge(
 ) -> None:
     """Run an edge: it holds clients' connections and no data, and keeps them when a node dies."""
     from riverbus.runtime.admin import logs
-    from riverbus.runtime.config.checks import edge_problems
-    from riverbus.runtime.config.config import ConfigError, load
+    from riverbus.runtime.config.config import ConfigError, edge_problems, load
     from riverbus.runtime.config.doubts import edge_doubts
 
     flags = {

@@ -55,22 +55,17 @@ class _Room:
         self._left = 0
         self._counted_at = float("-inf")
 
-    def take(self) -> bool:
-        """False: there is none."""
+    def is_used_up(self) -> bool:
+        """Call it for each new connection. True if only reserved files are left for it."""
         age_s = time.monotonic() - self._counted_at
         if age_s >= _COUNT_AGAIN_S or (self._left <= 0 and age_s >= _COUNT_S):
             self._left = _for_connections() - system.open_files()
             self._counted_at = time.monotonic()
         self._left -= 1
-        return self._left >= 0
+        return self._left < 0
 
 
-_room = _Room()  # files belong to the process, whatever runs in it
-
-
-def are_short() -> bool:
-    """Call it for each new connection. True if only reserved files are left for it."""
-    return not _room.take()
+are_short = _Room().is_used_up  # files belong to the process, whatever runs in it
 
 
 def newcomers_max(most: int) -> int:

@@ -27,16 +27,15 @@ from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import publishing
 from riverbus.messages import ErrorReply, MessageId, NotAccepted
 from riverbus.runtime.admin.answers import MembersAnswer, Upgrade
-from riverbus.runtime.admin.logs import WarningLog
+from riverbus.runtime.admin.logs import WarningLog, Watch
 from riverbus.runtime.admin.machine import MachineWatch
 from riverbus.runtime.admin.members import Seen, members_of, upgrade_of
 from riverbus.runtime.admin.patrol import Patrol, RuleWatch, replicas_of
-from riverbus.runtime.admin.watch import Watch
 from riverbus.runtime.clients.sentinel import SentinelPort
 from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.restored import guards_of
-from riverbus.runtime.disk.legacy import write_guards
 from riverbus.runtime.disk.online_backup import OnlineBackup
+from riverbus.runtime.disk.restore import write_guards
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.peers.links import PeerLinks

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from riverbus.runtime.config.checks import edge_problems, node_problems
-from riverbus.runtime.config.config import Config, ConfigError
+from riverbus.runtime.config.config import Config, ConfigError, edge_problems, node_problems
 from riverbus.runtime.config.users import Section
 
 _SECTIONS = ("history", "channel", "user", "acl", "app", "durable", "log")

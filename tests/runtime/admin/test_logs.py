@@ -16,7 +16,7 @@ import structlog
 import riverbus
 from riverbus.core.model.membership import peer_of
 from riverbus.runtime.admin import logs
-from riverbus.runtime.admin.watch import GIVEN_UP
+from riverbus.runtime.admin.logs import GIVEN_UP
 
 
 @pytest.fixture(autouse=True)

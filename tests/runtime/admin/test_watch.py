@@ -9,7 +9,7 @@ import structlog
 from riverbus.core.access.log import DenialLog
 from riverbus.core.model.counters import REPLIES_UNREAD, WINDOW_PASSED, Counters
 from riverbus.core.model.status import ShardStatus, Status
-from riverbus.runtime.admin.watch import GIVEN_UP, REFUSALS_SHOWN, Watch
+from riverbus.runtime.admin.logs import GIVEN_UP, REFUSALS_SHOWN, Watch
 
 
 def test_changes_of_a_node_are_lines_of_its_log() -> None:

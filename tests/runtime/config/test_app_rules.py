@@ -8,8 +8,7 @@ from riverbus import limits
 from riverbus.console.signs import APP_RULE
 from riverbus.runtime.admin.patrol import MISSED_S, RuleWatch
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
-from riverbus.runtime.config.checks import contradictions
-from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.config import Config, contradictions
 from riverbus.runtime.config.doubts import doubts
 from tests.core.gateway.rig import Home
 

@@ -10,7 +10,7 @@ import redis
 from riverbus.runtime.config.channel_rules import rules_of
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.restored import completed, guards_of
-from riverbus.runtime.disk.legacy import LEGACY_NAME, Legacy, write_legacy
+from riverbus.runtime.disk.restore import LEGACY_NAME, Legacy, write_legacy
 from tests.kit.processes import node, riverbus
 
 NARROW = {"match": "a.b", "history": {"count": 90_000}, "streams": "shared", "storage": "memory"}

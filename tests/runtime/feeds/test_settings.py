@@ -3,8 +3,7 @@
 import pytest
 
 from riverbus.runtime.config import machine
-from riverbus.runtime.config.checks import edge_problems
-from riverbus.runtime.config.config import Config, ConfigError, load
+from riverbus.runtime.config.config import Config, ConfigError, edge_problems, load
 from riverbus.runtime.config.doubts import edge_doubts
 from riverbus.runtime.config.units import parse_address
 from riverbus.runtime.security.accounts import read_edge_secrets

@@ -46,7 +46,7 @@ EVENT_LARGE = "event_large"  # a web client or a backend sent more data than an 
 HOOK_REFUSED = "hook_refused"  # a webhook did not take a hook in the time that its app allows, or too many waited
 GAPS_KEPT = 64
 
-# Every reason, with its event in the log (runtime/admin/watch.py). None: it is only counted.
+# Every reason, with its event in the log (runtime/admin/logs.py). None: it is only counted.
 REASONS: dict[str, str | None] = {
     WINDOW_PASSED: "a subscriber fell so far behind that messages are gone: it was told of the gap",
     RESTORE_GAP: "a subscriber may have missed messages that came after the backup: it was told of the gap",

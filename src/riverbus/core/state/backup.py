@@ -47,7 +47,7 @@ class Header(msgspec.Struct, frozen=True, rename={"membership_version": "roster_
     voters: tuple[int, ...] = ()
     salvaged: tuple[int, ...] = ()
     format: int = FORMAT
-    guards: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # see runtime/disk/legacy.py
+    guards: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # see runtime/disk/restore.py
     disk_bytes: _Size | msgspec.UnsetType = msgspec.UNSET  # see `disk_bytes_of`; a salvage has it in each Section
 
     @property

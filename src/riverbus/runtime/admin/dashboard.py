@@ -45,6 +45,14 @@ def _of_nodes(name: str) -> str:
     return f"{name} and on (job, instance) riverbus_node_ready{{{_ALL}}}"
 
 
+def _by_node(title: str, query: str, unit: str = "short", text: str = "") -> Panel:
+    return Panel(title, ((query, "{{instance}}"),), unit, text)
+
+
+def _latency(title: str, name: str) -> Panel:
+    return Panel(title, tuple((quantile(share, name), f"p{share * 100:g}") for share in (0.5, 0.99)), "s")
+
+
 FIRST = (
     Panel("Nodes that can commit", ((f"sum(riverbus_node_ready{{{_ALL}}})", "ready"),)),
     Panel(
@@ -61,38 +69,23 @@ FIRST = (
         "ops",
         "Messages and connections, by reason. Empty is good.",
     ),
-    Panel(
-        "From publish to acknowledgement",
-        tuple((quantile(share, "riverbus_publish_acknowledge_seconds"), f"p{share * 100:g}") for share in (0.5, 0.99)),
-        "s",
-    ),
-    Panel(
-        "From the log to subscribers",
-        tuple((quantile(share, "riverbus_publish_deliver_seconds"), f"p{share * 100:g}") for share in (0.5, 0.99)),
-        "s",
-    ),
-    Panel(
+    _latency("From publish to acknowledgement", "riverbus_publish_acknowledge_seconds"),
+    _latency("From the log to subscribers", "riverbus_publish_deliver_seconds"),
+    _by_node(
         "Flush to disk, on average",
-        ((f"{rate('riverbus_log_sync_seconds_total')} / {rate('riverbus_log_syncs_total')}", "{{instance}}"),),
+        f"{rate('riverbus_log_sync_seconds_total')} / {rate('riverbus_log_syncs_total')}",
         "s",
     ),
-    Panel("Clients", ((f"riverbus_clients_connected{{{_ALL}}}", "{{instance}}"),)),
-    Panel("Who leads", ((f"sum by (instance) (riverbus_shard_leader{{{_ALL}}})", "{{instance}}"),), text="Shards led."),
-    Panel(
+    _by_node("Clients", f"riverbus_clients_connected{{{_ALL}}}"),
+    _by_node("Who leads", f"sum by (instance) (riverbus_shard_leader{{{_ALL}}})", text="Shards led."),
+    _by_node(
         "Entries behind the leader",
-        (
-            (
-                f"max by (instance) (max by (job, shard) (riverbus_shard_commit_index{{{_ALL}}}) - on (job, shard) "
-                f"group_right () riverbus_shard_applied_index{{{_ALL}}})",
-                "{{instance}}",
-            ),
-        ),
+        f"max by (instance) (max by (job, shard) (riverbus_shard_commit_index{{{_ALL}}}) - on (job, shard) "
+        f"group_right () riverbus_shard_applied_index{{{_ALL}}})",
     ),
-    Panel("Processor", ((_of_nodes(rate("process_cpu_seconds_total")), "{{instance}}"),), "percentunit"),
-    Panel("Memory", ((_of_nodes(f"process_resident_memory_bytes{{{_ALL}}}"), "{{instance}}"),), "bytes"),
-    Panel(
-        "The loop is late, p99", ((quantile(0.99, "riverbus_loop_lag_seconds", "le, instance"), "{{instance}}"),), "s"
-    ),
+    _by_node("Processor", _of_nodes(rate("process_cpu_seconds_total")), "percentunit"),
+    _by_node("Memory", _of_nodes(f"process_resident_memory_bytes{{{_ALL}}}"), "bytes"),
+    _by_node("The loop is late, p99", quantile(0.99, "riverbus_loop_lag_seconds", "le, instance"), "s"),
 )
 ROWS: dict[str, Sequence[Row]] = {
     "Node": (*metrics.NODE, metrics.PEERS, *metrics.HISTOGRAMS, *metrics.LATENCIES),

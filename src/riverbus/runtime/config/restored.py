@@ -14,7 +14,7 @@ from riverbus.core.model.rules import ChannelRule
 from riverbus.runtime.config.channel_rules import rules_of
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.sections import Channel, ChannelHistory
-from riverbus.runtime.disk.legacy import LEGACY_NAME, Legacy, read_legacy
+from riverbus.runtime.disk.restore import LEGACY_NAME, Legacy, read_legacy
 from riverbus.runtime.reload import changed
 
 log = structlog.get_logger("riverbus.node")

@@ -15,21 +15,24 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 from riverbus._native import Log
 from riverbus.core.consensus.shard import begin_group
-from riverbus.core.model.levels import LEVEL
-from riverbus.core.model.rules import Rules
+from riverbus.core.model.levels import KNOWN_GUARDS, LEVEL
+from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.backup import BackupReader, Header, Readable, Section, read_shard, slices_of
 from riverbus.core.state.machine import StateMachine
 from riverbus.limits import MIB, SNAPSHOT_BACKLOG_BYTES_MAX
 from riverbus.messages import ID_MIN, MessageId
-from riverbus.runtime.disk.files import DIRECTORY_MODE, make_directory, naming_full_disk, sync_directory
+from riverbus.runtime.disk.files import DIRECTORY_MODE, make_directory, naming_full_disk, sync_directory, write_durably
 from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, NOT_OURS, open_identity
-from riverbus.runtime.disk.legacy import Legacy, write_legacy
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import FOLDER, open_volume
 
 _WORK_NAME = "restoring"
+LEGACY_NAME = "restored.json"
+_GUARDS_NAME = "guards.json"
 
 
 class Member(NamedTuple):
@@ -48,6 +51,50 @@ def member_of(section: Section, machine: StateMachine, newest_on_disk: MessageId
     newest = max(newest_on_disk, max(map(machine.last_id, in_memory), default=ID_MIN))
     counts = machine.channel_count, machine.retained_messages, machine.key_count
     return Member(section.shard, section.index, *counts, str(newest))
+
+
+class Legacy(msgspec.Struct, frozen=True):
+    """What a restored node knows of the old cluster's configuration.
+
+    Two small files carry that through a backup or a salvage, and neither holds a secret. A guard is the name of a
+    setting that keeps strangers out, such as `[[user]]`. A running node notes its guards, so that `salvage` finds them.
+    `restore` notes the old cluster's guards and rules, for runtime/config/restored.py.
+    """
+
+    guards: tuple[str, ...] | None  # None: the backup does not say
+    history: ChannelRule
+    channels: tuple[ChannelRule, ...]
+
+
+def write_legacy(data: Path, legacy: Legacy) -> None:
+    """Raises OSError."""
+    write_durably(data / LEGACY_NAME, msgspec.json.format(msgspec.json.encode(legacy)) + b"\n")
+
+
+def read_legacy(data: Path) -> Legacy | None:
+    """None if the directory was not restored. Raises OSError, ValueError."""
+    path = data / LEGACY_NAME
+    return msgspec.json.decode(path.read_bytes(), type=Legacy) if path.exists() else None
+
+
+def write_guards(data: Path, guards: tuple[str, ...]) -> None:
+    """Raises OSError."""
+    if guards:
+        write_durably(data / _GUARDS_NAME, msgspec.json.encode(guards))
+    else:
+        (data / _GUARDS_NAME).unlink(missing_ok=True)
+
+
+def read_guards(data: Path, level: int) -> tuple[str, ...] | None:
+    """The guards of the node that ran in this directory at this level. None if they are not known."""
+    try:
+        if (data / _GUARDS_NAME).exists():
+            return msgspec.json.decode((data / _GUARDS_NAME).read_bytes(), type=tuple[str, ...])
+        if (legacy := read_legacy(data)) is not None:
+            return legacy.guards
+    except (OSError, ValueError):
+        return None
+    return () if level >= KNOWN_GUARDS else None
 
 
 def verify(reader: BackupReader) -> list[Member]:

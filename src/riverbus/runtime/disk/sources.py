@@ -30,7 +30,7 @@ from riverbus.core.state.restore import DamagedSnapshot, Restore, fed_with
 from riverbus.core.state.snapshot.trees import import_live_rows, live_rows
 from riverbus.limits import MIB
 from riverbus.runtime.disk.identity import FILE_NAME, LOCK_NAME, DamagedIdentity, cluster_id_of, read_identity
-from riverbus.runtime.disk.legacy import read_guards
+from riverbus.runtime.disk.restore import read_guards
 from riverbus.runtime.disk.snapshots import SNAP, name_of, read_snapshot
 from riverbus.runtime.disk.storage import open_volume
 
@@ -67,7 +67,7 @@ class Source(ABC):
     membership_version: int = 0
     voters: tuple[int, ...] = ()  # the peers that vote, by this version of the membership
     salvaged: tuple[int, ...] = ()  # the peers whose directories have gone into it
-    guards: tuple[str, ...] | None = None  # see legacy.py
+    guards: tuple[str, ...] | None = None  # see `Legacy` in restore.py
     lasts: list[Last] = field(default_factory=list)  # by shard
     faults: list[str] = field(default_factory=list)  # what can't be read
 

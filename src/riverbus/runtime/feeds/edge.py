@@ -20,9 +20,9 @@ import riverbus
 from riverbus.core.model.status import Status
 from riverbus.messages.pusher import App
 from riverbus.runtime.admin.guards import Guard
+from riverbus.runtime.admin.logs import Watch
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import AdminServer, edge_application
-from riverbus.runtime.admin.watch import Watch
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.units import Address

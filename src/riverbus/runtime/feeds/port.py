@@ -17,8 +17,7 @@ import structlog
 
 from riverbus import limits
 from riverbus.core.access.logins import host_of
-from riverbus.runtime.config.checks import client_exposures
-from riverbus.runtime.config.config import Config
+from riverbus.runtime.config.config import Config, client_exposures
 from riverbus.runtime.config.units import cannot_listen
 from riverbus.runtime.descriptors import newcomers_max
 from riverbus.runtime.driver import Driver
