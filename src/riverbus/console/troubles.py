@@ -1,7 +1,7 @@
 """The table of all that may be wrong with a cluster. Findings, alerts and the handling of warnings derive from it.
 
-A `Trouble` is a finding of doctor.py, and may have an alert for Prometheus (runtime/admin/dashboard.py). If nodes warn
-of it, its `poll` is a `Warned`, which also says what readers may see of the warning (runtime/admin/guards.py). The worst
+A `Trouble` is a finding of doctor.py, and may have an alert for Prometheus (admin/dashboard.py). If nodes warn of
+it, its `poll` is a `Warned`, which also says what readers may see of the warning (runtime/admin/guards.py). The worst
 come first. Dropped messages and connections are counted and logged by `REASONS` in core/model/counters.py.
 
 A cure never loses data: it has no command that removes any or lowers a limit. Where deleting helps, that comes last,
