@@ -3,8 +3,8 @@
 Every input of the core belongs to a turn (turn.py), whose end acts on all of them at once. An exception in the core
 stops the process, because its state may be wrong from then on.
 
-Each class adds to the one before. An embedded node is only a `Turning`, a worker is a `Process`, and a node or an edge is
-a `Service`, which an operator runs.
+Each class adds to the one before. An embedded node is only a `Turning`, a worker is a `Process`, and a node or an edge
+is a `Service`, which an operator runs.
 """
 
 from __future__ import annotations

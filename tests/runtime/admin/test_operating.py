@@ -21,11 +21,12 @@ from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin import operating
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.local_socket import SOCKET_NAME
-from riverbus.runtime.admin.operating import Given, Operated, Operation, Refusal
+from riverbus.runtime.admin.operating import Given, Operation, Refusal
 from riverbus.runtime.admin.server import AdminServer, application
 from riverbus.runtime.asgi import CONNECTIONS_MAX
 from riverbus.runtime.config.config import ConfigError
 from riverbus.runtime.config.units import Address
+from riverbus.runtime.operated import OperatedNode
 from riverbus.runtime.reload import Reloaded
 
 BOTH = Guard("to read", "to operate")
@@ -182,7 +183,7 @@ async def test_what_is_asked_is_a_json_object_of_bounded_size(
 ) -> None:
     asked: list[Given] = []
 
-    async def carry_out(node: Operated, given: Given) -> object:
+    async def carry_out(node: OperatedNode, given: Given) -> object:
         asked.append(given)
         return {}
 
@@ -219,7 +220,7 @@ async def test_a_field_that_is_misspelt_or_missing_changes_nothing(
 
 
 async def test_what_only_reads_needs_no_operator(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def carry_out(node: Operated, given: Given) -> object:
+    async def carry_out(node: OperatedNode, given: Given) -> object:
         raise Refusal("not yet")
 
     monkeypatch.setattr("riverbus.runtime.admin.server.OPERATIONS", (Operation("GET", "/members", carry_out, False),))

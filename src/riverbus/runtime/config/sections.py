@@ -53,7 +53,7 @@ def _workers(value: object) -> object:
 
 
 Listen = Annotated[Address, BeforeValidator(_address)]
-Addresses = Annotated[tuple[Listen, ...], _if_text(parse_addresses), Field(max_length=limits.NODES_MAX)]
+Addresses = Annotated[tuple[Listen, ...], Field(max_length=limits.NODES_MAX), _if_text(parse_addresses)]
 Milliseconds = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=_HISTORY_MAX)]
 Bytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=0, le=_HISTORY_MAX)]
 Count = Annotated[int, Field(ge=0, le=_HISTORY_MAX)]
