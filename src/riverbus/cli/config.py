@@ -38,7 +38,7 @@ def dashboard() -> None:
 @config_commands.command()
 def alerts() -> None:
     """Print alert rules for Prometheus. Each says what to do."""
-    from riverbus.runtime.admin.alerts import alerts_text
+    from riverbus.runtime.admin.dashboard import alerts_text
 
     output.say(*alerts_text().splitlines())
 
@@ -88,8 +88,7 @@ def check(
     edge: Annotated[bool, typer.Option("--edge", help="Check it for `riverbus edge`.")] = False,
 ) -> None:
     """Check a configuration, together with the environment's settings and the files that it names."""
-    from riverbus.runtime.config.checks import edge_problems, node_problems
-    from riverbus.runtime.config.config import ConfigError, load
+    from riverbus.runtime.config.config import ConfigError, edge_problems, load, node_problems
     from riverbus.runtime.config.doubts import doubts, edge_doubts
     from riverbus.runtime.security.accounts import edge_context, read_edge_secrets, read_secret, server_context, user_of
 

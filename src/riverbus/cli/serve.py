@@ -96,8 +96,7 @@ def serve(
 def _configured(file: Path | None, flags: dict[str, Any], is_edge: bool) -> tuple[Config, Callable[[], Config]]:
     """The configuration, and a function that reads it again. Sets up the log. Ends the command if it has an error."""
     from riverbus.runtime.admin import logs
-    from riverbus.runtime.config.checks import edge_problems, node_problems
-    from riverbus.runtime.config.config import ConfigError, load
+    from riverbus.runtime.config.config import ConfigError, edge_problems, load, node_problems
     from riverbus.runtime.config.doubts import doubts, edge_doubts
 
     def read() -> Config:

@@ -1,9 +1,7 @@
 """Runs an engine in an event loop. `Node` and `EmbeddedNode` inherit this, and add their data, peers and clients.
 
-Every input of the engine belongs to a turn (turning.py): what the log has written, messages of other nodes, clients'
+Every input of the engine belongs to a turn (process.py): what the log has written, messages of other nodes, clients'
 commands, a tick, and the engine's own timers. The end of the turn acts on all of them at once.
-
-An exception in the engine stops the node, because its state may be wrong from then on.
 """
 
 from __future__ import annotations
@@ -30,20 +28,19 @@ from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.config.machine import Sleep, cache_of, capacity_of, client_memory_of
+from riverbus.runtime.config.machine import cache_of, capacity_of, client_memory_of
 from riverbus.runtime.config.restored import completed
-from riverbus.runtime.disk.identity import Identity, open_identity
-from riverbus.runtime.disk.log import open_log
-from riverbus.runtime.disk.room import room_of
+from riverbus.runtime.disk.identity import Identity, open_identity, open_log
 from riverbus.runtime.disk.snapshots import SnapshotStore
-from riverbus.runtime.disk.storage import DiskStorage
+from riverbus.runtime.disk.storage import DiskStorage, room_of
+from riverbus.runtime.process import Turning
 from riverbus.runtime.scripts.interpreter import ScriptProcess, is_available
 from riverbus.runtime.security.accounts import Accounts
 from riverbus.runtime.turn import Histogram
-from riverbus.runtime.turning import Turning
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
 
 _POLL_S = 1.0
+_SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
 
 
 class Driver(Turning):
@@ -54,8 +51,7 @@ class Driver(Turning):
 
     def __init__(self, config: Config, data: Path | None) -> None:
         """`data` is the node's directory. Without one the node keeps everything in memory."""
-        super().__init__()
-        self.config = config
+        super().__init__(config)
         self.data = data
         self._shards = config.node.shards or limits.SHARDS_DEFAULT
         self.engine: Engine | None = None
@@ -64,7 +60,7 @@ class Driver(Turning):
         self.flushes, self.applies = Histogram(), Histogram()  # in seconds, for /metrics
         self._timed_batch, self._timed_since = 0, 0.0  # one batch at a time, on its way to the disk
         self._opened = AsyncExitStack()
-        self._sleep = Sleep()
+        self._suspended_s = system.suspended_s()  # the monotonic clock stands still while the machine is suspended
         self._poll_at = 0.0
         self._applied_entries = 0  # at the last poll
         self.storage = Storage()
@@ -242,8 +238,10 @@ class Driver(Turning):
         self._set_tick()
 
     def _act_on_tick(self, engine: Engine) -> None:
-        if (slept_s := self._sleep.poll()) and not system.counts_suspension(self.loop):
-            engine.clocks.on_slept(slept_s)
+        if (slept_s := system.suspended_s() - self._suspended_s) > _SUSPENDED_S_MIN:
+            self._suspended_s += slept_s
+            if not system.counts_suspension(self.loop):
+                engine.clocks.on_slept(slept_s)
         if engine.disk.is_tight:
             self._measure_disk(engine)
         engine.on_tick()

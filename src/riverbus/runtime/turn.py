@@ -12,9 +12,14 @@ import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from time import perf_counter
-from typing import Any
+from typing import TYPE_CHECKING, Any, Protocol
+
+from riverbus.core.ports.interfaces import Backend
 
 SECONDS_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
+if TYPE_CHECKING:
+    from riverbus.core.pusher.service import PusherService
+    from riverbus.core.sessions.registry import Registry
 
 
 class Histogram:
@@ -87,3 +92,17 @@ class Turn:
         self.has_begun = False
         self._end()
         self.durations.observe(perf_counter() - started)
+
+
+class Core(Backend, Protocol):
+    """What the clients' ports need of an engine or a gateway."""
+
+    @property
+    def registry(self) -> Registry: ...
+
+    @property
+    def pusher(self) -> PusherService: ...
+
+    def is_unfit(self) -> bool: ...
+
+    def peer_nodes(self) -> Sequence[int]: ...

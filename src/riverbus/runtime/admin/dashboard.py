@@ -1,14 +1,17 @@
-"""A Grafana dashboard of /metrics, for `riverbus config dashboard`.
+"""What Grafana and Prometheus need: `riverbus config dashboard` and `riverbus config alerts`.
 
-Its first panels answer the most urgent questions. Then each table of metrics.py is a closed row with a panel for every
-metric, so that a new metric needs nothing here.
+The dashboard's first panels answer the most urgent questions. Then each table of metrics.py is a closed row with a
+panel for every metric, so that a new metric needs nothing here. The alerts are those of console/troubles.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import json
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from riverbus.console.signs import Alert
+from riverbus.console.troubles import TABLE
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.admin.metrics import Row
 
@@ -18,6 +21,8 @@ _LINE = 24
 _SOURCE = {"type": "prometheus", "uid": "${source}"}
 _UNITS = {"seconds": "s", "bytes": "bytes"}
 _ALL = 'job=~"$job"'
+# An alert knows less than doctor does. These stand for the fields of a cure.
+_FIELDS = {"node": "{{ $labels.instance }}", "number": "NODE", "admit": "", "cure": ""}
 
 
 class Panel(NamedTuple):
@@ -40,6 +45,14 @@ def _of_nodes(name: str) -> str:
     return f"{name} and on (job, instance) riverbus_node_ready{{{_ALL}}}"
 
 
+def _by_node(title: str, query: str, unit: str = "short", text: str = "") -> Panel:
+    return Panel(title, ((query, "{{instance}}"),), unit, text)
+
+
+def _latency(title: str, name: str) -> Panel:
+    return Panel(title, tuple((quantile(share, name), f"p{share * 100:g}") for share in (0.5, 0.99)), "s")
+
+
 FIRST = (
     Panel("Nodes that can commit", ((f"sum(riverbus_node_ready{{{_ALL}}})", "ready"),)),
     Panel(
@@ -56,38 +69,23 @@ FIRST = (
         "ops",
         "Messages and connections, by reason. Empty is good.",
     ),
-    Panel(
-        "From publish to acknowledgement",
-        tuple((quantile(share, "riverbus_publish_acknowledge_seconds"), f"p{share * 100:g}") for share in (0.5, 0.99)),
-        "s",
-    ),
-    Panel(
-        "From the log to subscribers",
-        tuple((quantile(share, "riverbus_publish_deliver_seconds"), f"p{share * 100:g}") for share in (0.5, 0.99)),
-        "s",
-    ),
-    Panel(
+    _latency("From publish to acknowledgement", "riverbus_publish_acknowledge_seconds"),
+    _latency("From the log to subscribers", "riverbus_publish_deliver_seconds"),
+    _by_node(
         "Flush to disk, on average",
-        ((f"{rate('riverbus_log_sync_seconds_total')} / {rate('riverbus_log_syncs_total')}", "{{instance}}"),),
+        f"{rate('riverbus_log_sync_seconds_total')} / {rate('riverbus_log_syncs_total')}",
         "s",
     ),
-    Panel("Clients", ((f"riverbus_clients_connected{{{_ALL}}}", "{{instance}}"),)),
-    Panel("Who leads", ((f"sum by (instance) (riverbus_shard_leader{{{_ALL}}})", "{{instance}}"),), text="Shards led."),
-    Panel(
+    _by_node("Clients", f"riverbus_clients_connected{{{_ALL}}}"),
+    _by_node("Who leads", f"sum by (instance) (riverbus_shard_leader{{{_ALL}}})", text="Shards led."),
+    _by_node(
         "Entries behind the leader",
-        (
-            (
-                f"max by (instance) (max by (job, shard) (riverbus_shard_commit_index{{{_ALL}}}) - on (job, shard) "
-                f"group_right () riverbus_shard_applied_index{{{_ALL}}})",
-                "{{instance}}",
-            ),
-        ),
+        f"max by (instance) (max by (job, shard) (riverbus_shard_commit_index{{{_ALL}}}) - on (job, shard) "
+        f"group_right () riverbus_shard_applied_index{{{_ALL}}})",
     ),
-    Panel("Processor", ((_of_nodes(rate("process_cpu_seconds_total")), "{{instance}}"),), "percentunit"),
-    Panel("Memory", ((_of_nodes(f"process_resident_memory_bytes{{{_ALL}}}"), "{{instance}}"),), "bytes"),
-    Panel(
-        "The loop is late, p99", ((quantile(0.99, "riverbus_loop_lag_seconds", "le, instance"), "{{instance}}"),), "s"
-    ),
+    _by_node("Processor", _of_nodes(rate("process_cpu_seconds_total")), "percentunit"),
+    _by_node("Memory", _of_nodes(f"process_resident_memory_bytes{{{_ALL}}}"), "bytes"),
+    _by_node("The loop is late, p99", quantile(0.99, "riverbus_loop_lag_seconds", "le, instance"), "s"),
 )
 ROWS: dict[str, Sequence[Row]] = {
     "Node": (*metrics.NODE, metrics.PEERS, *metrics.HISTOGRAMS, *metrics.LATENCIES),
@@ -98,7 +96,6 @@ ROWS: dict[str, Sequence[Row]] = {
     "History on disk": metrics.HISTORY,
     "Log": metrics.LOG,
 }
-_HISTOGRAMS = frozenset(row.name for row in (*metrics.HISTOGRAMS, *metrics.LATENCIES))
 
 
 def panel_of(row: Row) -> Panel:
@@ -111,7 +108,7 @@ def panel_of(row: Row) -> Panel:
         labels += " {{app_id}}"
     elif row is metrics.PEERS:
         labels += " to {{peer}}"
-    if name in _HISTOGRAMS:
+    if row in metrics.HISTOGRAMS or row in metrics.LATENCIES:
         return Panel(name, ((quantile(0.99, name, "le, instance"), labels),), "s", f"p99: {row.help}")
     stem = name.removesuffix("_total")
     unit = next((unit for end, unit in _UNITS.items() if stem.endswith((end, f"{end}_max"))), "short")
@@ -173,3 +170,38 @@ def _laid_out(panels: Iterable[Panel], top: int) -> Iterable[dict[str, Any]]:
             "fieldConfig": {"defaults": {"unit": panel.unit, "custom": {"axisSoftMin": 0}}, "overrides": []},
             "targets": targets,
         }
+
+
+def _alerts() -> Iterator[Alert]:
+    """Each alert's advice begins with the cure of its trouble, unless only doctor can work that out."""
+    for row in TABLE:
+        if isinstance(row, Alert):
+            yield row
+        elif (alert := row.alert) is not None:
+            if cure := row.cure.format(**_FIELDS):
+                sentences = f"What to do: {cure}.", alert.advice, "`riverbus doctor` has the details."
+                alert = alert._replace(advice=" ".join(filter(None, sentences)))
+            yield alert
+
+
+ALERTS = tuple(_alerts())
+
+
+def alerts_text() -> str:
+    """A file for Prometheus' rule_files."""
+    return "\n".join(_rule_lines()) + "\n"
+
+
+def _rule_lines() -> Iterator[str]:
+    yield "# Made by `riverbus config alerts`. Name this file in rule_files of prometheus.yml."
+    yield "groups:"
+    yield "  - name: riverbus"
+    yield "    rules:"
+    for alert in ALERTS:
+        yield f"      - alert: {alert.name}"
+        yield f"        expr: {json.dumps(alert.query)}"
+        yield f"        for: {alert.minutes}m"
+        yield f"        labels: {{severity: {alert.severity}}}"
+        yield "        annotations:"
+        yield f"          summary: {json.dumps(alert.summary)}"
+        yield f"          description: {json.dumps(alert.advice)}"

@@ -6,23 +6,22 @@ sections.py has the keys. A configuration with which strangers could use the nod
 from __future__ import annotations
 
 import os
+import re
 import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
-from riverbus.runtime.config.acl_file import read_acl_file
+from riverbus.runtime.config import apps
 from riverbus.runtime.config.apps import AppSection, with_variables
-from riverbus.runtime.config.checks import node_problems
-from riverbus.runtime.config.sections import LAYERS, Config
-from riverbus.runtime.config.users import Section
-from riverbus.runtime.config.variables import ENVIRONMENT_PREFIX, settings_in
+from riverbus.runtime.config.sections import LAYERS
+from riverbus.runtime.config.sections import Config as Config
+from riverbus.runtime.config.units import Address
+from riverbus.runtime.config.users import Section, read_acl_file
 from riverbus.text_files import read_text
-
-__all__ = ["Config", "ConfigError", "load"]
 
 FLAGS = {  # the keys that flags of `riverbus serve` and `riverbus edge` set
     "node.data": "--data",
@@ -41,6 +40,20 @@ FLAGS = {  # the keys that flags of `riverbus serve` and `riverbus edge` set
     "tls.key": "--tls-key",
     "tls.ca": "--tls-ca",
 }
+ENVIRONMENT_PREFIX = "RIVERBUS_"
+_OF_COMMANDS = frozenset({"CONFIG", "URL", "USER", "PASSWORD"})
+# Kubernetes sets these for each Service whose name is or begins with "riverbus".
+_SERVICE_LINK = re.compile(
+    r"(\w+_)?(SERVICE_HOST|SERVICE_PORT\w*|PORT_\d+_(TCP|UDP|SCTP)\w*|PORT=(tcp|udp|sctp)://.*)(=.*)?"
+)
+_RESERVED = "admin app channel durable history http journal limits log node peer resp tls user"
+_RESERVED_KEYS = """
+admit advertise age bytes bytes_per_second ca cert client_certificates client_memory cluster commands_per_second
+connections_per_address count data disk_reserve drain failed_logins format gap_marker id join keep key leave level
+listen operator_token proxies relative_to retained save secret_file sessions shards shared size snapshot_age
+snapshot_log tls token user_bytes_per_second user_commands_per_second
+"""
+_LIKENESS = 0.8  # of a misspelt section and its name
 
 
 class ConfigError(Exception):
@@ -49,6 +62,116 @@ class ConfigError(Exception):
     def __init__(self, problems: list[str]) -> None:
         super().__init__("\n".join(problems))
         self.problems = problems
+
+
+# --- the configuration as a whole -------------------------------------------------------------------------------------
+
+
+def contradictions(config: Config) -> list[str]:
+    """Values that contradict each other."""
+    node = config.node
+    problems = []
+    if node.cluster and node.id not in node.cluster and not node.join:
+        problems.append(f"node.cluster: node {node.id} is missing, which is this node by node.id; or set node.join")
+    if node.join and node.secret_file is None:
+        problems.append("node.join: needs node.secret_file (--secret-file), the secret of that cluster")
+    if node.join and config.peer.advertise is None and config.peer_listen.is_everywhere and not node.cluster:
+        problems.append(
+            f"peer.advertise: say where the others reach this node: {config.peer_listen} is no address for them"
+        )
+    addresses: dict[Address, int] = {}
+    for member, address in node.cluster.items():
+        if address.port and (first := addresses.setdefault(address, member)) != member:
+            problems.append(f"node.cluster: nodes {first} and {member} have the same address, {address}")
+    problems += _incomplete_tls(config)
+    if config.gateway.listen is not None and config.gateway.secret_file is None:
+        problems.append("gateway.listen: needs gateway.secret_file, a secret for edges that is not the cluster's")
+    if config.peer.tls.is_on and config.peer.tls.ca is None:
+        problems.append("peer.tls: needs ca, so that nodes can check each other's certificates")
+    names = [user.name for user in config.user]
+    problems += [f"user: {name!r} appears twice" for name in sorted({n for n in names if names.count(n) > 1})]
+    ids = [app.id for app in apps.apps_of(config.app)]
+    problems += [
+        f"channel.{number}.app: there is no app {channel.app!r}; there is {', '.join(map(repr, ids))}"
+        for number, channel in enumerate(config.channel)
+        if channel.app and channel.app not in ids
+    ]
+    return [*problems, *apps.contradictions(config.app)]
+
+
+def _incomplete_tls(config: Config) -> list[str]:
+    problems = []
+    for name, tls in config.tls_sections.items():
+        if (tls.cert is None) != (tls.key is None):
+            problems.append(f"{name}: cert and key go together")
+        if tls.ca is not None and tls.cert is None:
+            problems.append(f"{name}: ca needs cert and key")
+    return problems
+
+
+def exposures(config: Config) -> list[str]:
+    """Problems with authentication: a node must not listen on a network without it."""
+    problems = client_exposures(config, config.resp.listen, config.tls.asks_for_certificates, config.http.listen)
+    problems += _admin_exposures(config)
+    if not config.peer_listen.is_loopback and config.node.secret_file is None:
+        problems.append(
+            f"peer.listen: {config.peer_listen} can be reached from a network: set node.secret_file (--secret-file)"
+        )
+    gateway = config.gateway
+    if gateway.listen is not None and not (gateway.listen.is_loopback or gateway.tls.is_on or gateway.plaintext):
+        problems.append(
+            f"gateway.listen: {gateway.listen} can be reached from a network: set gateway.tls.cert and key, or "
+            "gateway.plaintext if you trust that network"
+        )
+    return problems
+
+
+def client_exposures(config: Config, resp: Address, asks_for_certificates: bool, http: Address) -> list[str]:
+    """The dangers of serving this configuration's users and apps on these ports, a node's own or an edge's."""
+    problems = []
+    if not resp.is_loopback and not asks_for_certificates:
+        fix = 'or ask clients for certificates (tls.ca, client_certificates = "required")'
+        reached = f"resp.listen: {resp} can be reached from a network"
+        if not config.user:
+            problems.append(f"{reached}: add a [[user]] with a password, {fix}")
+        problems += [
+            f"{reached}, and user {user.name!r} needs no password: give it one, {fix}"
+            for user in config.user
+            if user.is_nopass and user.enabled
+        ]
+    return problems if http.is_loopback else [*problems, *apps.exposures(config.app, http)]
+
+
+def _admin_exposures(config: Config) -> list[str]:
+    if config.admin.listen.is_loopback or config.admin.token is not None:
+        return []
+    return [f"admin.listen: {config.admin.listen} can be reached from a network: set admin.token"]
+
+
+def node_problems(config: Config) -> list[str]:
+    return [*contradictions(config), *exposures(config)]
+
+
+def edge_problems(config: Config) -> list[str]:
+    """An edge's users and apps are its home's, so the home checks `client_exposures` when the edge logs in."""
+    gateway, problems = config.gateway, _incomplete_tls(config)
+    if not gateway.homes:
+        problems.append("gateway.homes: name the gateway.listen of some nodes (--homes HOST:PORT,...)")
+    problems += [
+        f"gateway.homes: {home} is no address to connect to"
+        for home in gateway.homes
+        if home.is_everywhere or not home.port
+    ]
+    if gateway.secret_file is None:
+        problems.append("gateway.secret_file: name a file with a secret that the nodes accept (--secret-file)")
+    if gateway.listen is not None:
+        problems.append("gateway.listen: only a node takes edges")
+    elif (gateway.tls.cert is None) != (gateway.tls.key is None):
+        problems.append("gateway.tls: cert and key go together")
+    return [*problems, *_admin_exposures(config)]
+
+
+# --- reading it -------------------------------------------------------------------------------------------------------
 
 
 def load(
@@ -115,7 +238,7 @@ def _anchor_paths(tree: dict[str, Any], model: type[BaseModel], directory: Path)
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
     """`RIVERBUS_NODE_SECRET_FILE=x` -> {"node": {"secret_file": "x"}}. Sections may contain sections."""
     tree: dict[str, Any] = {}
-    for variable in reversed(settings_in(environ, Config)):  # a value for a whole section comes last, and is refused
+    for variable in reversed(settings_in(environ)):  # a value for a whole section comes last, and is refused
         words = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
         table = tree
         model: type[BaseModel] = Config
@@ -147,6 +270,50 @@ def _section_of(model: type[BaseModel], name: str) -> type[BaseModel] | None:
     field = model.model_fields.get(name)
     annotation = None if field is None else field.annotation
     return annotation if isinstance(annotation, type) and issubclass(annotation, Section) else None
+
+
+# --- which variables are settings -------------------------------------------------------------------------------------
+
+
+def settings_in(environ: Mapping[str, str]) -> list[str]:
+    """The variables that are settings, or look like attempts at one.
+
+    Clients, Kubernetes and users' own scripts use the prefix too. Their variables must not stop a node, but a misspelt
+    setting must. So names are reserved that begin like one of `_RESERVED`, or are a key without its section. These two
+    lists never grow: a new setting takes only its exact name, or an upgrade could stop a node that ran before.
+    """
+    return [variable for variable in _candidates(environ) if _is_like_setting(variable)]
+
+
+def ignored_in(environ: Mapping[str, str]) -> list[str]:
+    """The variables with the prefix that have no known purpose."""
+    return [variable for variable in _candidates(environ) if not _is_like_setting(variable)]
+
+
+def _candidates(environ: Mapping[str, str]) -> list[str]:
+    return [
+        variable
+        for variable, value in sorted(environ.items())
+        if (name := variable.removeprefix(ENVIRONMENT_PREFIX)) != variable
+        and name not in _OF_COMMANDS
+        and not _SERVICE_LINK.fullmatch(f"{name}={value}")
+        and not (name == "ADMIN_LISTEN" and "," in value)  # several nodes, for `riverbus status`
+    ]
+
+
+def _is_like_setting(variable: str) -> bool:
+    name = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
+    is_key = name in _RESERVED_KEYS.split()
+    sections = get_close_matches(name.partition("_")[0], _RESERVED.split(), cutoff=_LIKENESS)
+    return is_key or bool(sections) or name in _names_in(Config)
+
+
+def _names_in(model: type[BaseModel], prefix: str = "") -> Iterator[str]:
+    for name in model.model_fields:
+        if (section := _section_of(model, name)) is not None:
+            yield from _names_in(section, f"{prefix}{name}_")
+        else:
+            yield prefix + name
 
 
 # --- what is wrong ----------------------------------------------------------------------------------------------------

@@ -8,7 +8,6 @@ pauses reading, the other end's buffer grows until its protocol is asked to paus
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
 from typing import Any, cast
 
 from riverbus.limits import OUTBOX_HIGH_BYTES, OUTBOX_LOW_BYTES
@@ -45,9 +44,6 @@ class MemoryTransport(asyncio.Transport):
             self._is_writer_paused = True
             self._protocol.pause_writing()
 
-    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
-        self.write(b"".join(list_of_data))
-
     def close(self) -> None:
         if not self._is_closing:
             self._is_closing = True
@@ -66,9 +62,6 @@ class MemoryTransport(asyncio.Transport):
 
     def get_write_buffer_size(self) -> int:
         return len(self._buffer)
-
-    def get_write_buffer_limits(self) -> tuple[int, int]:
-        return self._low, self._high
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         self._high = OUTBOX_HIGH_BYTES if high is None else high
@@ -93,9 +86,6 @@ class MemoryTransport(asyncio.Transport):
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self._protocol = cast(asyncio.Protocol, protocol)
-
-    def get_protocol(self) -> asyncio.BaseProtocol:
-        return self._protocol
 
     # --- inside -------------------------------------------------------------------------------------------------------
 
