@@ -132,14 +132,11 @@ class GatewayDriver(Turning):
 
     # --- the home -----------------------------------------------------------------------------------------------------
 
-    def attach(self, link: Link, transport: asyncio.Transport | None = None, received: bytes = b"") -> None:
-        """`link` leads to the next home; the last one's must be lost. With a transport, it takes that over."""
+    def attach(self, link: Link, received: bytes = b"") -> None:
+        """`link` leads to the next home; the last one's must be lost. `received` was read beyond its login."""
         assert self.link is None
         self.link = link
-        link.on_frame = partial(self._take_while_running, self.gateway.on_frame)
-        link.on_lost, link.on_writable = self._on_link_lost, self.turn.enter
-        if transport is not None:
-            link.take_over(transport)
+        link.open(partial(self._take_while_running, self.gateway.on_frame), self._on_link_lost, self.turn.enter)
         self._take_while_running(self.gateway.on_link_up, link)
         if received:
             link.data_received(received)

@@ -9,7 +9,7 @@ import pytest
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.feeds import dialer as dialing
 from riverbus.runtime.feeds.dialer import Dialer
-from riverbus.runtime.feeds.greeting import Greeting
+from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import HomeLogin
 from tests.kit.cluster import until
 from tests.kit.ports import free_ports
@@ -19,23 +19,30 @@ pytestmark = pytest.mark.uvloop
 
 
 class Stalled(asyncio.Protocol):
+    def __init__(self, on_made):
+        self.on_made = on_made
+
     def connection_made(self, transport):
         self.transport = transport
+        self.on_made(self)
+
+    def drop(self, _):
+        self.transport.abort()
 
 
 @asynccontextmanager
 async def homes(*kinds):
     """A kind is "stalled", "dead", or the id of a cluster. Yields the addresses, and those that got a feed."""
     addresses = [Address("127.0.0.1", port) for port in free_ports(len(kinds))]
-    fed, protocols, servers = [], [], []
+    fed, protocols, made, servers = [], [], [], []
 
     def accept(kind, address):
         def on_end(_, error):
             if error is None:
                 fed.append(address)
 
-        greeting = Greeting(lambda send: HomeLogin(b"", [NEW], kind, lambda _: "", send), on_end)
-        protocols.append(Stalled() if kind == "stalled" else greeting)
+        link = Link(lambda send: HomeLogin(b"", [NEW], kind, lambda _: "", send), on_end, made.append)
+        protocols.append(Stalled(made.append) if kind == "stalled" else link)
         return protocols[-1]
 
     for kind, at in zip(kinds, addresses, strict=True):
@@ -46,9 +53,9 @@ async def homes(*kinds):
     finally:
         for server in servers:
             server.close()
-        await until(lambda: all(hasattr(each, "transport") for each in protocols), "all are connected")
+        await until(lambda: len(made) == len(protocols), "all are connected")
         for protocol in protocols:
-            protocol.transport.abort()
+            protocol.drop("the test is over")
         await asyncio.sleep(0)
 
 
@@ -59,9 +66,9 @@ def dialer_of(addresses, seed=0):
 
 
 async def next_home(dialer):
-    transport, _ = await dialer.find()
+    link = await dialer.find()
     home = dialer.home
-    transport.close()
+    link.close("enough")
     dialer.on_lost("the test has closed it")
     return home
 

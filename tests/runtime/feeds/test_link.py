@@ -19,21 +19,23 @@ def test_frames_are_found_however_the_bytes_are_cut(size: int) -> None:
     assert [frame for at in range(0, len(data), size) for frame in frames.split(data[at : at + size])] == sent
 
 
-async def linked(end: socket.socket, received: bytes = b"") -> tuple[Link, asyncio.Queue[bytes | str]]:
+async def linked(
+    end: socket.socket, received: bytes = b"", on_writable=lambda: None
+) -> tuple[Link, asyncio.Queue[bytes | str]]:
     """The queue gets the frames, and the reason of the end."""
-    transport, _ = await asyncio.get_running_loop().connect_accepted_socket(asyncio.Protocol, end)
-    link, heard = Link(), asyncio.Queue()
-    link.on_frame, link.on_lost = lambda frame: frame is NO_RECORDS or heard.put_nowait(frame), heard.put_nowait
-    link.take_over(transport, received)
+    _, link = await asyncio.get_running_loop().connect_accepted_socket(Link, end)
+    heard = asyncio.Queue()
+    link.open(lambda frame: frame is NO_RECORDS or heard.put_nowait(frame), heard.put_nowait, on_writable)
+    link.data_received(received)
     return link, heard
 
 
 @pytest.mark.uvloop
 async def test_a_link_goes_on_behind_a_handshake_and_tells_of_its_backlog_and_its_end() -> None:
     ends = socket.socketpair()
-    (near, near_heard), (_, heard) = await linked(ends[0]), await linked(ends[1], framed(b"early"))
     is_writable, large = asyncio.Event(), bytes(2 << 20)
-    near.on_writable = is_writable.set
+    near, near_heard = await linked(ends[0], on_writable=is_writable.set)
+    _, heard = await linked(ends[1], framed(b"early"))
     near.send(large)
     await is_writable.wait()
     assert [await heard.get(), await heard.get()] == [b"early", large]
@@ -45,9 +47,9 @@ async def test_a_link_goes_on_behind_a_handshake_and_tells_of_its_backlog_and_it
     assert await near_heard.get() == "enough"
 
 
-def test_each_part_of_a_frame_that_arrives_slowly_is_a_sign_of_life() -> None:
+async def test_each_part_of_a_frame_that_arrives_slowly_is_a_sign_of_life() -> None:
     link, heard, data = Link(), [], framed(b"0123456789")
-    link.on_frame = heard.append
+    link.open(heard.append, print, print)
     for part in (data[:6], data[6:10], data[10:]):
         link.data_received(part)
     assert heard == [msgspec.msgpack.encode([])] * 2 + [b"0123456789"]

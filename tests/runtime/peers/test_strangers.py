@@ -11,7 +11,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from riverbus import limits
 from riverbus.messages.peer import Ask, RaftMessage
 from riverbus.runtime.config.users import Tls
-from riverbus.runtime.peers import connection as connection_module
 from riverbus.runtime.security.tls import WENT_AWAY, Certificates
 from riverbus.wire.peers.frames import encode
 from tests.runtime.certificates import Authority
@@ -74,7 +73,7 @@ async def test_garbage_before_the_handshake_closes_the_connection_and_nothing_el
 
 
 async def test_a_handshake_that_takes_too_long_is_cut_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection_module, "HANDSHAKE_DEADLINE_S", 0.1)
+    monkeypatch.setattr(limits, "HANDSHAKE_DEADLINE_S", 0.1)
     async with Cluster(tmp_path, 1) as cluster:
         await cluster.start()
         stranger = await Stranger.dial(cluster[1])

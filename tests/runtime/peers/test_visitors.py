@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from riverbus.limits import VISITOR_S, VISITORS_MAX
-from riverbus.runtime.peers.visitors import Visitors
+from riverbus.runtime.peers.link import Visitors
 
 
 def test_the_latest_refusals_are_remembered_for_a_while_and_until_the_node_is_let_in() -> None:

@@ -75,7 +75,7 @@ def _member_of(engine: Engine, member: Member, trouble: str) -> MemberAnswer:
 class Seen(msgspec.Struct, frozen=True):
     """What a node reports about `members`, for the others. A node of another release may know more fields, or fewer."""
 
-    visitors: list[dict[str, Any]] = []  # the nodes that it did not let in: runtime/peers/visitors.py
+    visitors: list[dict[str, Any]] = []  # the nodes that it did not let in: runtime/peers/link.py
     trouble: str = ""  # its own trouble
 
 

@@ -20,7 +20,7 @@ import structlog
 from riverbus import limits
 from riverbus.messages.feed import VERSION
 from riverbus.runtime.config.units import Address, words_of
-from riverbus.runtime.feeds.greeting import Greeting
+from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, EdgeLogin, Hello, LoginError, Unfinished
 from riverbus.runtime.security.tls import reason_of
 
@@ -72,18 +72,18 @@ class Dialer:
     def troubles(self) -> list[str]:
         return sorted(f"{home.address}: {home.trouble}" for home in self._homes if home.trouble)
 
-    async def find(self) -> tuple[asyncio.Transport, bytes]:
-        """A connection whose feed begins, and what was read of that. Hand it to a `Link` before the loop goes on."""
+    async def find(self) -> Link:
+        """A link whose feed begins with its login's `rest`. Open it before the loop goes on."""
         while True:
-            greeting, home = await self._race()
-            if not greeting.transport.is_closing():  # its login was some rounds of the loop ago
+            link, home = await self._race()
+            if link.is_open:  # its login was some rounds of the loop ago
                 break
             self._on_failure(home, "the home has closed the connection")
-        login = greeting.login
+        login = link.login
         assert isinstance(login, EdgeLogin)
         login.accept()
         self.cluster_id, self._linked, self._linked_at = login.cluster_id, home, self._loop.time()
-        return greeting.transport, login.rest
+        return link
 
     def on_lost(self, reason: str) -> None:
         home, self._linked = self._linked, None
@@ -95,7 +95,7 @@ class Dialer:
             home.pause_s, home.trouble = 0.0, ""
             log.warning("the link to the home has ended", home=str(home.address), reason=reason)
 
-    async def _race(self) -> tuple[Greeting, _Home]:
+    async def _race(self) -> tuple[Link, _Home]:
         turns = [asyncio.Event() for _ in range(len(self._homes) + 1)]
         turns[0].set()
         tries = {
@@ -109,9 +109,9 @@ class Dialer:
         finally:
             for task in tries:
                 if not task.cancel() and not task.cancelled() and task.exception() is None:
-                    task.result().transport.abort()
+                    task.result().drop("another home was faster")
 
-    async def _keep_trying(self, home: _Home, turn: asyncio.Event, next_turn: asyncio.Event) -> Greeting:
+    async def _keep_trying(self, home: _Home, turn: asyncio.Event, next_turn: asyncio.Event) -> Link:
         await turn.wait()
         head_start = self._loop.call_later(HEAD_START_S, next_turn.set)
         try:
@@ -127,29 +127,29 @@ class Dialer:
         finally:
             head_start.cancel()
 
-    async def _log_in(self, address: Address) -> Greeting:
+    async def _log_in(self, address: Address) -> Link:
         hello = Hello(VERSION, secrets.token_bytes(NONCE_BYTES), self._name, self.cluster_id, self._client_ports)
         ended: asyncio.Future[LoginError | None] = self._loop.create_future()
 
-        def on_end(_: Greeting, error: LoginError | None) -> None:
+        def on_end(_: Link, error: LoginError | None) -> None:
             with suppress(asyncio.InvalidStateError):  # the attempt was cancelled
                 ended.set_result(error)
 
         secret, tls = self._secret, self._tls(address)
-        greeting = Greeting(lambda send: EdgeLogin(hello, secret, send), on_end)
+        link = Link(lambda send: EdgeLogin(hello, secret, send), on_end)
         async with asyncio.timeout(limits.HANDSHAKE_DEADLINE_S):
-            await self._loop.create_connection(lambda: greeting, *address, ssl=tls)
+            await self._loop.create_connection(lambda: link, *address, ssl=tls)
         try:
             error = await ended
         except asyncio.CancelledError:
-            greeting.drop("another home was faster")
+            link.drop("another home was faster")
             raise
-        if isinstance(error, Unfinished) and not greeting.login.theirs.nonce:
+        if isinstance(error, Unfinished) and not link.login.theirs.nonce:
             hint = "is that its gateway.listen, and has it TLS?" if tls is None else "does it want a certificate?"
             raise LoginError(f"the home has closed the connection without a word: {hint}")
         if error is not None:
             raise LoginError(f"refused: {error}" if error.is_theirs else str(error))
-        return greeting
+        return link
 
     def _on_failure(self, home: _Home, reason: str) -> None:
         now = self._loop.time()

@@ -12,7 +12,6 @@ import re
 import socket
 import ssl
 from collections.abc import Callable, Sequence
-from functools import partial
 from random import Random
 
 import structlog
@@ -30,11 +29,10 @@ from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import shortage
 from riverbus.runtime.feeds.dialer import Dialer
-from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import NAME_LENGTH_MAX, ClientPorts
 from riverbus.runtime.gateway import GatewayDriver
 from riverbus.runtime.notify import ServiceManager
-from riverbus.runtime.peers.connection import report_failure
+from riverbus.runtime.peers.connection import spawn
 from riverbus.runtime.reload import changed, merged_at_edge
 from riverbus.runtime.security.accounts import read_edge_secrets
 from riverbus.runtime.security.tls import DialingCertificates
@@ -102,8 +100,7 @@ class EdgeProcess(GatewayDriver):
         if not self._takes_clients or self._drain_task is not None:
             self.stop()
         else:
-            self._drain_task = self.loop.create_task(self._leave(), name="drain")
-            self._drain_task.add_done_callback(partial(report_failure, self.loop))
+            self._drain_task = spawn(self.loop, self._leave(), "drain")
 
     async def _leave(self) -> None:
         try:
@@ -158,12 +155,11 @@ class EdgeProcess(GatewayDriver):
         if self._finding is not None:
             self._finding.cancel()
         if not self.stopped.done():
-            self._finding = self.loop.create_task(self._link_up(), name="finding a home")
-            self._finding.add_done_callback(partial(report_failure, self.loop))
+            self._finding = spawn(self.loop, self._link_up(), "finding a home")
 
     async def _link_up(self) -> None:
-        transport, received = await self._dialer.find()
-        self.attach(Link(), transport, received)
+        link = await self._dialer.find()
+        self.attach(link, link.login.rest)
 
     def on_home_lost(self, reason: str) -> None:
         self._said_home = None

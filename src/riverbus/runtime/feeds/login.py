@@ -9,7 +9,7 @@
 
 Either side may send REFUSED instead. A frame is a line: MAGIC and JSON, which a port of another kind rejects at once.
 Proofs are made as between nodes (peers/handshake.py). A later version may change all but REFUSED and HELLO's version.
-`Login` does no I/O. greeting.py runs it on a connection.
+`Login` does no I/O. link.py runs it on a connection.
 """
 
 from __future__ import annotations
@@ -22,8 +22,7 @@ import msgspec
 
 from riverbus.messages.feed import VERSION
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.peers.handshake import Transcript
-from riverbus.runtime.peers.transport import TLS_RECORD
+from riverbus.runtime.peers.handshake import TLS_RECORD, Transcript
 
 MAGIC = b"RIVERBUS-FEED "
 LINE_BYTES_MAX = 4096  # all that a stranger can make the other side hold
@@ -197,6 +196,7 @@ class HomeLogin(Login):
     """`judge` returns why an edge that knows a secret is refused, or ""."""
 
     other = "edge"
+    client_ports: ClientPorts  # the edge's, once it has proved a secret
 
     def __init__(
         self,
@@ -232,6 +232,7 @@ class HomeLogin(Login):
             )
         if theirs.client_ports is None or not theirs.name:
             raise LoginError("the edge sent a bad frame: its HELLO lacks its name or its ports")
-        if reason := self._judge(theirs.client_ports):
+        self.client_ports = theirs.client_ports
+        if reason := self._judge(self.client_ports):
             raise LoginError(reason)
         self._send(encode(Proof(self._transcript().proof(_HOME, self.secret))) + encode(Welcome(self._cluster_id)))

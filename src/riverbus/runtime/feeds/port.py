@@ -11,7 +11,6 @@ import secrets
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
 
 import structlog
 
@@ -22,7 +21,6 @@ from riverbus.runtime.config.config import Config
 from riverbus.runtime.config.units import cannot_listen
 from riverbus.runtime.descriptors import newcomers_max
 from riverbus.runtime.driver import Driver
-from riverbus.runtime.feeds.greeting import Greeting
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, HomeLogin, LoginError, Unfinished
 from riverbus.runtime.peers.newcomers import Newcomers
@@ -37,13 +35,6 @@ _SAID_S = 10.0
 _SAID_MAX = 32  # different refusals that are logged in _SAID_S
 
 
-class _Linked(NamedTuple):
-    name: str
-    address: str
-    secret: bytes
-    client_ports: ClientPorts
-
-
 class FeedPort:
     """Does nothing without `gateway.listen`. The node has called `engine.feeds.start` by the time of `start`."""
 
@@ -53,8 +44,8 @@ class FeedPort:
         self._secrets: tuple[bytes, ...] = ()
         self._listener: asyncio.Server | None = None
         self._gate: Gate | None = None
-        self._newcomers: Newcomers[Greeting] = Newcomers()
-        self._linked: dict[Link, _Linked] = {}
+        self._newcomers: Newcomers[Link] = Newcomers()
+        self._linked: dict[Link, HomeLogin] = {}
         self._is_empty = asyncio.Event()
         self._said: set[tuple[str, str]] = set()
         self._said_until = 0.0
@@ -67,11 +58,11 @@ class FeedPort:
     def configure(self, edge_secrets: tuple[bytes, ...]) -> None:
         """Call it before `start`, and when the node's configuration has changed."""
         if edge_secrets != self._secrets:
-            for greeting in self._newcomers:
-                greeting.drop("the home's secrets have changed during the login")
+            for link in self._newcomers:
+                link.drop("the home's secrets have changed during the login")
         self._secrets = edge_secrets
-        for link, edge in self._linked.items():
-            if reason := self._danger(edge.client_ports) if edge.secret in edge_secrets else "its secret is revoked":
+        for link, login in self._linked.items():
+            if reason := self._danger(login.client_ports) if login.secret in edge_secrets else "its secret is revoked":
                 link.close(reason)
 
     async def start(self, cluster_id: str, certificates: Certificates | None) -> None:
@@ -107,22 +98,22 @@ class FeedPort:
             self._listener.close()
         if self._gate is not None:
             self._gate.close()
-        for greeting in self._newcomers:
-            greeting.drop("the home stops")
+        for link in self._newcomers:
+            link.drop("the home stops")
 
     # --- logins -------------------------------------------------------------------------------------------------------
 
     def _accept(self) -> asyncio.Protocol:
-        greeting = Greeting(self._new_login, self._on_login, self._on_connected)
-        return greeting if self._gate is None else self._gate.behind(greeting)
+        link = Link(self._new_login, self._on_login, self._on_connected)
+        return link if self._gate is None else self._gate.behind(link)
 
     def _new_login(self, send: Callable[[bytes], None]) -> HomeLogin:
         return HomeLogin(secrets.token_bytes(NONCE_BYTES), self._secrets, self._cluster_id, self._danger, send)
 
-    def _on_connected(self, greeting: Greeting) -> None:
+    def _on_connected(self, link: Link) -> None:
         if len(self._newcomers) >= newcomers_max(NEWCOMERS_MAX):
             self._newcomers.give_up().drop("too many connections have not logged in")
-        self._newcomers.enter(greeting, host_of(greeting.address))
+        self._newcomers.enter(link, host_of(link.address))
 
     def _danger(self, client_ports: ClientPorts) -> str:
         problems = client_exposures(
@@ -130,21 +121,19 @@ class FeedPort:
         )
         return f"the home's users or apps would let strangers in at the edge: {problems[0]}" if problems else ""
 
-    def _on_login(self, greeting: Greeting, error: LoginError | None) -> None:
-        self._newcomers.leave(greeting)
-        login = greeting.login
+    def _on_login(self, link: Link, error: LoginError | None) -> None:
+        self._newcomers.leave(link)
+        login = link.login
         assert isinstance(login, HomeLogin)
         if error is not None:
             if not isinstance(error, Unfinished):
-                self._say_refused(greeting.address, login.theirs.name, str(error))
+                self._say_refused(link.address, login.theirs.name, str(error))
             return
-        assert login.theirs.client_ports is not None
         # The node or its configuration may have changed since the proof.
-        if self._node.engine is None or self._danger(login.theirs.client_ports):
-            greeting.transport.abort()
-            return
-        edge = _Linked(login.theirs.name, greeting.address, login.secret, login.theirs.client_ports)
-        self._node.take(self._open_feed, edge, greeting.transport, login.rest)
+        if self._node.engine is None or self._danger(login.client_ports):
+            link.drop("the home has changed during the login")
+        else:
+            self._node.take(self._open_feed, link, login)
 
     def _on_tls_failure(self, address: str, reason: str) -> None:
         if not reason.startswith(WENT_AWAY):
@@ -160,25 +149,23 @@ class FeedPort:
 
     # --- links --------------------------------------------------------------------------------------------------------
 
-    def _open_feed(self, edge: _Linked, transport: asyncio.Transport, received: bytes) -> None:
-        engine, link = self._node.engine, Link()
+    def _open_feed(self, link: Link, login: HomeLogin) -> None:
+        engine = self._node.engine
         assert engine is not None
-        link.take_over(transport)
-        self._linked[link] = edge
-        feed = engine.feeds.open(link, edge.name, False)
-        link.on_frame = partial(self._take, feed.on_frame)
-        link.on_lost = partial(self._on_lost, link, feed.on_closed)
-        link.on_writable = self._node.turn.enter
-        log.info("an edge is linked", edge=edge.name, address=edge.address)
-        link.data_received(received)
+        self._linked[link] = login
+        feed = engine.feeds.open(link, login.theirs.name, False)
+        on_lost = partial(self._on_lost, link, feed.on_closed)
+        link.open(partial(self._take, feed.on_frame), on_lost, self._node.turn.enter)
+        log.info("an edge is linked", edge=login.theirs.name, address=link.address)
+        link.data_received(login.rest)
 
     def _take(self, act: Callable[..., None], *arguments: object) -> None:
         if self._node.engine is not None:
             self._node.take(act, *arguments)
 
     def _on_lost(self, link: Link, on_closed: Callable[[], None], reason: str) -> None:
-        edge = self._linked.pop(link)
-        log.info("an edge is gone", edge=edge.name, address=edge.address, reason=reason)
+        login = self._linked.pop(link)
+        log.info("an edge is gone", edge=login.theirs.name, address=link.address, reason=reason)
         if not self._linked:
             self._is_empty.set()
         self._take(on_closed)

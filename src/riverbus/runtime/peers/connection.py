@@ -1,22 +1,90 @@
-"""One connection between two nodes, over TCP or TLS. It turns bytes into frames, and begins with the handshake.
+"""Connections between Riverbus's own processes: those of two nodes, and those of a gateway and its home.
 
-Its owner is notified once when the handshake is done, then of frames, and once when the connection is lost. A link and
-a snapshot transfer have different owners, so the owner may change after the handshake.
-
-Before the end of the handshake the connection accepts no other frames. If the handshake takes too long, the connection
-is dropped. `lost` is set exactly once.
+`FramedConnection` writes and ends them all. Each kind reads its own frames, because their bytes must stay as released:
+see `PeerConnection` and runtime/feeds/link.py.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import Protocol
+import socket
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, cast
 
-from riverbus.limits import HANDSHAKE_DEADLINE_S
-from riverbus.runtime.peers.handshake import Handshake, State
-from riverbus.runtime.peers.transport import TLS_RECORD, FramedConnection, disable_nagle
+from riverbus import limits
+from riverbus.runtime.peers.handshake import TLS_RECORD, Handshake, State
 from riverbus.wire.peers.frame_types import Frame, Role
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode_into
+
+_JOIN_BYTES_MAX = 64 * limits.KIB  # joining small pieces is cheaper than writing them as a vector
+
+
+class FramedConnection(asyncio.Protocol):
+    """Writes encoded frames, has a deadline for its login and its end, and keeps the first reason for its end."""
+
+    linger_s: float  # for the last frames to leave after `close`
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.reason = ""  # why it has ended
+        self.bytes_out = 0
+        self._loop = loop
+        self._transport: asyncio.Transport | None = None
+        self._deadline: asyncio.TimerHandle | None = None
+
+    @property
+    def is_open(self) -> bool:
+        return self._transport is not None and not self.reason and not self._transport.is_closing()
+
+    def backlog_bytes(self) -> int:
+        """The bytes that are written and not yet sent."""
+        return 0 if self._transport is None else self._transport.get_write_buffer_size()
+
+    def write(self, parts: Sequence[bytes], size: int) -> int:
+        """Writes encoded frames of `size` bytes in all, and returns the backlog. A closing connection drops them."""
+        transport = self._transport
+        if transport is None or self.reason or transport.is_closing():
+            return self.backlog_bytes()
+        self.bytes_out += size
+        if size <= _JOIN_BYTES_MAX:
+            transport.write(b"".join(parts))
+        else:
+            transport.writelines(parts)
+        return transport.get_write_buffer_size()
+
+    def drop(self, reason: str) -> None:
+        """Ends the connection now, and loses its backlog. `connection_lost` follows in a later turn."""
+        self.reason = self.reason or reason
+        if self._transport is not None:
+            self._transport.abort()
+
+    def close(self, reason: str) -> None:
+        """Ends the connection when all written data is sent, or after `linger_s`."""
+        self.reason = self.reason or reason
+        if self._transport is not None:
+            self._transport.close()
+            if self._deadline is None:
+                self._deadline = self._loop.call_later(self.linger_s, self.drop, reason)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        raw = transport.get_extra_info("socket")
+        if raw is not None and raw.family in (socket.AF_INET, socket.AF_INET6):
+            with suppress(OSError):  # macOS refuses options once the peer has reset the connection
+                raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self.reason:  # it was ended before it was made
+            self._transport.abort()
+
+    def _await_login(self, word: str) -> None:
+        """Drops the connection unless `_cancel_deadline` is called in time. `word` is for the reason."""
+        seconds = limits.HANDSHAKE_DEADLINE_S
+        self._deadline = self._loop.call_later(seconds, self.drop, f"no {word} within {seconds:g} s")
+
+    def _cancel_deadline(self) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+            self._deadline = None
 
 
 def report_failure(loop: asyncio.AbstractEventLoop, task: asyncio.Task[None]) -> None:
@@ -25,8 +93,15 @@ def report_failure(loop: asyncio.AbstractEventLoop, task: asyncio.Task[None]) ->
         loop.call_exception_handler({"message": f"{task.get_name()} failed", "exception": error, "task": task})
 
 
-class Owner(Protocol):
-    """The object that uses a connection."""
+def spawn(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+    """Starts a task whose failure stops the process."""
+    task = loop.create_task(work, name=name)
+    task.add_done_callback(partial(report_failure, loop))
+    return task
+
+
+class Owner:
+    """Uses a connection. It is notified once when the handshake is done, then of frames, and once of the end."""
 
     def on_handshake(self, connection: PeerConnection) -> None: ...
 
@@ -36,22 +111,26 @@ class Owner(Protocol):
 
 
 class PeerConnection(FramedConnection):
-    """`registry` contains every open connection, so that links.py can count and close them."""
+    """One connection between two nodes, over TCP or TLS. Until its handshake is done, it accepts no other frames.
+
+    A link and a snapshot transfer have different owners, so the owner may change after the handshake. `lost` is set
+    exactly once. `registry` contains every open connection, so that links.py can count and close them.
+    """
+
+    linger_s = limits.HANDSHAKE_DEADLINE_S
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, handshake: Handshake, owner: Owner, registry: dict[PeerConnection, None]
     ) -> None:
-        super().__init__()
+        super().__init__(loop)
         self.handshake = handshake
         self.owner = owner
         self.address = "an unknown address"
         self.bytes_in = 0
         self.heard_at = loop.time()
         self.lost: asyncio.Future[None] = loop.create_future()
-        self._loop = loop
         self._registry = registry
         self._decoder = FrameDecoder(HANDSHAKE)
-        self._deadline: asyncio.TimerHandle | None = None
         self._is_paused = False
         self._writable: list[asyncio.Future[None]] = []
 
@@ -76,25 +155,16 @@ class PeerConnection(FramedConnection):
         if self.is_open and self._transport is not None:
             self._transport.resume_reading()
 
-    def close(self, reason: str) -> None:
-        """End the connection when all written data is sent, or after HANDSHAKE_DEADLINE_S."""
-        self.reason = self.reason or reason
-        if self._transport is not None:
-            self._transport.close()
-            if self._deadline is None:
-                self._deadline = self._loop.call_later(HANDSHAKE_DEADLINE_S, self._on_deadline)
-
     # --- called by the transport --------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._registry[self] = None
         if isinstance(peer := transport.get_extra_info("peername"), tuple):
             self.address = f"{peer[0]}:{peer[1]}"
-        disable_nagle(transport)
         super().connection_made(transport)
         if self.reason:
             return
-        self._deadline = self._loop.call_later(HANDSHAKE_DEADLINE_S, self._on_deadline)
+        self._await_login("handshake")
         for frame in self.handshake.start():
             self.send(frame)
 
@@ -120,8 +190,7 @@ class PeerConnection(FramedConnection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.reason = self.reason or (f"lost: {exc}" if exc is not None else "closed by the peer")
-        if self._deadline is not None:
-            self._deadline.cancel()
+        self._cancel_deadline()
         self._registry.pop(self, None)
         self.resume_writing()
         try:
@@ -154,13 +223,7 @@ class PeerConnection(FramedConnection):
             self.close(f"refused: {handshake.verdict.reason}")
             return False
         assert handshake.theirs is not None
-        assert self._deadline is not None
-        self._deadline.cancel()
-        self._deadline = None
+        self._cancel_deadline()
         self._decoder.phase = BULK if handshake.theirs.role == Role.BULK else LINK
         self.owner.on_handshake(self)
         return self.is_open
-
-    def _on_deadline(self) -> None:
-        self._deadline = None
-        self.drop(f"no handshake within {HANDSHAKE_DEADLINE_S:g} s")

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 from collections.abc import Callable, Collection, Iterable
 from enum import Enum, auto
 from typing import NamedTuple
@@ -27,8 +28,9 @@ from riverbus.runtime.disk.identity import Identity
 from riverbus.wire.peers.frame_types import Accepted, Frame, Hello, OtherVersion, Proof, Refusal, Refused, Role
 from riverbus.wire.peers.frames import PROTOCOL_VERSION, FrameError, encode
 
+TLS_RECORD = re.compile(rb"[\x15\x16]\x03[\x01-\x04]")  # the first bytes of TLS, which no frame has
 _FIRST = Levels(1, 1)  # the levels in a HELLO that the first release can read, too
-FATAL = frozenset((Refusal.REMOVED,))  # the cluster will never accept this node, so it stops
+_SIDES = {True: b"riverbus peer: dialer\n", False: b"riverbus peer: acceptor\n"}  # by whether the side dials
 
 
 class State(Enum):
@@ -48,6 +50,11 @@ class Verdict(NamedTuple):
     reason: str
     by_us: bool
     is_proven: bool
+
+    @property
+    def is_fatal(self) -> bool:
+        """The cluster will never accept this node, so it stops."""
+        return self.code == Refusal.REMOVED and self.is_proven
 
 
 class Transcript(NamedTuple):
@@ -99,13 +106,21 @@ class Handshake:
 
     def receive(self, frame: Frame) -> list[Frame]:
         """Raises FrameError for a frame that is not allowed in this state."""
-        handler = _TRANSITIONS.get((self.state, self.dials, type(frame)))
-        if handler is None:
-            raise FrameError(f"a {type(frame).__name__} while waiting for {self.state.name}")
-        return handler(self, frame)
+        match self.state, frame:
+            case State.HELLO, Hello() as hello:
+                return self._on_hello(hello)
+            case State.HELLO, OtherVersion(version):
+                reason = f"it speaks protocol version {version}, this node {PROTOCOL_VERSION}"
+                return self._refuse(Refused(Refusal.VERSION, reason))
+            case State.PROOF, Proof(digest):
+                return self._on_proof(digest)
+            case State.VERDICT, Accepted():
+                return self._on_accepted()
+            case _, Refused() as refused if not self.is_over and (self.dials or self.state is not State.HELLO):
+                return self._refuse(refused, by_us=False)
+        raise FrameError(f"a {type(frame).__name__} while waiting for {self.state.name}")
 
-    def _on_hello(self, frame: Frame) -> list[Frame]:
-        assert isinstance(frame, Hello)
+    def _on_hello(self, frame: Hello) -> list[Frame]:
         self.theirs = frame
         if frame.newest < OURS.low or frame.oldest > OURS.high:
             able = f"{frame.oldest} to {frame.newest}, this node at {OURS.low} to {OURS.high}"
@@ -124,16 +139,10 @@ class Handshake:
         self.state = State.PROOF
         return [self.mine]
 
-    def _on_other_version(self, frame: Frame) -> list[Frame]:
-        assert isinstance(frame, OtherVersion)
-        reason = f"it speaks protocol version {frame.version}, this node {PROTOCOL_VERSION}"
-        return self._refuse(Refused(Refusal.VERSION, reason))
-
-    def _on_proof(self, frame: Frame) -> list[Frame]:
-        assert isinstance(frame, Proof)
+    def _on_proof(self, digest: bytes) -> list[Frame]:
         assert self.theirs is not None
         forms = [form or self._secret for form in forms_of(self._secret)]
-        if (form := self._transcript().proven_secret(_SIDES[not self.dials], frame.digest, forms)) is None:
+        if (form := self._transcript().proven_secret(_SIDES[not self.dials], digest, forms)) is None:
             return self._refuse(Refused(Refusal.SECRET, "it has another cluster secret"))
         self.state = State.VERDICT
         if self.dials:
@@ -142,7 +151,7 @@ class Handshake:
         proof = self._proof(by_dialer=False, form=form)
         return [proof, Accepted()] if refused is None else [proof, *self._refuse(refused)]
 
-    def _on_accepted(self, _: Frame) -> list[Frame]:
+    def _on_accepted(self) -> list[Frame]:
         assert self.theirs is not None
         if self.theirs.role != self.mine.role:
             raise FrameError(f"it answers a {Role(self.mine.role).name} with a {Role(self.theirs.role).name}")
@@ -152,18 +161,10 @@ class Handshake:
         self.state = State.DONE
         return [Accepted()] if self.dials else []
 
-    def _on_refused(self, frame: Frame) -> list[Frame]:
-        assert isinstance(frame, Refused)
-        is_proven = self.state is State.VERDICT
+    def _refuse(self, refused: Refused, by_us: bool = True) -> list[Frame]:
+        self.verdict = Verdict(Refusal(refused.code), refused.reason, by_us, is_proven=self.state is State.VERDICT)
         self.state = State.REFUSED
-        self.verdict = Verdict(Refusal(frame.code), frame.reason, by_us=False, is_proven=is_proven)
-        return []
-
-    def _refuse(self, refused: Refused) -> list[Frame]:
-        is_proven = self.state is State.VERDICT
-        self.state = State.REFUSED
-        self.verdict = Verdict(Refusal(refused.code), refused.reason, by_us=True, is_proven=is_proven)
-        return [refused]
+        return [refused] if by_us else []
 
     def _proof(self, by_dialer: bool, form: bytes = b"") -> Proof:
         return Proof(self._transcript().proof(_SIDES[by_dialer], form or self._secret))
@@ -172,25 +173,6 @@ class Handshake:
         assert self.theirs is not None
         dialer, acceptor = (self.mine, self.theirs) if self.dials else (self.theirs, self.mine)
         return Transcript(encode(dialer), encode(acceptor))
-
-
-_DIALER, _ACCEPTOR = True, False
-_SIDES = {_DIALER: b"riverbus peer: dialer\n", _ACCEPTOR: b"riverbus peer: acceptor\n"}
-_TRANSITIONS: dict[tuple[State, bool, type[Frame]], Callable[[Handshake, Frame], list[Frame]]] = {
-    (State.HELLO, _DIALER, Hello): Handshake._on_hello,
-    (State.HELLO, _ACCEPTOR, Hello): Handshake._on_hello,
-    (State.HELLO, _DIALER, OtherVersion): Handshake._on_other_version,
-    (State.HELLO, _ACCEPTOR, OtherVersion): Handshake._on_other_version,
-    (State.PROOF, _DIALER, Proof): Handshake._on_proof,
-    (State.PROOF, _ACCEPTOR, Proof): Handshake._on_proof,
-    (State.VERDICT, _DIALER, Accepted): Handshake._on_accepted,
-    (State.VERDICT, _ACCEPTOR, Accepted): Handshake._on_accepted,
-    (State.HELLO, _DIALER, Refused): Handshake._on_refused,
-    (State.PROOF, _DIALER, Refused): Handshake._on_refused,
-    (State.PROOF, _ACCEPTOR, Refused): Handshake._on_refused,
-    (State.VERDICT, _DIALER, Refused): Handshake._on_refused,
-    (State.VERDICT, _ACCEPTOR, Refused): Handshake._on_refused,
-}
 
 
 def hello_of(identity: Identity, role: Role, to: int, process: str, nonce: bytes) -> Hello:

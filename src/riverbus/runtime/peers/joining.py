@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
@@ -19,26 +20,22 @@ import structlog
 from riverbus import limits
 from riverbus.core.model.membership import Membership, from_bytes
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.peers.handshake import FATAL
+from riverbus.runtime.peers.connection import Owner, PeerConnection
 from riverbus.wire.peers.frame_types import Frame, Hello, JoinRequest, Known, Refusal, Waits
 
 if TYPE_CHECKING:
-    from riverbus.runtime.peers.connection import PeerConnection
     from riverbus.runtime.peers.link import PeerHandler
     from riverbus.runtime.peers.links import PeerLinks
 
 log = structlog.get_logger("riverbus.members")
 
 
-class JoinReceiver:
-    """A member's end of a connection for a join request (`Owner`)."""
+@dataclass(eq=False)
+class JoinReceiver(Owner):
+    """A member's end of a connection for a join request."""
 
-    def __init__(self, handler: PeerHandler, theirs: Hello) -> None:
-        self._handler = handler
-        self._theirs = theirs
-
-    def on_handshake(self, connection: PeerConnection) -> None:
-        raise AssertionError("the handshake is over")
+    _handler: PeerHandler
+    _theirs: Hello
 
     def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
         if len(frames) != 1 or not isinstance(frames[0], JoinRequest):
@@ -51,17 +48,15 @@ class JoinReceiver:
 
         self._handler.on_join_request(self._theirs, frames[0], answer)
 
-    def on_lost(self, connection: PeerConnection) -> None: ...
 
+@dataclass(eq=False)
+class _Visit(Owner):
+    """The node's end."""
 
-class _Visit:
-    """The node's end (`Owner`)."""
-
-    def __init__(self, links: PeerLinks, address: Address, request: JoinRequest) -> None:
-        self._links = links
-        self._address = address
-        self._request = request
-        self.answer: Known | Waits | None = None
+    _links: PeerLinks
+    _address: Address
+    _request: JoinRequest
+    answer: Known | Waits | None = None
 
     def on_handshake(self, connection: PeerConnection) -> None:
         if (theirs := connection.handshake.theirs) is not None:
@@ -72,8 +67,6 @@ class _Visit:
         if isinstance(frames[0], Known | Waits):
             self.answer = frames[0]
         connection.close("it has answered")
-
-    def on_lost(self, connection: PeerConnection) -> None: ...
 
 
 class Removed(Exception):
@@ -90,6 +83,7 @@ class _Trouble(NamedTuple):
 _NOBODY, _NO_MEMBER, _REFUSAL, _ANSWER = range(4)  # the ranks: whom the node has met, or what a member has said
 
 
+@dataclass(eq=False)
 class Joiner:
     """`trouble` says why nobody has let the node in yet, for /readyz.
 
@@ -97,30 +91,24 @@ class Joiner:
     With `learns_shards`, `shards` becomes the number that a member has. It is stored only when the node is let in.
     """
 
-    def __init__(
-        self,
-        links: PeerLinks,
-        request: JoinRequest,
-        members: Callable[[], Sequence[Address]],
-        founds: bool = False,
-        learns_shards: bool = False,
-    ) -> None:
-        self._is_member = links.identity.is_bootstrapped
-        self._links = links
-        self._request = request
-        self._members = members
+    _links: PeerLinks
+    _request: JoinRequest
+    _members: Callable[[], Sequence[Address]]
+    founds: bool = False
+    learns_shards: bool = False
+
+    def __post_init__(self) -> None:
+        self._is_member = self._links.identity.is_bootstrapped
         self._said: set[str] = set()
-        self._founds = founds
-        self._learns_shards = learns_shards
-        self.shards = links.identity.shards
-        self.trouble: str | None = None if founds else "no member has answered yet"
+        self.shards = self._links.identity.shards
+        self.trouble: str | None = None if self.founds else "no member has answered yet"
 
     async def run(self) -> Membership:
         """Returns the membership that has this node, with these addresses. Raises Removed."""
         while True:
             troubles = []
             for address in self._members():
-                outcome = await self._visit(address, self._learns_shards)
+                outcome = await self._visit(address, self.learns_shards)
                 if isinstance(outcome, Membership):
                     return outcome
                 troubles.append(outcome)
@@ -129,7 +117,7 @@ class Joiner:
             await asyncio.sleep(limits.JOIN_RETRY_S)
 
     def _report(self, worst: _Trouble) -> None:
-        if self._founds and worst.rank < _REFUSAL:
+        if self.founds and worst.rank < _REFUSAL:
             return
         self.trouble = worst.text
         is_cut_off = self._is_member and worst.rank == _NOBODY  # the links have said so, and nobody keeps it out
@@ -140,7 +128,7 @@ class Joiner:
     async def _visit(self, address: Address, may_learn: bool) -> Membership | _Trouble:
         visit = _Visit(self._links, address, self._request)
         try:
-            connection = await self._links.request_to_join(address, visit, self._founds, self.shards)
+            connection = await self._links.request_to_join(address, visit, self.founds, self.shards)
         except OSError as error:
             return _Trouble(_NOBODY, f"cannot reach {address}: {self._links.reason_of(error)}")
         try:
@@ -157,7 +145,7 @@ class Joiner:
             return _Trouble(_ANSWER, f"{address} answers: {visit.answer.reason}")
         if verdict is None:
             return _Trouble(_NOBODY, f"{address} did not answer: {connection.reason}")
-        if verdict.code in FATAL and verdict.is_proven:
+        if verdict.is_fatal:
             raise Removed(verdict.reason)
         if verdict.code == Refusal.SHARDS and verdict.is_proven and may_learn:
             theirs = connection.handshake.theirs

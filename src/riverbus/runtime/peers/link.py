@@ -1,18 +1,22 @@
-"""The parts of a link to another node: its connection, its outbox, and its problems.
+"""What a node keeps about other nodes: the link to each, their addresses, their problems, and whom it has refused.
 
 links.py decides when a link begins and ends.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Protocol
+from collections.abc import Callable, Mapping
+from typing import NamedTuple, Protocol
 
 import structlog
 
+from riverbus.core.access.logins import host_of
 from riverbus.core.model.levels import MEMBERSHIP
-from riverbus.core.model.membership import Membership
+from riverbus.core.model.membership import Member, Membership, node_of
+from riverbus.limits import VISITOR_S, VISITORS_MAX
 from riverbus.messages.peer import PeerMessage
+from riverbus.runtime.config.units import Address, parse_address
+from riverbus.runtime.disk.identity import Identity
 from riverbus.runtime.peers.connection import PeerConnection
 from riverbus.wire.peers.frame_types import Hello, JoinRequest, Known, Refusal, Waits
 
@@ -57,9 +61,7 @@ class Link:
         self.process = theirs.process
         self.incarnation = theirs.incarnation
         self.newest_level = theirs.newest
-        self.level = (
-            MEMBERSHIP if theirs.membership > 0 else 1
-        )  # the level of its cluster, until it sends its membership
+        self.level = MEMBERSHIP if theirs.membership > 0 else 1  # of its cluster, until it sends its membership
         self.has_record = theirs.is_bootstrapped
         self.is_up = False  # the handler's `on_up` was called
         self.takes_messages = False  # it is up, and will not be dropped
@@ -104,3 +106,90 @@ class Troubles:
 
     def forget(self, peer: int) -> None:
         self._said.pop(peer, None)
+
+
+class AddressBook:
+    """The addresses of the other nodes. The configuration and the membership may name different ones.
+
+    Either may be out of date, so when one does not answer, the other is tried. A join request shows where a node is
+    now. `configured` has addresses by node. The membership has those of all others, by peer.
+    """
+
+    def __init__(self, identity: Identity, configured: Mapping[int, Address]) -> None:
+        self.configured = dict(configured)
+        self._identity = identity
+        self._present = dict(configured)  # by peer
+        self.follow_membership()
+
+    def get(self, peer: int) -> Address | None:
+        return self._present.get(peer)
+
+    def follow_membership(self) -> None:
+        """Prefers the configured address, because it is this machine's own view of the network.
+
+        An address at which a member was found is kept, as long as the configuration or the membership names it.
+        """
+        for member in self._members:
+            known = [
+                each for each in (self.configured.get(node_of(member.peer)), _advertised(member)) if each is not None
+            ]
+            if known and self._present.get(member.peer) not in known:
+                self._present[member.peer] = known[0]
+
+    def found_at(self, peer: int, address: Address) -> None:
+        """A join request has shown the member's address. The membership follows later, because that needs a leader."""
+        if peer in self._identity.others:
+            self._present[peer] = address
+
+    def turn(self, peer: int, tried: Address | None) -> None:
+        """Switches to the peer's other address, because nobody, or another node, was at the one that was tried."""
+        if self._present.get(peer) != tried:  # it was found elsewhere meanwhile
+            return
+        advertised = next((_advertised(member) for member in self._members if member.peer == peer), None)
+        configured = self.configured.get(node_of(peer))
+        if (other := (advertised if tried == configured else configured) or advertised) is not None:
+            self._present[peer] = other
+
+    @property
+    def _members(self) -> tuple[Member, ...]:
+        return () if self._identity.membership is None else self._identity.membership.members
+
+
+def _advertised(member: Member) -> Address | None:
+    return parse_address(member.address) if member.address else None
+
+
+class Visitor(NamedTuple):
+    node: int  # the number that it gives itself; 0 if it gave none
+    host: str
+    reason: str
+    version: int | None = None  # the version of the membership that does not have the node; a later one may
+
+
+class Visitors:
+    """The nodes that this node has refused, and why. An operator sees them in `riverbus member list`.
+
+    Anybody who reaches the port can get into this list. So it is short, and a line stays for VISITOR_S.
+    """
+
+    def __init__(self, time: Callable[[], float]) -> None:
+        self._time = time
+        self._refused: dict[tuple[int, str], tuple[float, Visitor]] = {}  # the latest ones last
+
+    def refuse(self, node: int, address: str, reason: str, version: int | None = None) -> None:
+        key = node, host_of(address)
+        self._refused.pop(key, None)
+        self._refused[key] = self._time(), Visitor(*key, reason, version)
+        if len(self._refused) > VISITORS_MAX:
+            del self._refused[next(iter(self._refused))]
+
+    def let_in(self, node: int) -> None:
+        for key in [key for key in self._refused if key[0] == node]:
+            del self._refused[key]
+
+    def present(self) -> list[Visitor]:
+        since = self._time() - VISITOR_S
+        return [visitor for at, visitor in self._refused.values() if at > since]
+
+    def report(self) -> list[dict[str, object]]:
+        return [visitor._asdict() for visitor in self.present()]

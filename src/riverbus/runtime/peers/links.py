@@ -29,14 +29,12 @@ from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.units import Address, cannot_listen, words_of
 from riverbus.runtime.disk.identity import Identity, IdentityError, cluster_id_of
 from riverbus.runtime.disk.snapshots import SnapshotStore
-from riverbus.runtime.peers.addresses import AddressBook
-from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure
-from riverbus.runtime.peers.handshake import FATAL, Handshake, Judge, hello_of, judge
+from riverbus.runtime.peers.connection import Owner, PeerConnection, spawn
+from riverbus.runtime.peers.handshake import Handshake, Judge, hello_of, judge
 from riverbus.runtime.peers.joining import JoinReceiver
-from riverbus.runtime.peers.link import STRANGER, Link, PeerHandler, Troubles
+from riverbus.runtime.peers.link import STRANGER, AddressBook, Link, PeerHandler, Troubles, Visitors
 from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.peers.snapshot_transfer import Bulk
-from riverbus.runtime.peers.visitors import Visitors
 from riverbus.runtime.security.tls import REFUSED, WENT_AWAY, Certificates, Gate
 from riverbus.wire.peers.frame_types import CONTROL, Founded, Frame, Hello, Known, Ping, Pong, Refusal, Refused, Role
 from riverbus.wire.peers.frames import encode_into
@@ -49,7 +47,7 @@ _REFUSALS = ("refused a node", "refused by a node")
 _SILENCES, _SILENCES_S = 4, 60.0  # one hang or cut alone makes no link fall silent so often
 
 
-class PeerLinks:
+class PeerLinks(Owner):
     """Implements `Links` of core/ports/interfaces.py. After `start`, `address` has the port that the system chose."""
 
     def __init__(
@@ -153,9 +151,7 @@ class PeerLinks:
             self._dialing.pop(peer).cancel()
         for peer in self.identity.others:
             if peer > self.identity.peer and peer not in self._dialing:
-                task = self._loop.create_task(self._keep_dialing(peer), name=f"link to node {name_of(peer)}")
-                task.add_done_callback(partial(report_failure, self._loop))
-                self._dialing[peer] = task
+                self._dialing[peer] = spawn(self._loop, self._keep_dialing(peer), f"link to node {name_of(peer)}")
 
     def follow(self, membership: Membership, departing: Collection[int] | None = None) -> None:
         """Stores a membership, dials its new members, and closes the links to those that are gone.
@@ -555,7 +551,6 @@ class PeerLinks:
         )
         if verdict.by_us:
             return
-        is_fatal = verdict.code in FATAL and verdict.is_proven
-        self._is_hopeless = is_fatal
-        if is_fatal or is_news:
-            self._handler.on_refused(verdict.code, verdict.reason, is_fatal)
+        self._is_hopeless = verdict.is_fatal
+        if verdict.is_fatal or is_news:
+            self._handler.on_refused(verdict.code, verdict.reason, verdict.is_fatal)

@@ -29,7 +29,7 @@ from riverbus.core.model.membership import name_of
 from riverbus.core.state.snapshot.trees import archive_of, trees_in
 from riverbus.runtime.disk.snapshot_format import read_slices, uncache
 from riverbus.runtime.disk.snapshots import Done, SnapshotFile, SnapshotStore, Source
-from riverbus.runtime.peers.connection import Owner, PeerConnection, report_failure
+from riverbus.runtime.peers.connection import Owner, PeerConnection, spawn
 from riverbus.runtime.peers.tree_intake import TreeIntake
 from riverbus.wire.peers.frame_types import (
     BulkChunk,
@@ -135,13 +135,9 @@ class Bulk:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _start(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        task = self._loop.create_task(work, name=name)
+        task = spawn(self._loop, work, name)
         self._tasks[task] = None
-        task.add_done_callback(self._on_task_done)
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        del self._tasks[task]
-        report_failure(self._loop, task)
+        task.add_done_callback(self._tasks.pop)
 
     # --- fetching -----------------------------------------------------------------------------------------------------
 
@@ -339,21 +335,19 @@ class Bulk:
             return
 
 
-class _Talk:
+class _Talk(Owner):
     """Lets a coroutine take the frames of a connection one by one."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._connection: PeerConnection | None = None
+        self._connection: PeerConnection | None = None  # once its handshake is done
         self._frames: deque[Frame] = deque()
         self._failure: str | None = None
-        self._is_ready = False
         self._is_reading = True
         self._waiter: asyncio.Future[None] | None = None
 
     def on_handshake(self, connection: PeerConnection) -> None:
         self._connection = connection
-        self._is_ready = True
         self._wake()
 
     def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
@@ -369,7 +363,7 @@ class _Talk:
 
     async def wait_ready(self) -> None:
         """Raises BulkError if the handshake fails or takes too long."""
-        while not self._is_ready:
+        while self._connection is None:
             await self._wait(None)
 
     async def next(self, patience_s: float = limits.SNAPSHOT_FETCH_STALL_S) -> Frame:

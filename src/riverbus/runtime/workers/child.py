@@ -1,4 +1,4 @@
-"""One worker's process, as its node sees it: its two sockets, how busy it is, and why it has ended.
+"""A worker's process, as its node sees it: its two sockets, the clients that it is dealt, and why it has ended.
 
 It is started by exec, because a fork would copy the node's memory and lose its threads. Silence is counted in the
 node's ticks, so a stall of the node itself, or of the machine, is not held against a worker.
@@ -11,7 +11,8 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Collection
 from contextlib import ExitStack
 
 from riverbus import limits
@@ -128,3 +129,65 @@ def _start(number: int, descriptors: list[int]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(program, stdin=subprocess.DEVNULL, pass_fds=descriptors)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+class Dealer:
+    """Accepts connections on one socket, and deals each to the worker with the fewest. The node keeps no descriptor.
+
+    While no worker can take one, the port is not read, and connections wait in the system's backlog. `children` is a
+    live view of the workers.
+    """
+
+    def __init__(self, listening: socket.socket, is_http: bool, children: Collection[Child]) -> None:
+        self.is_http = is_http
+        self._listening = listening
+        self._children = children
+        self._loop = asyncio.get_running_loop()
+        self._accepted: deque[socket.socket] = deque()  # no worker has taken them yet
+        self._is_paused = True
+        self._is_open = True
+        listening.setblocking(False)
+        self.resume()
+
+    def resume(self) -> None:
+        """Call it when a worker may have room again."""
+        if self._is_paused and self._is_open:
+            self._is_paused = False
+            self._loop.add_reader(self._listening.fileno(), self._accept)
+            if self._accepted:
+                self._loop.call_soon(self._accept)
+
+    def _pause(self) -> None:
+        self._is_paused = True
+        self._loop.remove_reader(self._listening.fileno())
+
+    def _accept(self) -> None:
+        if self._is_paused:
+            return
+        accepted, is_short = self._accepted, False
+        try:
+            while len(accepted) < limits.HTTP_ACCEPTS:
+                accepted.append(self._listening.accept()[0])
+        except (BlockingIOError, ConnectionAbortedError):
+            pass
+        except OSError:  # no files or no memory: the next tick tries again
+            is_short = True
+        for child in self._children:
+            child.control.read()  # it has reported these clients' earlier connections by now
+        while accepted and self._deal(accepted[0]):
+            accepted.popleft().close()
+        if accepted or is_short:
+            self._pause()
+
+    def _deal(self, client: socket.socket) -> bool:
+        fit = sorted((child for child in self._children if child.has_room), key=Child.load)
+        return any(child.deal(client, self.is_http) for child in fit)
+
+    def close(self) -> None:
+        """Idempotent."""
+        if self._is_open:
+            self._pause()
+            self._is_open = False
+            self._listening.close()
+            while self._accepted:
+                self._accepted.pop().close()

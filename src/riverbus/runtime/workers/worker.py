@@ -77,8 +77,8 @@ class Worker(GatewayDriver):
                     log.error("this worker waits for a certificate that it can use", problems=error.problems)
                 problems = error.problems
             await asyncio.sleep(_CERTIFICATES_AGAIN_S)
-        transport, _ = await self.loop.connect_accepted_socket(asyncio.Protocol, feed)
-        self.attach(Link(), transport)
+        _, link = await self.loop.connect_accepted_socket(Link, feed)
+        self.attach(link)
         await self.started
         sealed, http_sealed = self.certificates.get("tls"), self.certificates.get("http.tls")
         self._control.reads_max = limits.HTTP_ACCEPTS_SEALED if sealed or http_sealed else limits.HTTP_ACCEPTS

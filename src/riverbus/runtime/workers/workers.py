@@ -24,11 +24,10 @@ from riverbus.runtime.config.machine import client_memory_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.listening import listen_at_all, listen_at_first
-from riverbus.runtime.peers.connection import report_failure
+from riverbus.runtime.peers.connection import spawn
 from riverbus.runtime.turning import Turning
-from riverbus.runtime.workers.child import Child
+from riverbus.runtime.workers.child import Child, Dealer
 from riverbus.runtime.workers.control import Configure, Drain, Stop, write_whole_lines
-from riverbus.runtime.workers.dealer import Dealer
 
 log = structlog.get_logger("riverbus.workers")
 
@@ -81,9 +80,7 @@ class Workers:
 
     def start(self) -> None:
         for number in range(1, self.count + 1):
-            keeper = self._node.loop.create_task(self._keep(number), name=f"keeping worker {number}")
-            keeper.add_done_callback(partial(report_failure, self._node.loop))
-            self._keepers.append(keeper)
+            self._keepers.append(spawn(self._node.loop, self._keep(number), f"keeping worker {number}"))
 
     async def listen(self, address: Address) -> None:
         """Opens the port for Redis clients. Raises OSError."""
@@ -143,11 +140,7 @@ class Workers:
                 child.end(reason)
             self._take(feed.on_closed)
 
-        link.on_frame, link.on_lost, link.on_writable = (
-            partial(self._take, feed.on_frame),
-            on_lost,
-            self._node.turn.enter,
-        )
+        link.open(partial(self._take, feed.on_frame), on_lost, self._node.turn.enter)
 
     def _take(self, act: Callable[..., None], *arguments: object) -> None:
         if not self._is_aborted:
