@@ -45,7 +45,7 @@ from riverbus.core.local.state import LocalState, report_replacement
 from riverbus.core.local.warming import Warmer
 from riverbus.core.model.budget import Capacity
 from riverbus.core.model.membership import Membership
-from riverbus.core.model.rules import NONE, Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
 from riverbus.core.observe import readiness
@@ -53,7 +53,7 @@ from riverbus.core.observe.explain.explain import Explain
 from riverbus.core.observe.health import node_status
 from riverbus.core.ports.interfaces import Done, Links, Snapshots, Topology
 from riverbus.core.ports.results import AppliedEntry
-from riverbus.core.ports.writes import Write, split_by_shard
+from riverbus.core.ports.writes import Write
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
@@ -62,6 +62,8 @@ from riverbus.core.turn.peer_inbox import PeerInbox
 
 
 class Engine(CoreBase):
+    _reservations: Reservations
+
     def __init__(
         self,
         settings: Settings,
@@ -97,7 +99,9 @@ class Engine(CoreBase):
             open_shard(number, settings, log, links, snapshots, self, self.fanout, counters, self._journal)
             for number in range(settings.shards)
         ]
-        self.replicas = Replicas([shard.replica for shard in self.shards], links)
+        self.routes = [shard.route for shard in self.shards]
+        self._replicas = replicas = [shard.replica for shard in self.shards]
+        self.replicas = Replicas(replicas, links)
         self.relayer = Relayer(links, self.members, self.registry)
         self._has_relayed = False  # `relayer` has something to send
         self.count_sender = CountSender(links, self.fanout)
@@ -110,7 +114,7 @@ class Engine(CoreBase):
         self.turns = ShardTurns(
             self.shards, self.replicas, self.members, links, self.clocks, self.timers, self.disk, touch
         )
-        self.mark: Callable[[int], None] = self.turns.mark
+        self.mark, self._dirty, self._group_commit = self.turns.mark, self.turns.dirty, self.turns.group_commit
         self.deadline = self.turns.deadline
         self.maintenance = Maintenance(
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.mark, self.unready
@@ -201,7 +205,7 @@ class Engine(CoreBase):
             self._apply_rest()
         if self._reservations.is_active:
             self._reservations.end_turn()
-        if self.turns.dirty:
+        if self._dirty:
             self.turns.end()
         if self._in_memory:
             self.links.flush()  # followers deliver a new entry as soon as they have it
@@ -372,24 +376,10 @@ class Engine(CoreBase):
 
     # --- calls from the sessions (Backend) ----------------------------------------------------------------------------
 
-    def submit(self, write: Write, may_park: bool = True) -> None:
-        if self._reservations.is_active and may_park and self._reservations.parks(write):
-            return
-        if write.ack == NONE:
-            self.relayer.publish(write)
-            self._has_relayed = True
-            self._touch()
-            return
-        for number, part in split_by_shard(write, self.shard_of).items() if len(self.shards) > 1 else ((0, write),):
-            shard = self.shards[number]
-            if not shard.route.submit(part, self.timers.now):
-                continue
-            if shard.route.pending_bytes >= shard.route.room_bytes:
-                self.view.full_shards.add(number)
-            if shard.replica.is_leader:
-                self.turns.group_commit.on_arrival(len(part.commands))
-            if number not in self.turns.dirty:
-                self.mark(number)
+    def _submit_ephemeral(self, write: Write) -> None:
+        self.relayer.publish(write)
+        self._has_relayed = True
+        self._touch()
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         """See `Barriers`. `done` is called once: with None when all shards are current, or with the first error."""
@@ -397,11 +387,8 @@ class Engine(CoreBase):
         one_done = done if len(numbers) == 1 else last_of(len(numbers), done)
         for number in numbers:
             self.shards[number].barriers.add(one_done, self.timers.now)
-            if number not in self.turns.dirty:
+            if number not in self._dirty:
                 self.mark(number)
-
-    def leads(self, shard: int) -> bool:
-        return self.shards[shard].replica.is_leader
 
     def topology(self) -> Topology:
         return self._addresses.now()
@@ -418,9 +405,6 @@ class Engine(CoreBase):
 
     def time_ms(self, shard: int) -> int:
         return self.clocks.time_ms(shard)
-
-    def access(self) -> Access:
-        return self._access
 
     def status(self) -> Status:
         return node_status(self)

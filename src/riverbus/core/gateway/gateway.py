@@ -35,7 +35,7 @@ from riverbus.core.gateway.stay import Stay
 from riverbus.core.gateway.streams import KnownStreams
 from riverbus.core.handlers import client_list
 from riverbus.core.model.counters import Counters
-from riverbus.core.model.rules import NONE, rules_from_bytes
+from riverbus.core.model.rules import rules_from_bytes
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
 from riverbus.core.observe.explain.at_gateway import add_explain
@@ -43,7 +43,7 @@ from riverbus.core.observe.health import gateway_status
 from riverbus.core.ports import queries
 from riverbus.core.ports.interfaces import Done, FeedLink, NodeAddress, Topology
 from riverbus.core.ports.view import ClusterView
-from riverbus.core.ports.writes import Write, hand_out, split_by_shard
+from riverbus.core.ports.writes import Write, hand_out
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.turn.base import CoreBase
 from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
@@ -58,6 +58,8 @@ _BEAT_TICKS = 10  # the home hears from the gateway at least so often
 
 class Gateway(CoreBase):
     registry: GatewayRegistry
+    routes: list[GatewayRoute]
+    _access: HomeAccess
 
     def __init__(
         self,
@@ -86,8 +88,7 @@ class Gateway(CoreBase):
         self.reporter = Reporter(self.pusher, self._home)
         add_explain(registry, lambda shard: self.follower.positions[shard].index)
         client_list.add_reports(registry)
-        self.routes: list[GatewayRoute] = []
-        self._dirty: set[GatewayRoute] = set()  # these may have writes to send
+        self.routes, self._dirty, self.mark = [], set(), self._mark
         self._group_commit = GroupCommit(self.timers, touch)
         self._uncounted = Counters()  # the home counts what it relays
         self.on_apps: Callable[[Sequence[App]], None] = self.pusher.configure
@@ -119,7 +120,7 @@ class Gateway(CoreBase):
             reason = "the shard has no leader in reach" if self._home.is_attached else NO_HOME
             route.on_tick(now, deadline.too_old, None if route.term else NotAccepted(f"{reason}; retry is safe"))
             route.check_progress()
-        self._dirty.update(self.routes)
+        self._dirty.update(range(len(self.routes)))
         self._home.on_tick(now, deadline.too_old)
         self._forwarding.expire(deadline.too_old)
         self._streams.on_tick(now)
@@ -217,7 +218,9 @@ class Gateway(CoreBase):
             self.routes = [GatewayRoute(n, shards, self.origin, self._home, self.registry) for n in range(shards)]
             positions = self.follower.positions
             for route in self.routes:
-                route.rights = RightsCheck(self, lambda: positions[USERS_SHARD].index, partial(self._dirty.add, route))
+                route.rights = RightsCheck(
+                    self, lambda: positions[USERS_SHARD].index, partial(self._dirty.add, route.shard)
+                )
         if (welcome.cluster_id, welcome.shards) == (self._cluster_id, len(self.routes)):
             self.home = welcome.node
         else:
@@ -251,21 +254,21 @@ class Gateway(CoreBase):
         self._pulse, self._pulse_at, self.deadline.wait_s = pulse, self.timers.now, pulse.wait_s
         for route, term in zip(self.routes, pulse.terms, strict=True) if self._home.is_attached else ():
             route.on_term(term)
-            self._dirty.add(route)
+            self._dirty.add(route.shard)
 
     def _on_position(self, position: feed.Position) -> None:
         self.follower.positions[position.shard] = position
         if (route := self.routes[position.shard]).on_entry(position.index, position.term):
-            self._dirty.add(route)
+            self._dirty.add(route.shard)
 
     def _on_outcome(self, outcome: feed.Outcome) -> None:
         (route := self.routes[outcome.shard]).on_outcome(outcome)
         if route.is_waiting:
-            self._dirty.add(route)
+            self._dirty.add(route.shard)
 
     def _on_unproposed(self, refusal: feed.Unproposed) -> None:
         self.routes[refusal.shard].on_rejected(refusal.seq, refusal.code, refusal.reason)
-        self._dirty.add(self.routes[refusal.shard])
+        self._dirty.add(refusal.shard)
 
     def _on_skipped(self, skipped: feed.Skipped) -> None:
         if skipped.position.shard not in self.follower.positions:
@@ -280,6 +283,10 @@ class Gateway(CoreBase):
 
     # --- the turn's end ---------------------------------------------------------------------------------------------
 
+    def _mark(self, shard: int) -> None:
+        self._dirty.add(shard)
+        self._touch()
+
     def do_work(self) -> None:
         self._home.is_ending_turn = True
         self.registry.end_turn()
@@ -292,8 +299,8 @@ class Gateway(CoreBase):
 
     def _send_writes(self) -> None:
         """They wait for each other as at a leader: a batch costs both ends nearly the same, however small it is."""
-        now, routes = self.timers.now, [route for route in self.routes if route in self._dirty]
-        is_settled = not any(route.flying_bytes for route in routes)
+        now, routes = self.timers.now, [route for route in self.routes if route.shard in self._dirty]
+        is_settled = not sum([route.flying_bytes for route in routes])
         queued_bytes = sum([route.pending_bytes - route.flying_bytes for route in routes])
         if not self._group_commit.is_waiting(now, is_settled, queued_bytes):
             self._dirty.clear()
@@ -308,21 +315,7 @@ class Gateway(CoreBase):
 
     # --- calls from the sessions (Backend) ----------------------------------------------------------------------------
 
-    def submit(self, write: Write) -> None:
-        if write.ack == NONE:
-            self._publish_ephemeral(write)
-            return
-        for shard, part in split_by_shard(write, self.shard_of).items() if len(self.routes) > 1 else ((0, write),):
-            route = self.routes[shard]
-            if route.submit(part, self.timers.now):
-                if route.pending_bytes >= route.room_bytes:
-                    self.view.full_shards.add(shard)
-                self._group_commit.on_arrival(len(part.commands))
-                if route not in self._dirty:
-                    self._dirty.add(route)
-                    self._touch()
-
-    def _publish_ephemeral(self, write: Write) -> None:
+    def _submit_ephemeral(self, write: Write) -> None:
         link = self._home.link
         if link is None and self.deadline.is_cut_off:
             write.fail(NotAccepted(f"{NO_HOME}; retry is safe"))
@@ -362,9 +355,6 @@ class Gateway(CoreBase):
         assert isinstance(query, queries.LookUp), f"a gateway can't answer {query}"
         return None
 
-    def leads(self, shard: int) -> bool:
-        return False
-
     def topology(self) -> Topology:
         pulse = self._pulse
         return Topology(self.home or -1, [NodeAddress(*each) for each in pulse.nodes], pulse.leaders, pulse.is_majority)
@@ -379,9 +369,6 @@ class Gateway(CoreBase):
         if not self._pulse.times_ms:
             return self.timers.wall_ms
         return self._pulse.times_ms[shard] + int((self.timers.now - self._pulse_at) * 1000)
-
-    def access(self) -> HomeAccess:
-        return self._access
 
     def status(self) -> Status:
         return gateway_status(self.pusher, self.home, self.unready())

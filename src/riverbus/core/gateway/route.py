@@ -34,7 +34,7 @@ class GatewayRoute(BaseRoute):
     def __init__(self, shard: int, shards: int, origin: int, home: HomeLink, registry: Delivery) -> None:
         shares = limits.NODE_INFLIGHT_BYTES_MAX // shards, limits.UNDER_WAY_BYTES_MIN // shards
         super().__init__(origin, registry.counters, *shares, registry.journal)
-        self._shard = shard
+        self.shard = shard
         self._home = home
         self._backend = registry.backend
         self._sent_at = 0.0  # when the oldest batch in flight began to wait
@@ -43,7 +43,7 @@ class GatewayRoute(BaseRoute):
 
     @property
     def _level(self) -> int:
-        return self._backend.view.levels[self._shard]
+        return self._backend.view.levels[self.shard]
 
     def _extra_work(self, write: Write) -> int:
         return 0
@@ -55,7 +55,7 @@ class GatewayRoute(BaseRoute):
             self._sent_at = self._backend.time()
         while self.term and (batch := self.next_batch((0, self.term))) is not None:
             seq, data = batch
-            self._home.send(Submit(self._shard, self.term, self.is_first(seq), data, self.users_index(seq)))
+            self._home.send(Submit(self.shard, self.term, self.is_first(seq), data, self.users_index(seq)))
 
     def on_term(self, term: int) -> None:
         """0: no leader is in reach."""
@@ -77,7 +77,7 @@ class GatewayRoute(BaseRoute):
             runs: list[bytes] | None = [] if self._journal.is_on else None
             results, messages = self._results(batch.commands, outcome.results, runs)
             if runs:
-                self._journal.add_published(self._shard, batch.seq, runs)
+                self._journal.add_published(self.shard, batch.seq, runs)
             self._finish(batch, results, messages)
             self.web_offsets.clear()
 

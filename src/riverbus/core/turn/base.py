@@ -1,4 +1,4 @@
-"""What `Engine` and `Gateway` share: the clock, the timers, and the order of a turn's end.
+"""What `Engine` and `Gateway` share: the clock, the timers, the order of a turn's end, and the submission of writes.
 
 A turn is one round of the event loop. The runtime and the simulator call `begin_turn` before each input, and `end_turn`
 when all inputs are in. The core calls `touch` when it needs another turn.
@@ -7,18 +7,33 @@ when all inputs are in. The core calls `touch` when it needs another turn.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
+from riverbus.core.access.users import Access
 from riverbus.core.consensus.deadline import Deadline
+from riverbus.core.consensus.group_commit import GroupCommit
+from riverbus.core.consensus.replica import Replica
+from riverbus.core.consensus.reservations import Reservations
+from riverbus.core.consensus.route import BaseRoute
 from riverbus.core.loop.timers import Timer, Timers
+from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Links
+from riverbus.core.ports.view import ClusterView
+from riverbus.core.ports.writes import Write, split_by_shard
 from riverbus.core.sessions.registry import Registry
 
 
 class CoreBase(ABC):
     deadline: Deadline
     registry: Registry
+    view: ClusterView
+    shard_of: Callable[[bytes], int]
+    routes: Sequence[BaseRoute]  # by shard
+    mark: Callable[[int], None]  # adds a shard to `_dirty`, and asks for a turn
+    _dirty: set[int]  # shards for which the end of this turn has something to do
+    _access: Access
+    _group_commit: GroupCommit
 
     def __init__(self, touch: Callable[[], None], links: Links | None = None) -> None:
         """`links` lead to the other nodes. A gateway has none."""
@@ -26,6 +41,8 @@ class CoreBase(ABC):
         self.time: Callable[[], float] = partial(getattr, self.timers, "now")  # not a method: each write calls it
         self._touch = touch
         self._links = links
+        self._replicas: Sequence[Replica] = ()  # by shard. A gateway has none
+        self._reservations: Reservations | None = None
 
     # --- turns --------------------------------------------------------------------------------------------------------
 
@@ -59,6 +76,37 @@ class CoreBase(ABC):
 
     @abstractmethod
     def invariants(self) -> None: ...
+
+    # --- calls from the sessions (Backend) ----------------------------------------------------------------------------
+
+    def submit(self, write: Write, may_park: bool = True) -> None:
+        """Queues a write for its shards' leaders. With `may_park` it waits for a script that has reserved its keys."""
+        reservations, replicas = self._reservations, self._replicas
+        if reservations is not None and reservations.is_active and may_park and reservations.parks(write):
+            return
+        if write.ack == NONE:
+            self._submit_ephemeral(write)
+            return
+        for shard, part in split_by_shard(write, self.shard_of).items() if len(self.routes) > 1 else ((0, write),):
+            route = self.routes[shard]
+            if not route.submit(part, self.timers.now):
+                continue
+            if route.pending_bytes >= route.room_bytes:
+                self.view.full_shards.add(shard)
+            if not replicas or replicas[shard].is_leader:  # a follower forwards without waiting for more
+                self._group_commit.on_arrival(len(part.commands))
+            if shard not in self._dirty:
+                self.mark(shard)
+
+    @abstractmethod
+    def _submit_ephemeral(self, write: Write) -> None:
+        """A write of durability `none`, which enters no log."""
+
+    def leads(self, shard: int) -> bool:
+        return bool(self._replicas) and self._replicas[shard].is_leader
+
+    def access(self) -> Access:
+        return self._access
 
     # --- the clock (Backend) ------------------------------------------------------------------------------------------
 
