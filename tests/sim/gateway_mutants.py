@@ -11,10 +11,9 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.core.consensus.intake import Intake
-from riverbus.core.feeds.cursor import FeedCursor
+from riverbus.core.feeds.cursor import FeedCursor, Watches
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.liveness import Liveness
-from riverbus.core.feeds.watches import Watches
 from riverbus.core.gateway import history
 from riverbus.core.gateway.follower import Follower
 from riverbus.core.gateway.gateway import Gateway
@@ -119,7 +118,7 @@ def fed_channel_by_channel() -> Iterator[None]:
 @contextmanager
 def watched_for_ever() -> Iterator[None]:
     """A channel without subscribers is still fed."""
-    with patch.object(Watches, "_remove", lambda watches, space, name: watches._counts[space].pop(name)):
+    with patch.object(Watches, "_remove", lambda watches, space, name: watches.tables[space].pop(name)):
         yield
 
 

@@ -156,7 +156,7 @@ class CountWatcher:
     def _on_last_piece(self, peer: int, names: int) -> None:
         """Asks for the names that were left out, if they are likely to fit now."""
         watched, remote, now = self._watched[peer], self._remote, self._registry.backend.time()
-        missing = names - sum(map(len, remote.tables[peer].values()))
+        missing = names - len(remote.by_peer[peer])
         if not missing:
             watched.left_out_cost = 0
             remote.partial.discard(peer)

@@ -1,7 +1,7 @@
-"""This node's copy of the subscriber counts of other nodes, for PUBLISH's reply. cluster/interest.py updates it.
+"""This node's copy of the subscriber counts of other processes, for PUBLISH's reply.
 
-Each peer has its own tables, so that its counts go at once when it does. A pattern is compiled once for all peers.
-A name that does not fit the budget is left out, and its peer is marked as `partial`.
+Each process has a `CountTable` of its own, so that its counts go at once when it does. cluster/interest.py updates
+those of peers, and feeds/cursor.py has those of gateways.
 """
 
 from __future__ import annotations
@@ -28,53 +28,100 @@ def cost_of(space: str, name: bytes) -> int:
     return PATTERN_COST + 2 * len(name) + specials_cost(name) if space == "pattern" else NAME_COST + len(name)
 
 
+class CountedPatterns(PatternTable[bytes]):
+    """The patterns of some `CountTable`s. Each is compiled once, however many of them have it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.globs: dict[bytes, Glob] = {}
+        self.holders = Counter[bytes]()  # by pattern: the tables that have it, also those that are being freed
+
+    def hold(self, pattern: bytes) -> None:
+        self.holders[pattern] += 1
+        if pattern not in self.globs:
+            glob = self.globs[pattern] = Glob(pattern)
+            self.add(glob, pattern)
+
+    def release(self, pattern: bytes) -> None:
+        self.holders[pattern] -= 1
+        if not self.holders[pattern]:
+            del self.holders[pattern]
+            self.remove(self.globs.pop(pattern))
+
+
+class CountTable:
+    """The subscribers of one peer or gateway, and the memory that they take here."""
+
+    def __init__(self, spaces: Iterable[str], patterns: CountedPatterns) -> None:
+        self.tables: Tables = {space: {} for space in spaces}
+        self.patterns = patterns
+        self.held_bytes = 0
+
+    def __len__(self) -> int:
+        return sum(map(len, self.tables.values()))
+
+    def put(self, space: str, name: bytes, count: int) -> int:
+        """Returns by how much the count has grown."""
+        table = self.tables[space]
+        before = table.get(name, 0)
+        if count and not before:
+            self._add(space, name)
+        elif before and not count:
+            self._remove(space, name)
+        if count:
+            table[name] = count
+        return count - before
+
+    def _add(self, space: str, name: bytes) -> None:
+        self.held_bytes += cost_of(space, name)
+        if space == "pattern":
+            self.patterns.hold(name)
+
+    def _remove(self, space: str, name: bytes) -> None:
+        del self.tables[space][name]
+        self.held_bytes -= cost_of(space, name)
+        if space == "pattern":
+            self.patterns.release(name)
+
+
 class RemoteCounts:
+    """The counts of all peers. A name that does not fit the budget is left out, and its peer is marked as `partial`."""
+
     def __init__(self) -> None:
         self.budget_bytes = limits.CLIENT_MEMORY_BYTES_DEFAULT // limits.REMOTE_COUNTS_PART
-        self.tables: dict[int, Tables] = {}  # by peer
+        self.by_peer: dict[int, CountTable] = {}
+        self.tables: dict[int, Tables] = {}  # of those
         self.partial: set[int] = set()  # peers that have subscriptions which are missing here
-        self.patterns = PatternTable[bytes]()
-        self.globs: dict[bytes, Glob] = {}
-        self._holders = Counter[bytes]()  # by pattern: the tables that have it, also those that are being freed
-        self._bytes = Counter[int]()  # by peer
+        self.patterns = CountedPatterns()
+        self.globs = self.patterns.globs
 
     @property
     def held_bytes(self) -> int:
-        return self._bytes.total()
+        return sum([each.held_bytes for each in self.by_peer.values()])
 
     def update(self, peer: int, counts: Iterable[Count]) -> int:
         """Stores a peer's counts. Returns the cost of the last name that was left out, or 0 if all fit."""
-        tables = self.tables.setdefault(peer, {"channel": {}, "pattern": {}, "shard": {}, "bus": {}})
-        room, added, left_out = self.budget_bytes - self.held_bytes, 0, 0
+        if (table := self.by_peer.get(peer)) is None:
+            table = self.by_peer[peer] = CountTable(("channel", "pattern", "shard", "bus"), self.patterns)
+            self.tables[peer] = table.tables
+        share, left_out = self.budget_bytes - self.held_bytes + table.held_bytes, 0
         for space, name, count in counts:
-            table = tables[space]
-            if not count:
-                if table.pop(name, 0):
-                    added -= cost_of(space, name)
-                    if space == "pattern":
-                        self._release(name)
-            elif name in table:
-                table[name] = count
-            elif added + (cost := cost_of(space, name)) > room:
+            if count and name not in table.tables[space] and table.held_bytes + (cost := cost_of(space, name)) > share:
                 left_out = cost
                 self.partial.add(peer)
             else:
-                table[name] = count
-                added += cost
-                if space == "pattern":
-                    self._hold(name)
-        self._bytes[peer] += added
+                table.put(space, name, count)
         return left_out
 
     def drop(self, peer: int) -> Task[None] | None:
         """Stops counting a peer's subscribers. Returns the task that frees their memory, if there were any."""
         self.partial.discard(peer)
         tables = self.tables.pop(peer, {})
-        return self._free(tables) if self._bytes.pop(peer, 0) else None
+        return self._free(tables) if self.by_peer.pop(peer, None) else None
 
     def _free(self, tables: Tables) -> Task[None]:
         for pattern in tables["pattern"]:
-            self._release(pattern)
+            self.patterns.release(pattern)
             yield _PATTERN_US
         for table in tables.values():
             while count := min(len(table), limits.QUANTUM_US):
@@ -82,22 +129,11 @@ class RemoteCounts:
                     table.popitem()
                 yield 1 + count // 8
 
-    def _hold(self, pattern: bytes) -> None:
-        self._holders[pattern] += 1
-        if pattern not in self.globs:
-            glob = self.globs[pattern] = Glob(pattern)
-            self.patterns.add(glob, pattern)
-
-    def _release(self, pattern: bytes) -> None:
-        self._holders[pattern] -= 1
-        if not self._holders[pattern]:
-            del self._holders[pattern]
-            self.patterns.remove(self.globs.pop(pattern))
-
     def invariants(self) -> None:
-        assert self.partial <= self.tables.keys() == self._bytes.keys()
-        assert self.globs.keys() == self._holders.keys()
+        assert self.partial <= self.tables.keys() == self.by_peer.keys()
+        assert self.globs.keys() == self.patterns.holders.keys()
         for peer, tables in self.tables.items():
-            assert self._bytes[peer] == sum(cost_of(space, name) for space, table in tables.items() for name in table)
+            held_bytes = sum(cost_of(space, name) for space, table in tables.items() for name in table)
+            assert self.by_peer[peer].held_bytes == held_bytes
             assert tables["pattern"].keys() <= self.globs.keys()
         self.patterns.invariants()

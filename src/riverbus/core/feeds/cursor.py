@@ -12,10 +12,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
-from riverbus._native import Run
+from riverbus._native import BadMessage, Run, Runs
 from riverbus.commands import PublishOnce, PublishRun, WebClientOpen
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.delivery.fanout import DELIVERED
+from riverbus.core.delivery.remote import CountedPatterns, CountTable
+from riverbus.core.delivery.subscriber import SPACES, SUBSCRIPTION_US
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.levels import ORDERED_FEED
@@ -40,12 +43,57 @@ from riverbus.messages.feed import (
 )
 
 if TYPE_CHECKING:
+    from riverbus.core.delivery.fanout import Fanout
     from riverbus.core.feeds.frames import Frame
     from riverbus.core.feeds.ring import Item, Ring, RingEntry
     from riverbus.core.feeds.views import Views
-    from riverbus.core.feeds.watches import Watches
     from riverbus.core.ports.interfaces import Backend
     from riverbus.core.sessions.registry import Registry
+
+
+class Watches(CountTable):
+    """What one gateway watches. Its subscribers count in the node's `Fanout`, for PUBLISH, PUBSUB and other nodes."""
+
+    def __init__(self, fanout: Fanout) -> None:
+        super().__init__((*SPACES, "history", "members"), CountedPatterns())
+        self._fanout = fanout
+        self.rooms, self.globs = self.tables["members"], self.patterns.globs
+        self.channels: dict[bytes, int] = {}  # in how many spaces each is watched
+
+    def set(self, space: str, name: bytes, count: int) -> int:
+        """Returns the time that it took. Raises BadMessage."""
+        if (more := self.put(space, name, count)) and space in SPACES:
+            self._fanout.count_fed(space, name, more)
+        return SUBSCRIPTION_US.get(space, 1) + (len(name) if space == "pattern" else 0)
+
+    def _add(self, space: str, name: bytes) -> None:
+        if space == "pattern" and len(name) > limits.PATTERN_BYTES_MAX:
+            raise BadMessage("a pattern is too long")
+        if self.held_bytes > limits.FEED_WATCHES_BYTES_MAX:
+            raise BadMessage(f"the names that it watches take more than {limits.FEED_WATCHES_BYTES_MAX} bytes")
+        super()._add(space, name)
+        if space not in ("pattern", "members"):
+            self.channels[name] = self.channels.get(name, 0) + 1
+
+    def _remove(self, space: str, name: bytes) -> None:
+        super()._remove(space, name)
+        if space not in ("pattern", "members") and (left := self.channels.pop(name) - 1):
+            self.channels[name] = left
+
+    def clear(self) -> Task[None]:
+        for space, table in self.tables.items():
+            for name in list(table):
+                yield self.set(space, name, 0)
+
+    def has(self, channel: bytes) -> bool:
+        return channel in self.channels or bool(self.globs and self.patterns.matching(channel))
+
+    def select(self, appended: list[Runs]) -> list[FedRun]:
+        found: list[FedRun] = []
+        tables = None if self.globs else (self.channels,)
+        for runs in appended:
+            found += runs.select(tables, DELIVERED)
+        return [run for run in found if self.has(run[0])] if self.globs else found
 
 
 class FeedCursor:

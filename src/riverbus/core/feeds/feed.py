@@ -18,10 +18,9 @@ from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.commands import Publish
 from riverbus.core.access.rules import text_of
-from riverbus.core.feeds.cursor import FeedCursor, room_of
+from riverbus.core.feeds.cursor import FeedCursor, Watches, room_of
 from riverbus.core.feeds.frames import Frame, answer_of
 from riverbus.core.feeds.probes import PROBE, Probes
-from riverbus.core.feeds.watches import Watches
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Write
