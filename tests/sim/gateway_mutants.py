@@ -13,7 +13,7 @@ from riverbus import limits
 from riverbus.core.consensus.intake import Intake
 from riverbus.core.feeds.cursor import FeedCursor, Watches
 from riverbus.core.feeds.feed import Feed
-from riverbus.core.feeds.liveness import Liveness
+from riverbus.core.feeds.feeds import Liveness
 from riverbus.core.gateway import history
 from riverbus.core.gateway.follower import Follower
 from riverbus.core.gateway.gateway import Gateway

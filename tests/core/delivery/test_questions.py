@@ -20,9 +20,9 @@ def test_all_reachable_nodes_are_asked_and_their_answers_gathered() -> None:
     questions = Questions(links, timers)
     questions.ask((2, 3, 4), b"?", 1.0, told.append)
     assert [peer for peer, _ in links.sent] == [2, 3]
-    questions.on_answer(2, Answer(asked_id(links), b"two"))
+    questions.on_answer(asked_id(links), 2, b"two")
     assert told == []
-    questions.on_answer(3, Answer(asked_id(links), b"three"))
+    questions.on_answer(asked_id(links), 3, b"three")
     assert told == [[b"two", b"three"]]
     assert timers.next_at() is None
 
@@ -37,13 +37,13 @@ def test_who_is_late_or_goes_away_is_left_out() -> None:
     links, timers, told = FakeLinks(2, 3, 4), Timers(), list[list[bytes]]()
     questions = Questions(links, timers)
     questions.ask((2, 3, 4), b"?", 1.0, told.append)
-    questions.on_answer(2, Answer(asked_id(links), b"two"))
-    questions.on_peer_down(3)
+    questions.on_answer(asked_id(links), 2, b"two")
+    questions.on_lost(3)
     assert told == []
     timers.now = 1.0
     timers.fire()
     assert told == [[b"two"]]
-    questions.on_answer(4, Answer(asked_id(links), b"too late"))
+    questions.on_answer(asked_id(links), 4, b"too late")
     assert len(told) == 1
 
 
@@ -51,11 +51,11 @@ def test_an_answer_that_nobody_asked_for_or_that_comes_twice_changes_nothing() -
     links, told = FakeLinks(2, 3), list[list[bytes]]()
     questions = Questions(links, Timers())
     questions.ask((2, 3), b"?", 1.0, told.append)
-    questions.on_answer(2, Answer(asked_id(links) + 1, b"stray"))
-    questions.on_answer(2, Answer(asked_id(links), b"two"))
-    questions.on_answer(2, Answer(asked_id(links), b"two again"))
+    questions.on_answer(asked_id(links) + 1, 2, b"stray")
+    questions.on_answer(asked_id(links), 2, b"two")
+    questions.on_answer(asked_id(links), 2, b"two again")
     assert told == []
-    questions.on_peer_down(3)
+    questions.on_lost(3)
     assert told == [[b"two"]]
 
 

@@ -62,11 +62,11 @@ class OpenQuestions:
             self.finish(number)
 
 
-class Questions:
+class Questions(OpenQuestions):
     def __init__(self, links: Links, timers: Timers) -> None:
+        super().__init__()
         self._links = links
         self._timers = timers
-        self._open = OpenQuestions()
         self._numbers = count(1)
 
     def ask(self, peers: Iterable[int], question: bytes, deadline: float, done: Callable[[list[bytes]], None]) -> None:
@@ -75,24 +75,18 @@ class Questions:
             done([])
             return
         number = next(self._numbers)
-        timer = self._timers.schedule(deadline, partial(self._open.finish, number))
+        timer = self._timers.schedule(deadline, partial(self.finish, number))
 
         def on_answers(answers: Mapping[int, bytes]) -> None:
             timer.cancel()
             done(list(answers.values()))
 
-        self._open.add(number, reachable, on_answers)
+        self.add(number, reachable, on_answers)
         for peer in reachable:
             self._links.send(peer, Ask(number, question))
 
     def answer(self, peer: int, number: int, answer: bytes) -> None:
         self._links.send(peer, Answer(number, answer if self._has_room(peer) else b""))
-
-    def on_answer(self, peer: int, answer: Answer) -> None:
-        self._open.on_answer(answer.id, peer, answer.answer)
-
-    def on_peer_down(self, peer: int) -> None:
-        self._open.on_lost(peer)
 
     def _has_room(self, peer: int) -> bool:
         return self._links.backlog_bytes(peer) < ASK_BACKLOG_BYTES_MAX

@@ -1,4 +1,4 @@
-"""A gateway's position in the ring. It turns the later entries into records, as far as the link has room.
+"""What a gateway watches, and its position in the ring. Later entries become records, as far as the link has room.
 
 A shard whose entries the ring has dropped is skipped: the gateway learns which of its channels have changed, and its
 subscribers read them from history. That search takes many turns. It may name too many channels, which does no harm,
@@ -8,6 +8,7 @@ because a subscriber ignores live messages while it reads history.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +32,7 @@ from riverbus.messages.feed import (
     Ephemeral,
     Fed,
     FedRun,
+    Frame,
     Outcome,
     Passed,
     Position,
@@ -44,9 +46,7 @@ from riverbus.messages.feed import (
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.fanout import Fanout
-    from riverbus.core.feeds.frames import Frame
-    from riverbus.core.feeds.ring import Item, Ring, RingEntry
-    from riverbus.core.feeds.views import Views
+    from riverbus.core.feeds.ring import Item, Ring, RingEntry, Views
     from riverbus.core.ports.interfaces import Backend
     from riverbus.core.sessions.registry import Registry
 
@@ -96,24 +96,19 @@ class Watches(CountTable):
         return [run for run in found if self.has(run[0])] if self.globs else found
 
 
+@dataclass(eq=False)
 class FeedCursor:
-    def __init__(
-        self,
-        ring: Ring,
-        registry: Registry,
-        watches: Watches,
-        frame: Frame,
-        origin: int,
-        level: int,
-        positions: list[Position],
-    ) -> None:
-        """Without `positions` it begins at the ring's end."""
-        self._ring = ring
-        self._registry = registry
-        self._watches = watches
-        self._frame = frame
-        self._origin = origin
-        self._is_ordered = level >= ORDERED_FEED
+    _ring: Ring
+    _registry: Registry
+    _watches: Watches
+    _frame: Frame
+    _origin: int
+    _level: int
+    positions: list[Position]  # without any it begins at the ring's end
+
+    def __post_init__(self) -> None:
+        ring, positions = self._ring, self.positions
+        self._is_ordered = self._level >= ORDERED_FEED
         self.positions = positions or list(ring.ends)
         self.number = -1 if positions else ring.next  # of the next entry to read
         self._began = ring.next  # the last home has sent the ephemeral messages before this entry

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -19,8 +19,7 @@ from riverbus._native import BadMessage
 from riverbus.commands import Publish
 from riverbus.core.access.rules import text_of
 from riverbus.core.feeds.cursor import FeedCursor, Watches, room_of
-from riverbus.core.feeds.frames import Frame, answer_of
-from riverbus.core.feeds.probes import PROBE, Probes
+from riverbus.core.feeds.proxies import PROBE
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Write
@@ -36,6 +35,7 @@ from riverbus.messages.feed import (
     Dismissal,
     EndProxy,
     FindStreams,
+    Frame,
     Interest,
     Monitored,
     OpenProxy,
@@ -51,42 +51,21 @@ from riverbus.messages.feed import (
     Sync,
     ToHome,
     View,
+    answer_of,
 )
 
 if TYPE_CHECKING:
-    from riverbus.core.feeds.proxies import Proxies
+    from riverbus.core.feeds.feeds import Feeds
     from riverbus.core.feeds.ring import Ring
-    from riverbus.core.feeds.views import Views
     from riverbus.core.ports.interfaces import FeedLink
-    from riverbus.core.sessions.registry import Registry
 
 _decode = msgspec.msgpack.Decoder(list[ToHome]).decode
 _AHEAD_TICKS = 20  # a gateway that stays ahead of an up-to-date home for so long has seen entries that were lost
 _REQUEST_US = 20
 
 
-class FeedHost(Protocol):
-    """What a feed needs of `Feeds`."""
-
-    registry: Registry
-    ring: Ring
-    views: Views
-    has_news: bool  # a pulse is due
-    awake: dict[int, None]  # the numbers of the feeds that may have work at the end of the turn
-
-    def new_proxies(self, wake: Callable[[], object], probes: Probes) -> Proxies: ...
-
-    def attach(self, feed: Feed) -> None: ...
-
-    def detach(self, feed: Feed) -> None: ...
-
-    def submit(self, feed: Feed, submit: Submit) -> None: ...
-
-    def on_answer(self, feed: Feed, answer: Answer) -> None: ...
-
-
 class Feed:
-    def __init__(self, host: FeedHost, number: int, link: FeedLink, name: str, is_worker: bool) -> None:
+    def __init__(self, host: Feeds, number: int, link: FeedLink, name: str, is_worker: bool) -> None:
         self._host = host
         self._registry = host.registry
         self._backend = host.registry.backend
@@ -96,7 +75,7 @@ class Feed:
         self._wake = partial(host.awake.setdefault, number, None)
         self.frame = Frame(self._wake)
         self.watches = Watches(host.registry.fanout)
-        self.proxies = host.new_proxies(self._wake, Probes(self.frame, self._backend, is_edge=not is_worker))
+        self.proxies = host.new_proxies(self._wake, self.frame, not is_worker)
         self.cursor: FeedCursor | None = None  # until it has resumed
         self.view: View | None = None  # the last one that it got
         self._line: deque[Interest | Resume | Request] = deque()
@@ -202,7 +181,7 @@ class Feed:
         elif type(record) is Submit:
             self._host.submit(self, record)
         elif type(record) is Commands:
-            run = partial(self.proxies.run, self.proxies.of(record.client), record, self.frame)
+            run = partial(self.proxies.run, self.proxies.of(record.client), record)
             self._asked.append(run) if record.subscriptions else run()
             self._wake()
         else:
@@ -241,7 +220,7 @@ class Feed:
             case Reported(round_, report):
                 registry.gateways.on_report(self, round_, report)
             case Answer(number) if number == PROBE:
-                self.proxies.probes.on_answer()
+                self.proxies.on_probe_answered()
             case Answer():
                 self._host.on_answer(self, record)
             case _:
@@ -315,15 +294,18 @@ class Feed:
     def _on_cluster_answers(self, request: Request, answers: list[bytes]) -> None:
         if self.has_room:
             self._answer(request, answers)
-        elif not self.is_closed:
-            self._asked.append(partial(self._answer, request, answers))
-            self._wake()
+        else:
+            self._when_live(partial(self._answer, request, answers))
 
     def _on_read_index(self, request: Request, error: BusError | None) -> None:
         if error is not None:
             self._answer(request, None, error.reason)
-        elif not self.is_closed:
-            self._asked.append(partial(self._answer, request, None))
+        else:
+            self._when_live(partial(self._answer, request, None))
+
+    def _when_live(self, step: Callable[[], object]) -> None:
+        if not self.is_closed:
+            self._asked.append(step)
             self._wake()
 
     def _history(self, request: ReadHistory) -> object:
@@ -343,8 +325,7 @@ class Feed:
             if self.is_live and self.has_room:
                 self._answer(request, value)
             else:
-                self._asked.append(partial(self._read, request, read))
-                self._wake()
+                self._when_live(partial(self._read, request, read))
 
         def failed(error: ErrorReply) -> None:
             self._answer(request, None, error.text)
@@ -386,7 +367,7 @@ class Feed:
         """Sends the frame. True if more can be sent in another turn."""
         proxies = self.proxies
         if proxies.ready or proxies.hung_up:
-            proxies.send(self.frame, 0 if self.lags_in_users else self.room_bytes)
+            proxies.send(0 if self.lags_in_users else self.room_bytes)
         if not self.frame.count:
             return False
         if self.cursor is not None:

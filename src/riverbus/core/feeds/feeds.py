@@ -19,12 +19,12 @@ from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.consensus.intake import Intake, header_of
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, for_level, ticket_of
+from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.questions import Answered, OpenQuestions, Questions
 from riverbus.core.feeds.feed import Feed
-from riverbus.core.feeds.liveness import Liveness
 from riverbus.core.feeds.proxies import Parse, Proxies
-from riverbus.core.feeds.ring import Item, Ring
-from riverbus.core.feeds.views import Views, change_of
+from riverbus.core.feeds.ring import Item, Ring, Views, change_of
+from riverbus.core.model.levels import LOST_EDGES
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import ERASED
 from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
@@ -52,13 +52,15 @@ if TYPE_CHECKING:
     from riverbus.core.consensus.replica import Replica
     from riverbus.core.consensus.reservations import Reservations
     from riverbus.core.consensus.shard import Shard
+    from riverbus.core.delivery.reports import Given
     from riverbus.core.ports.interfaces import FeedLink, Links, ReplyEncoder
     from riverbus.core.ports.results import AppliedEntry
     from riverbus.core.pusher.service import PusherService
     from riverbus.core.sessions.registry import Registry
 
-
 _PULSE_TICKS = 2  # two pulses fit into HOME_SILENT_WRITING_S
+_REPORT = "gateway origins"
+_NOTIFY_S, _BELIEVED_S = 1.0, 2.5
 
 
 class HomeNode(Protocol):
@@ -99,7 +101,7 @@ class Feeds:
         self._items_bytes = 0  # what its items hold beside the entry's bytes
         self._questions = OpenQuestions()
         self.has_news = False  # gateways need a `Pulse`
-        self.awake: dict[int, None] = {}
+        self.awake: dict[int, None] = {}  # the numbers of the feeds that may have work at the end of the turn
         self._ticks = 0
         self._offered_until = 0  # the ring's end when all feeds last had a turn
         self._view: View | None = None
@@ -118,7 +120,7 @@ class Feeds:
         feed = self._open[number] = Feed(self, number, link, name, is_worker)
         return feed
 
-    # --- called by feeds (FeedHost) ---------------------------------------------------------------------------------
+    # --- called by feeds --------------------------------------------------------------------------------------------
 
     def attach(self, feed: Feed) -> None:
         if (former := self.linked.get(feed.origin)) is not None:
@@ -340,3 +342,44 @@ class Feeds:
 
 def _position_of(replica: Replica) -> Position:
     return Position(replica.shard, replica.machine.applied_index, replica.machine.time_ms, replica.applied_term)
+
+
+class Liveness:
+    """Knows which gateways are alive in the cluster, so that a leader ends only the presence of dead ones.
+
+    Once a second, a home sends the other nodes the origins of its gateways and the names of its edges.
+    """
+
+    def __init__(self, node: Registry, own: Collection[int], notify: Callable[[bytes], None]) -> None:
+        """`own` are the origins of this node's gateways, at any time. `notify` sends a query to all other nodes."""
+        self._notify = notify
+        self._backend = node.backend
+        self._gateways = node.gateways
+        self._own = own
+        self._heard: dict[int, float] = {}
+        self._notify_at = 0.0
+        node.reports.add(_REPORT, self._on_notified)
+
+    def origins(self) -> set[int]:
+        self._forget()
+        return {*self._own, *self._heard}
+
+    def on_tick(self) -> None:
+        if self._own and (now := self._backend.time()) >= self._notify_at:
+            self._notify_at = now + _NOTIFY_S
+            given = {"origins": " ".join(map(str, self._own))}
+            if self._backend.view.level >= LOST_EDGES:
+                feeds = [each.feed for each in self._gateways.linked.values()]
+                given["edges"] = "\n".join(f"{it.origin} {it.name}" for it in feeds if not it.is_worker)
+            self._notify(cluster_query.encode(cluster_query.About(_REPORT, given)))
+
+    def _on_notified(self, given: Given) -> None:
+        self._forget()
+        self._heard |= dict.fromkeys(map(int, given.get("origins", "").split()), self._backend.time())
+        for line in given.get("edges", "").splitlines():
+            origin, _, name = line.partition(" ")
+            self._gateways.lost_edges.on_alive(int(origin), name)
+
+    def _forget(self) -> None:
+        now = self._backend.time()
+        self._heard = {origin: at for origin, at in self._heard.items() if now - at < _BELIEVED_S}

@@ -6,7 +6,9 @@ has settled. Its output waits here while the link is congested, and counts as me
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
 from riverbus import limits
@@ -17,15 +19,25 @@ from riverbus.core.model.counters import REPLIES_UNREAD
 from riverbus.core.sessions.client_state import adopt, state_of
 from riverbus.core.sessions.session import Session
 from riverbus.messages import ErrorReply
-from riverbus.messages.feed import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, TakenOver, Unparsed
+from riverbus.messages.feed import (
+    Ask,
+    Commands,
+    EndProxy,
+    Frame,
+    OpenProxy,
+    ProxyClosed,
+    Receipt,
+    Replies,
+    TakenOver,
+    Unparsed,
+)
 
 if TYPE_CHECKING:
-    from riverbus.core.feeds.frames import Frame
-    from riverbus.core.feeds.probes import Probes
     from riverbus.core.ports.interfaces import ReplyEncoder
     from riverbus.core.sessions.registry import Registry
 
 Parse: TypeAlias = Callable[[list[bytes], bool, bool], Command]  # arguments; is the client logged in; is it monitored
+PROBE = 0  # other questions are numbered from 1
 
 
 class ProxySession(Session):
@@ -62,13 +74,12 @@ class Proxy:
 
     session: ProxySession
 
-    def __init__(self, client: int, ready: dict[Proxy, None], wake: Callable[[], object], probes: Probes) -> None:
+    def __init__(self, client: int, proxies: Proxies) -> None:
         self.client = client
         self.is_gone = False  # the client has hung up, or the link has ended
-        self.is_at_edge = probes.is_edge
-        self._probes = probes
-        self._ready = ready
-        self._wake = wake
+        self.is_at_edge = proxies.is_edge
+        self.probe = proxies.probe
+        self._ready, self._wake = proxies.ready, proxies.wake
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
         self._receipt = Receipt(client, 0, False)
@@ -76,9 +87,6 @@ class Proxy:
         self.is_released = False
         self.is_busy = False  # the gateway waits until it has settled
         self.known: object = None  # the state that the gateway has
-
-    def probe(self, done: Callable[[], None]) -> float:
-        return self._probes.send(done)
 
     def mark_ready(self) -> None:
         if not self.is_released:
@@ -148,22 +156,19 @@ def _has_settled(session: Session) -> bool:
     return pipeline.is_idle and outbox.is_settled and not pipeline.inflight.writes and not outbox.unsent
 
 
+@dataclass(eq=False)
 class Proxies:
     """Those of one gateway."""
 
-    def __init__(
-        self,
-        registry: Registry,
-        parse: Parse,
-        encoders: tuple[ReplyEncoder, ReplyEncoder],
-        wake: Callable[[], object],
-        probes: Probes,
-    ) -> None:
-        self.probes = probes
-        self._wake = wake
-        self._registry = registry
-        self._parse = parse
-        self._encoders = encoders
+    _registry: Registry
+    _parse: Parse
+    _encoders: tuple[ReplyEncoder, ReplyEncoder]
+    wake: Callable[[], object]
+    _frame: Frame
+    is_edge: bool
+
+    def __post_init__(self) -> None:
+        self._probes: deque[tuple[float, Callable[[], None]]] = deque()  # the unanswered ones, with the time of each
         self.by_client: dict[int, Proxy] = {}
         self.ready: dict[Proxy, None] = {}  # these may have something to send
         self.hung_up: dict[Proxy, None] = {}
@@ -179,12 +184,12 @@ class Proxies:
             raise BadMessage(f"client {client} has a proxy already")
         if len(self.by_client) >= limits.FEED_PROXIES_MAX:
             raise BadMessage(f"it has more than {limits.FEED_PROXIES_MAX} proxies")
-        proxy = self.by_client[client] = Proxy(client, self.ready, self._wake, self.probes)
+        proxy = self.by_client[client] = Proxy(client, self)
         id_ = registry.next_id() if client in registry.by_id or client < limits.GATEWAY_CLIENT_IDS else client
         addresses, opened_at = (opening.address, opening.local_address), registry.backend.time() - opening.age_s
         proxy.session = registry.by_id[id_] = ProxySession(registry, id_, proxy, self._encoders, *addresses, opened_at)
 
-    def run(self, proxy: Proxy, batch: Commands, frame: Frame) -> None:
+    def run(self, proxy: Proxy, batch: Commands) -> None:
         """With subscriptions the feed must be live: the gateway delivers them up to here."""
         if proxy.is_released or (session := proxy.session).is_closed:
             return
@@ -192,7 +197,7 @@ class Proxies:
             proxy.known = batch.state
             adopt(session, batch.state)
         if batch.subscriptions and not session.is_closed:
-            frame.add(TakenOver(proxy.client))
+            self._frame.add(TakenOver(proxy.client))
             session.party.handed_over = self._registry.journal.moment
             for space, name, since in batch.subscriptions:
                 session.subscribe(space, name)
@@ -235,9 +240,25 @@ class Proxies:
     def release_all(self) -> None:
         for proxy in list(self.by_client.values()):
             self._release(proxy)
-        self.probes.on_closed()
+        while self._probes:
+            self.on_probe_answered()
 
-    def send(self, frame: Frame, room_bytes: int) -> None:
+    def probe(self, done: Callable[[], None]) -> float:
+        """Asks the gateway whether it still has its link, for a blocked command (core/handlers/blocking.py).
+
+        A home notices a silent gateway only after seconds, and an edge may have left long before. A probe is an empty
+        question, which every gateway answers. Records keep their order, so the home has heard of all clients that left
+        before the answer. `done` is called then, or at the end of the link. Returns the time of the oldest open probe.
+        """
+        self._frame.add(Ask(PROBE, b""))
+        self._probes.append((self._registry.backend.time(), done))
+        return self._probes[0][0]
+
+    def on_probe_answered(self) -> None:
+        if self._probes:
+            self._probes.popleft()[1]()
+
+    def send(self, room_bytes: int) -> None:
         """Adds their output to the frame, in order of arrival, until it has about so many bytes."""
         for proxy in list(self.hung_up):
             if proxy.session.is_closed or not proxy.is_busy:
@@ -245,8 +266,8 @@ class Proxies:
             elif proxy.session.is_waiting:  # it must not pop an element for a client that is gone
                 proxy.session.finish()
         for proxy in list(self.ready):
-            if len(frame.data) < room_bytes:
+            if len(self._frame.data) < room_bytes:
                 del self.ready[proxy]
-                proxy.send(frame)
+                proxy.send(self._frame)
             else:
                 proxy.pace()

@@ -1,4 +1,4 @@
-"""Reads that need the home.
+"""Reads that need the home: presence members, which channels are streams, and the requests of history.py.
 
 They use the mechanism of reads from disk (core/loop/cold_reads.py): a miss raises `NotYet`. What a read has fetched
 stays current only while the home feeds its channel. So each name has a lease, which keeps it watched for some seconds
@@ -8,40 +8,46 @@ after its last use.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from riverbus import limits
 from riverbus._native import NotYet, Volume
+from riverbus.commands import Command, PresenceMember, PresenceUpdate, Publish, PublishOnce, PublishRun
 from riverbus.core.gateway.home import NO_HOME
 from riverbus.core.loop.cold_reads import ColdReads, DiskStuck
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.presence import MemberChange, Present
+from riverbus.core.state.presence import FrozenRoom, PresenceState
 from riverbus.messages import ErrorReply, NotAccepted
+from riverbus.messages.feed import FindStreams, PresenceUpdated, ReadMembers, Room
 
 if TYPE_CHECKING:
     from riverbus.core.consensus.deadline import Deadline
     from riverbus.core.gateway.home import HomeLink
     from riverbus.core.ports.interfaces import Clock
+    from riverbus.core.pusher.service import PusherService
+    from riverbus.core.sessions.session import Session
+    from riverbus.messages import BusError
     from riverbus.messages.feed import Request
 
+_AHEAD = 256  # pipelined publishes that one request is for
 
+
+@dataclass(eq=False)
 class Leases:
-    """`is_needed` prolongs a lease that nobody has used. `on_end` forgets what is known of the name."""
+    _space: str
+    home: HomeLink
+    _clock: Clock
+    _on_end: Callable[[bytes], object]  # forgets what is known of the name
+    _is_needed: Callable[[bytes], bool] = lambda _: False  # prolongs a lease that nobody has used
 
-    def __init__(
-        self,
-        space: str,
-        home: HomeLink,
-        clock: Clock,
-        on_end: Callable[[bytes], object],
-        is_needed: Callable[[bytes], bool] = lambda _: False,
-    ) -> None:
-        self._space = space
-        self.home = home
-        self._clock = clock
-        self._on_end = on_end
-        self._is_needed = is_needed
+    def __post_init__(self) -> None:
         self._until = OrderedDict[bytes, float]()  # the earliest first
         self.fetching = Counter[bytes]()
 
@@ -145,3 +151,124 @@ class HomeReads(ColdReads):
 
 def _start(job: Any, done: Callable[[], None]) -> None:
     job.remote.start(done)
+
+
+class Rooms:
+    """A gateway's copy of the presence members of the channels that its web clients use. The feed updates it.
+
+    A reader that can wait gets `NotYet` for a channel that is not here. Any other sees no members, and the copy is
+    fetched meanwhile. `Presence` compares again when it comes, as it does whenever the log differs from what it has
+    believed.
+    """
+
+    def __init__(self, pusher: PusherService, home: HomeLink, reads: HomeReads, origin: int) -> None:
+        self._pusher = pusher
+        self._reads = reads
+        self._origin = origin
+        self.known: dict[bytes, PresenceState] = {}  # each has one channel
+        self._remotes: dict[bytes, Remote] = {}
+        self.leases = Leases("members", home, pusher.registry.backend, self._forget, self._is_needed)
+        self.full_shards: set[int] = set()
+
+    def members(self, channel: bytes) -> Mapping[bytes, Present]:
+        self.leases.renew(channel)
+        if (known := self.known.get(channel)) is not None:
+            return known.members(channel)
+        if (remote := self._remotes.get(channel)) is None or remote.is_over:
+            take = partial(self._on_room, channel)
+            remote = self._remotes[channel] = Remote(self.leases, channel, ReadMembers(0, channel), Room, take)
+            remote.start()
+        if not self._reads.volume.may_block:
+            raise self._reads.miss(remote)
+        return {}
+
+    def _on_room(self, channel: bytes, room: Room) -> None:
+        self._remotes.pop(channel, None)
+        self._put(channel, room)
+        self._compare_own(channel)
+
+    def _put(self, channel: bytes, room: Room) -> None:
+        known = self.known[channel] = PresenceState()
+        known.restore([FrozenRoom(channel, room)] if room else [])
+
+    def _compare_own(self, channel: bytes) -> None:
+        if held := self.known[channel].origins.get(self._origin):
+            self._pusher.on_write(PresenceUpdate(self._origin, tuple([PresenceMember(*pair) for pair in held])), [])
+
+    def on_attended(self, attended: PresenceUpdated) -> None:
+        (self.full_shards.add if attended.is_full else self.full_shards.discard)(attended.shard)
+        origin, come, gone = attended.command
+        steps = [(pair[0], PresenceUpdate(origin, gone=(pair,))) for pair in gone]
+        steps += [(member.channel, PresenceUpdate(origin, (member,))) for member in come]
+        changes: list[MemberChange] = []
+        for channel, step in steps:
+            if (known := self.known.get(channel)) is not None:
+                changes += known.change(step, 0)
+        self._pusher.on_write(attended.command, changes)
+
+    def on_skipped(self, rooms: Mapping[bytes, Room]) -> None:
+        for channel in rooms:
+            if channel in self.known:
+                self._put(channel, rooms[channel])
+                self._compare_own(channel)
+
+    def _is_needed(self, channel: bytes) -> bool:
+        known = self.known.get(channel)
+        return (known is not None and self._origin in known.origins) or self._pusher.users.is_watched(channel)
+
+    def _forget(self, channel: bytes) -> None:
+        self.known.pop(channel, None)
+        self._remotes.pop(channel, None)
+
+
+class KnownStreams:
+    """Knows which channels are streams, because a publish to a stream needs the right to write that key.
+
+    Only users who lack that right make the gateway ask. An answer is believed for at most twice GATEWAY_STREAMS_S. It
+    is the sessions' `Warming`: a command waits in its pipeline until the answer is there.
+    """
+
+    def __init__(self, home: HomeLink) -> None:
+        self._home = home
+        self._young: dict[bytes, bool] = {}
+        self._old: dict[bytes, bool] = {}
+        self._age_at = 0.0
+
+    def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
+        """In doubt it is one, which takes more rights."""
+        return self._young.get(channel, self._old.get(channel, True))
+
+    def on_tick(self, now: float) -> None:
+        if now >= self._age_at:
+            self._old, self._young, self._age_at = self._young, {}, now + limits.GATEWAY_STREAMS_S
+
+    def lacks_for_rights(self, session: Session, command: Command) -> bool:
+        if (rights := session.rights) is None or not isinstance(command, Publish | PublishOnce | PublishRun):
+            return False
+        is_known = command.channel in self._young or command.channel in self._old
+        return not is_known and rights.depends_on_state(command) and rights.denial(command) is not None
+
+    def for_command(self, session: Session, command: Command, behind: Sequence[Command], at: int) -> Task[None] | None:
+        if not session.is_authenticated or not self.lacks_for_rights(session, command):
+            return None
+        return self._find(session, command, [command, *islice(behind, at, at + _AHEAD)])
+
+    def _find(self, session: Session, command: Command, commands: list[Command]) -> Task[None]:
+        while self.lacks_for_rights(session, command):
+            channels = list({each[0]: None for each in commands if self.lacks_for_rights(session, each)})
+            answers: list[list[bool]] = []
+
+            def done(found: list[bool], channels: list[bytes] = channels, answers: list[list[bool]] = answers) -> None:
+                self._young.update(zip(channels, found, strict=False))
+                answers.append(found)
+                session.want_turn()
+
+            self._home.request(FindStreams(0, channels), list[bool], done, lambda _: session.disconnect(None))
+            while not answers:
+                yield 1
+
+    def then(
+        self, uses: list[tuple[bytes, Any]], done: Callable[[], object], refused: Callable[[BusError], object]
+    ) -> None:
+        """A gateway runs no command that reads keys."""
+        done()

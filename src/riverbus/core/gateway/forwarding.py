@@ -7,15 +7,15 @@ whose proxy was busy or pinned end.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from math import inf
-from typing import TYPE_CHECKING, Any, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Literal
 
 from riverbus import limits
 from riverbus.commands import PUBLISH_NAMES, Answered, Command, Order, Publish, Traced
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.gateway.placement import bare, is_repeatable, may_block
-from riverbus.core.gateway.window import SendWindow
 from riverbus.core.model.counters import HOME_LOST
 from riverbus.core.sessions.client_state import adopt, state_of
 from riverbus.messages import ErrorReply
@@ -27,15 +27,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 _IDLE_S = 2.0
-
-
-class WaitingClient(Protocol):
-    id: int
-
-    def on_homeless(self) -> None:
-        """Its command has found no home, or no room there, within the deadline."""
-
-    def want_turn(self) -> None: ...
+_COUNTED_TICKS = 20  # far above the time that the home needs for a full window
 
 
 class Forwarder:
@@ -106,7 +98,7 @@ class Forwarding:
         self._home = home
         self.by_client: dict[int, Forwarder] = {}
         self._unconfirmed: dict[Forwarder, None] = {}  # pinned, with bytes that may not have reached the client
-        self._homeless: dict[WaitingClient, float] = {}  # since when
+        self._homeless: dict[GatewaySession, float] = {}  # since when
         self.window = SendWindow()
         self.is_held = False  # the gateway is about to leave its home
         self._poll_at = 0.0
@@ -120,7 +112,7 @@ class Forwarding:
         """Some connection would end with the link."""
         return any(each.needs_home for each in self.by_client.values())
 
-    def may_send(self, waiter: WaitingClient, now: float) -> bool:
+    def may_send(self, waiter: GatewaySession, now: float) -> bool:
         """If not, the waiter gets a turn when there is a home."""
         has_room = waiter.id in self.by_client or len(self.by_client) < limits.FEED_PROXIES_MAX
         if self._home.is_attached and not self.is_held and has_room:
@@ -241,3 +233,50 @@ def _as_sent(command: Command) -> list[list[bytes] | Unparsed]:
         return [Unparsed(bytes_of(command.reply.text), command.command, command.is_over_limit)]
     assert type(command) is Traced
     return [command.arguments]
+
+
+class SendWindow:
+    """Bounds the bytes of forwarded commands that are under way, so that neither link nor home is flooded.
+
+    A large batch waits in its session until there is room, in order of arrival. Its socket is not read meanwhile. A
+    small batch always passes, as a connection has only one at a time. A batch that takes long stops counting: it may be
+    blocked, or its client may not read.
+    """
+
+    def __init__(self) -> None:
+        self.line: OrderedDict[int, Session] = OrderedDict()  # by client
+        self._sent: dict[int, tuple[int, int]] = {}  # by client: the size and the tick of its batch
+        self._bytes = self._ticks = 0
+
+    def admits(self, session: Session, size: int) -> bool:
+        """If so, the batch counts from now on. If not, the session goes on in its turn."""
+        if size < limits.CLIENT_MEMORY_SMALL_BYTES:
+            return True
+        if self._bytes >= limits.GATEWAY_FORWARDED_BYTES or next(iter(self.line), session.id) != session.id:
+            self.line[session.id] = session
+            return False
+        self.line.pop(session.id, None)
+        self._sent[session.id] = size, self._ticks
+        self._bytes += size
+        return True
+
+    def let_in(self) -> None:
+        """Call it at the end of a turn."""
+        while self.line and self._bytes < limits.GATEWAY_FORWARDED_BYTES:
+            client, session = next(iter(self.line.items()))
+            session.go_on()
+            self.line.pop(client, None)
+
+    def on_settled(self, client: int) -> None:
+        self._bytes -= self._sent.pop(client, (0, 0))[0]
+
+    def on_tick(self) -> None:
+        """Call it only while the link is not congested."""
+        self._ticks += 1
+        for client in [client for client, (_, tick) in self._sent.items() if self._ticks - tick > _COUNTED_TICKS]:
+            self.on_settled(client)
+
+    def clear(self) -> None:
+        """The home is lost."""
+        self._sent.clear()
+        self._bytes = 0

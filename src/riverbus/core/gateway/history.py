@@ -23,8 +23,8 @@ from riverbus.messages import Message, MessageId
 from riverbus.messages.feed import FedRun, ReadHistory
 
 if TYPE_CHECKING:
+    from riverbus.core.gateway.fetches import KnownStreams
     from riverbus.core.gateway.home import HomeLink
-    from riverbus.core.gateway.streams import KnownStreams
     from riverbus.core.ports.interfaces import Backend
 
 _Answer = tuple[MessageId, MessageId, ReadResult | None, list[Message]]

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from riverbus import limits
-from riverbus.core.feeds.frames import Frame
 from riverbus.core.loop.steps import slices
 from riverbus.core.model.levels import LEVEL
 from riverbus.messages.feed import (
     VERSION,
     Answer,
     Attach,
+    Frame,
     Interest,
     Position,
     PublishEphemeral,

@@ -196,7 +196,7 @@ class GatewaySession(Session):
             self.want_turn()
 
     def on_homeless(self) -> None:
-        """The connection ends, because later commands may depend on the one that is refused."""
+        """Its command has found no home, or no room there, in time. It ends, for later commands may depend on that."""
         if self._line and not self.is_closed:
             self._take(len(self._line))
             Session.handle(self, [Malformed(ErrorReply(str(NotAccepted(NO_HOME))))])

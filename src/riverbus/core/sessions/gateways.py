@@ -1,6 +1,6 @@
 """What a node knows of its gateways, and how it asks them for more. To its users a node with workers is one server.
 
-Once a second each gateway is asked what it has counted since (core/gateway/reporter.py). The node adds that to its own
+Once a second each gateway is asked what it has counted since (core/gateway/registry.py). The node adds that to its own
 counters, so totals never go back when a gateway ends, and a message costs the node nothing here. What edges count is
 kept apart: INFO shows it, and /metrics does not, because each edge has metrics of its own.
 

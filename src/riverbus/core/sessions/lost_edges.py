@@ -1,6 +1,6 @@
 """Remembers the edges whose link to this node ended without a goodbye.
 
-Most have only moved to another home. That node soon reports them (core/feeds/liveness.py), and they are forgotten.
+Most have only moved to another home. That node soon reports them (core/feeds/feeds.py), and they are forgotten.
 """
 
 from __future__ import annotations

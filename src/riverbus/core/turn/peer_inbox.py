@@ -111,7 +111,7 @@ class PeerInbox:
             engine.mark(shard.number)
         engine.maintenance.on_peer_down(peer)
         engine.feeds.has_news = True
-        engine.questions.on_peer_down(peer)
+        engine.questions.on_lost(peer)
         engine.count_sender.forget(peer)
         engine.count_watcher.forget(peer)
 
@@ -135,8 +135,8 @@ class PeerInbox:
                     engine.registry.answer(question, lambda answer: engine.questions.answer(peer, asked, answer))
             case Answer(asked, answer) if asked == CLOCK_ASK:
                 engine.clocks.on_answer(peer, answer)
-            case Answer():
-                engine.questions.on_answer(peer, message)
+            case Answer(asked, answer):
+                engine.questions.on_answer(asked, peer, answer)
             case SnapshotStatus(number, is_ok):
                 self._shard(number).replica.raft.report(peer, "snapshot_ok" if is_ok else "snapshot_failed")
                 engine.replicas.groups.touch(number)
