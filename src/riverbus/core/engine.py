@@ -36,8 +36,8 @@ from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.rights_check import RightsCheck
 from riverbus.core.consensus.shard import Settings, Shard, bootstrap, open_shard
 from riverbus.core.consensus.tickets import feed_of
+from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.delivery.fanout import Fanout
-from riverbus.core.delivery.questions import Questions
 from riverbus.core.feeds.feeds import Feeds
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.local.groups import Groups

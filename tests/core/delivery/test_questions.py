@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from riverbus.core.delivery.questions import Questions
+from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.loop.timers import Timers
 from riverbus.limits import PEER_OUTBOX_BYTES_MAX
 from riverbus.messages.peer import Answer, Ask

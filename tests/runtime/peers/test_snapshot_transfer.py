@@ -305,7 +305,7 @@ async def test_a_stranger_gets_no_snapshot(tmp_path: Path) -> None:
         await cluster[2].stop()
         cluster[2].secret = b"another"
         await cluster[2].start()
-        talk = bulk_module._Talk(asyncio.get_running_loop())
+        talk = bulk_module._Talk()
         connection = await cluster[2].links.connect(1, Role.BULK, talk)
         with pytest.raises(OSError, match="refused: it has another cluster secret"):
             await talk.wait_ready()

@@ -1,6 +1,6 @@
 """Cluster queries: what nodes ask each other for PUBSUB, WAIT, EVALSHA and SCRIPT, and for operators (reports.py).
 
-This file defines their encoding (msgpack), and computes a node's answer.
+This file defines their encoding (msgpack), computes a node's answer, and gathers those of the others.
 
 A node answers b"" to a query that it can't decode, such as one from a newer node. The asker leaves out an answer that
 it can't decode, as it does for a node out of reach. Answers have a size limit, and a list that would exceed it is
@@ -9,21 +9,27 @@ marked as incomplete. Long answers are computed and merged in steps, so that the
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from heapq import merge
-from itertools import groupby
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from itertools import count, groupby
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
 from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.loop.steps import Task, slices
+from riverbus.core.loop.timers import Timers
 from riverbus.core.model.glob import Glob
+from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.queries import AppliedIndex
-from riverbus.limits import ANSWER_BYTES_MAX
+from riverbus.limits import ANSWER_BYTES_MAX, ASK_BACKLOG_BYTES_MAX
+from riverbus.messages.peer import Answer, Ask
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
+
+Answered = Callable[[Mapping[int, bytes]], None]  # takes the answers by process, in order of arrival
 
 
 class Channels(msgspec.Struct, tag=True, frozen=True):
@@ -146,11 +152,15 @@ def answer(registry: Delivery, question: Question) -> Task[Names | Counts | Name
         case Patterns():
             return _bounded(fanout.patterns())
         case Numsub(channels, shard):
-            counts: list[int] = []
-            for some in slices(channels):
-                counts += [fanout.subscriber_count(channel, shard) for channel in some]
-                yield len(some)
-            return Counts(counts)
+            return Counts((yield from _counts(registry, channels, shard)))
+
+
+def _counts(registry: Delivery, channels: list[bytes], shard: bool) -> Task[list[int]]:
+    counts: list[int] = []
+    for some in slices(channels):
+        counts += [registry.fanout.subscriber_count(channel, shard) for channel in some]
+        yield len(some)
+    return counts
 
 
 def _matching(names: list[bytes], pattern: bytes | None) -> Task[list[bytes]]:
@@ -159,13 +169,8 @@ def _matching(names: list[bytes], pattern: bytes | None) -> Task[list[bytes]]:
 
 def subscribed(registry: Delivery, pattern: bytes | None) -> Task[NameCounts]:
     """This node's answer to `Subscribed`."""
-    fanout = registry.fanout
-    names = _bounded((yield from _matching(fanout.names(shard=False), pattern)))
-    counts: list[int] = []
-    for some in slices(names.names):
-        counts += [fanout.subscriber_count(name, shard=False) for name in some]
-        yield len(some)
-    return NameCounts(names.names, counts, names.is_complete)
+    names = _bounded((yield from _matching(registry.fanout.names(shard=False), pattern)))
+    return NameCounts(names.names, (yield from _counts(registry, names.names, shard=False)), names.is_complete)
 
 
 def _holds(registry: Delivery, applied: list[int]) -> bool:
@@ -203,3 +208,82 @@ def decode_answers(answers: Iterable[bytes], kind: type[AnswerT]) -> list[Answer
         except msgspec.DecodeError:
             continue
     return decoded
+
+
+class _Asked(NamedTuple):
+    waiting: set[int]
+    answers: dict[int, bytes]
+    done: Answered
+
+
+class OpenQuestions:
+    """Gathers the answers of several processes to numbered questions, until a deadline. Each `done` is called once.
+
+    A process is a peer, or a gateway's origin (core/feeds/feeds.py).
+    """
+
+    def __init__(self) -> None:
+        self._asked: dict[int, _Asked] = {}
+
+    def add(self, number: int, processes: Iterable[int], done: Answered) -> None:
+        """The caller sends the question, and calls `finish` at its deadline."""
+        self._asked[number] = _Asked(set(processes), {}, done)
+
+    def awaits(self, number: int, process: int) -> bool:
+        return number in self._asked and process in self._asked[number].waiting
+
+    def on_answer(self, number: int, process: int, answer: bytes) -> None:
+        if self.awaits(number, process):
+            self._asked[number].answers[process] = answer
+            self._stop_waiting(number, process)
+
+    def on_lost(self, process: int) -> None:
+        for number in list(self._asked):
+            if self.awaits(number, process):
+                self._stop_waiting(number, process)
+
+    def finish(self, number: int) -> None:
+        if (asked := self._asked.pop(number, None)) is not None:
+            asked.done(asked.answers)
+
+    def _stop_waiting(self, number: int, process: int) -> None:
+        waiting = self._asked[number].waiting
+        waiting.remove(process)
+        if not waiting:
+            self.finish(number)
+
+
+class Questions(OpenQuestions):
+    """Asks the other nodes about what only they know, such as their sessions.
+
+    A node that is out of reach, or does not answer in time, is left out. So is a node whose link is nearly full: many
+    long questions or answers would break the link, which Raft needs.
+    """
+
+    def __init__(self, links: Links, timers: Timers) -> None:
+        super().__init__()
+        self._links = links
+        self._timers = timers
+        self._numbers = count(1)
+
+    def ask(self, peers: Iterable[int], question: bytes, deadline: float, done: Callable[[list[bytes]], None]) -> None:
+        reachable = [peer for peer in peers if self._links.is_up(peer) and self._has_room(peer)]
+        if not reachable:
+            done([])
+            return
+        number = next(self._numbers)
+        timer = self._timers.schedule(deadline, partial(self.finish, number))
+
+        def on_answers(answers: Mapping[int, bytes]) -> None:
+            timer.cancel()
+            done(list(answers.values()))
+
+        self.add(number, reachable, on_answers)
+        for peer in reachable:
+            self._links.send(peer, Ask(number, question))
+
+    def answer(self, peer: int, number: int, answer: bytes) -> None:
+        self._links.send(peer, Answer(number, answer if self._has_room(peer) else b""))
+
+    def _has_room(self, peer: int) -> bool:
+        return self._links.backlog_bytes(peer) < ASK_BACKLOG_BYTES_MAX

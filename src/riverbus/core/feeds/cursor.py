@@ -27,22 +27,7 @@ from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.queries import ChangedChannels, PresenceMembers
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.state.replies import Deferred
-from riverbus.messages import ID_MIN, ErrorReply, MessageId
-from riverbus.messages.feed import (
-    Ephemeral,
-    Fed,
-    FedRun,
-    Frame,
-    Outcome,
-    Passed,
-    Position,
-    PresenceUpdated,
-    Room,
-    Skipped,
-    UserDismissed,
-    UsersChanged,
-    Withheld,
-)
+from riverbus.messages import ID_MIN, ErrorReply, MessageId, feed
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.fanout import Fanout
@@ -88,8 +73,8 @@ class Watches(CountTable):
     def has(self, channel: bytes) -> bool:
         return channel in self.channels or bool(self.globs and self.patterns.matching(channel))
 
-    def select(self, appended: list[Runs]) -> list[FedRun]:
-        found: list[FedRun] = []
+    def select(self, appended: list[Runs]) -> list[feed.FedRun]:
+        found: list[feed.FedRun] = []
         tables = None if self.globs else (self.channels,)
         for runs in appended:
             found += runs.select(tables, DELIVERED)
@@ -101,10 +86,10 @@ class FeedCursor:
     _ring: Ring
     _registry: Registry
     _watches: Watches
-    _frame: Frame
+    _frame: feed.Frame
     _origin: int
     _level: int
-    positions: list[Position]  # without any it begins at the ring's end
+    positions: list[feed.Position]  # without any it begins at the ring's end
 
     def __post_init__(self) -> None:
         ring, positions = self._ring, self.positions
@@ -140,7 +125,9 @@ class FeedCursor:
                 shard = 0 if entry.position is None else entry.position.shard
                 for batch in entry.batches:  # first: a publisher that also subscribes gets its message after the reply
                     if batch.origin == self._origin:
-                        self._frame.add(Outcome(shard, batch.seq, _results(batch, self._registry.fanout.receivers)))
+                        self._frame.add(
+                            feed.Outcome(shard, batch.seq, _results(batch, self._registry.fanout.receivers))
+                        )
                 for item in entry.items:
                     self._add(shard, item)
                 work += entry.work
@@ -165,7 +152,7 @@ class FeedCursor:
             self._on_reached(position)
         return position.index > index
 
-    def _on_reached(self, position: Position) -> None:
+    def _on_reached(self, position: feed.Position) -> None:
         """The ring goes on from here. The gateway must be at this very entry, not at one that a new leader replaced."""
         own = self.positions[position.shard]
         self.ahead.discard(position.shard)
@@ -182,31 +169,31 @@ class FeedCursor:
             if self._ring.erased and self._is_ordered and self.number < self._ring.fresh:
                 runs = self._withhold_erased(shard, runs)
             if runs:
-                add(Fed(shard, runs))
-        elif isinstance(item, Ephemeral):
+                add(feed.Fed(shard, runs))
+        elif isinstance(item, feed.Ephemeral):
             if watches.has(item.channel):
                 add(item)
-        elif isinstance(item, PresenceUpdated):
+        elif isinstance(item, feed.PresenceUpdated):
             origin, come, gone = item.command
             come = tuple([each for each in come if each.channel in watches.rooms])
             gone = tuple([each for each in gone if each[0] in watches.rooms])
             if come or gone or origin == self._origin:
-                add(PresenceUpdated(shard, item.command._replace(come=come, gone=gone), item.is_full))
-        elif isinstance(item, UserDismissed):
+                add(feed.PresenceUpdated(shard, item.command._replace(come=come, gone=gone), item.is_full))
+        elif isinstance(item, feed.UserDismissed):
             if item.command.user in watches.rooms:
                 add(item)
-        elif isinstance(item, UsersChanged):
+        elif isinstance(item, feed.UsersChanged):
             if self._is_ordered:
                 add(item)
         elif item.command.origin == self._origin:
             add(item)
 
-    def _withhold_erased(self, shard: int, runs: list[FedRun]) -> list[FedRun]:
+    def _withhold_erased(self, shard: int, runs: list[feed.FedRun]) -> list[feed.FedRun]:
         """Returns the other runs."""
         names = {run[0] for run in runs if self._ring.erased.get(run[0], -1) >= self.number}
         if names:
             spans = [(name, first, first.plus(len(some) - 1)) for name, _, first, some in runs if name in names]
-            self._frame.add(Withheld(shard, spans))
+            self._frame.add(feed.Withheld(shard, spans))
         return [run for run in runs if run[0] not in names]
 
     def send_positions(self) -> None:
@@ -220,7 +207,9 @@ class FeedCursor:
         for shard in range(len(self.positions)):
             runs = [run for runs in self._ring.newest_runs(shard) for run in self._watches.select(runs)]
             if runs:
-                self._frame.add(Passed(shard, [(name, first.plus(len(some) - 1)) for name, _, first, some in runs]))
+                self._frame.add(
+                    feed.Passed(shard, [(name, first.plus(len(some) - 1)) for name, _, first, some in runs])
+                )
 
     def skip(self, shard: int, views: Views) -> Task[None]:
         """Moves the shard's position to the ring's present end. Raises OSError."""
@@ -232,8 +221,8 @@ class FeedCursor:
             return  # the state was rewound meanwhile
         self.send_positions()
         if users is not None:
-            self._frame.add(UsersChanged(users, [], is_whole=True))
-        self._frame.add(Skipped(end, list(changed.items()), forgotten_until, rooms))
+            self._frame.add(feed.UsersChanged(users, [], is_whole=True))
+        self._frame.add(feed.Skipped(end, list(changed.items()), forgotten_until, rooms))
         self.positions[shard] = end
         self.lost.remove(shard)
         self.ahead.discard(shard)
@@ -258,12 +247,12 @@ class FeedCursor:
         return changed, forgotten_until
 
 
-def before(position: Position) -> MessageId:
+def before(position: feed.Position) -> MessageId:
     """All messages of later entries have ids above this one."""
     return max(ID_MIN, MessageId(position.time_ms, 0).previous())
 
 
-def room_of(backend: Backend, channel: bytes) -> Room:
+def room_of(backend: Backend, channel: bytes) -> feed.Room:
     members = backend.query(backend.shard_of(channel), PresenceMembers(channel))
     return tuple([(member, present.info, present.origins) for member, present in members.items()])
 

@@ -25,41 +25,14 @@ from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Write
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.messages import BusError, ErrorReply, Status
-from riverbus.messages.feed import (
-    VERSION,
-    Answer,
-    AskCluster,
-    Attach,
-    Commands,
-    Denied,
-    Dismissal,
-    EndProxy,
-    FindStreams,
-    Frame,
-    Interest,
-    Monitored,
-    OpenProxy,
-    PublishEphemeral,
-    ReadHistory,
-    ReadIndex,
-    ReadMembers,
-    Receipt,
-    Reported,
-    Request,
-    Resume,
-    Submit,
-    Sync,
-    ToHome,
-    View,
-    answer_of,
-)
+from riverbus.messages import feed as records
 
 if TYPE_CHECKING:
     from riverbus.core.feeds.feeds import Feeds
     from riverbus.core.feeds.ring import Ring
     from riverbus.core.ports.interfaces import FeedLink
 
-_decode = msgspec.msgpack.Decoder(list[ToHome]).decode
+_decode = msgspec.msgpack.Decoder(list[records.ToHome]).decode
 _AHEAD_TICKS = 20  # a gateway that stays ahead of an up-to-date home for so long has seen entries that were lost
 _REQUEST_US = 20
 
@@ -73,12 +46,12 @@ class Feed:
         self.origin = self.level = 0  # until it has attached
         self.is_closed = False
         self._wake = partial(host.awake.setdefault, number, None)
-        self.frame = Frame(self._wake)
+        self.frame = records.Frame(self._wake)
         self.watches = Watches(host.registry.fanout)
         self.proxies = host.new_proxies(self._wake, self.frame, not is_worker)
         self.cursor: FeedCursor | None = None  # until it has resumed
-        self.view: View | None = None  # the last one that it got
-        self._line: deque[Interest | Resume | Request] = deque()
+        self.view: records.View | None = None  # the last one that it got
+        self._line: deque[records.Interest | records.Resume | records.Request] = deque()
         self._is_working = False  # a task works on `_line`
         self._asked: deque[Callable[[], object]] = deque()  # these wait until the feed is live
         self._has_new_watches = self._is_skipping = self._is_up_to_date = False
@@ -143,7 +116,7 @@ class Feed:
         """Sends the reason to the gateway, if the link can still carry it."""
         if not self.is_closed:
             self.on_closed()
-            self.frame.add(Dismissal(reason))
+            self.frame.add(records.Dismissal(reason))
             self.link.send(self.frame.take())
             self.link.close(reason)
 
@@ -175,12 +148,12 @@ class Feed:
 
     # --- records ----------------------------------------------------------------------------------------------------
 
-    def _on_record(self, record: ToHome) -> None:
+    def _on_record(self, record: records.ToHome) -> None:
         if not self.origin:
             self._on_attach(record)
-        elif type(record) is Submit:
+        elif type(record) is records.Submit:
             self._host.submit(self, record)
-        elif type(record) is Commands:
+        elif type(record) is records.Commands:
             run = partial(self.proxies.run, self.proxies.of(record.client), record)
             self._asked.append(run) if record.subscriptions else run()
             self._wake()
@@ -188,45 +161,47 @@ class Feed:
             self._wake()
             self._on_rare(record)
 
-    def _on_attach(self, record: ToHome) -> None:
-        if not isinstance(record, Attach):
+    def _on_attach(self, record: records.ToHome) -> None:
+        if not isinstance(record, records.Attach):
             raise BadMessage(f"{type(record).__name__} before Attach")
-        if record.version != VERSION:
-            self.close(f"the gateway speaks version {record.version} of the feed, and this node version {VERSION}")
+        if record.version != records.VERSION:
+            self.close(
+                f"the gateway speaks version {record.version} of the feed, and this node version {records.VERSION}"
+            )
         elif not record.origin:
             raise BadMessage("a gateway needs an origin")
         else:
             self.origin, self.level = record.origin, record.level
             self._host.attach(self)
 
-    def _on_rare(self, record: ToHome) -> None:
+    def _on_rare(self, record: records.ToHome) -> None:
         registry = self._registry
         match record:
-            case PublishEphemeral():
+            case records.PublishEphemeral():
                 self._publish_ephemeral(record)
-            case Interest() | Resume() | Request():
+            case records.Interest() | records.Resume() | records.Request():
                 self._line.append(record)
-            case Receipt():
+            case records.Receipt():
                 self.proxies.of(record.client).on_receipt(record)
-            case OpenProxy():
+            case records.OpenProxy():
                 self.proxies.open(record)
-            case EndProxy():
+            case records.EndProxy():
                 self.proxies.end(record)
-            case Monitored(line):
+            case records.Monitored(line):
                 registry.monitors.broadcast(Status(" ".join(line.splitlines())))
-            case Denied(reason, context, what, user, client_line):
+            case records.Denied(reason, context, what, user, client_line):
                 now, wall_ms = self._backend.time(), self._backend.wall_ms()
                 registry.users.log.add(reason, context, what, text_of(user), text_of(client_line), now, wall_ms)
-            case Reported(round_, report):
+            case records.Reported(round_, report):
                 registry.gateways.on_report(self, round_, report)
-            case Answer(number) if number == PROBE:
+            case records.Answer(number) if number == PROBE:
                 self.proxies.on_probe_answered()
-            case Answer():
+            case records.Answer():
                 self._host.on_answer(self, record)
             case _:
                 raise BadMessage(f"{type(record).__name__} is out of place")
 
-    def _publish_ephemeral(self, request: PublishEphemeral) -> None:
+    def _publish_ephemeral(self, request: records.PublishEphemeral) -> None:
         """The answer precedes the messages. The gateway counts them as published."""
         receivers = [self._registry.fanout.receivers(channel, kind) for channel, kind, _ in request.publishes]
         self._answer(request, receivers)
@@ -237,12 +212,12 @@ class Feed:
         try:
             while self._line:
                 record = self._line.popleft()
-                if isinstance(record, Interest):
+                if isinstance(record, records.Interest):
                     self._has_new_watches = True
                     for count in record.counts:
                         if not self.is_closed:
                             yield self.watches.set(*count)
-                elif isinstance(record, Resume):
+                elif isinstance(record, records.Resume):
                     self._resume(record)
                 else:
                     self._on_request(record)
@@ -251,7 +226,7 @@ class Feed:
             self.close(f"a bad frame: {error}")
         self._is_working = False
 
-    def _resume(self, resume: Resume) -> None:
+    def _resume(self, resume: records.Resume) -> None:
         shards = [each.shard for each in resume.positions]
         if self.cursor is not None or (shards and shards != list(self._backend.view.shards)):
             raise BadMessage("it resumes twice, or has other shards")
@@ -267,37 +242,37 @@ class Feed:
 
     # --- requests ---------------------------------------------------------------------------------------------------
 
-    def _on_request(self, request: Request) -> None:
+    def _on_request(self, request: records.Request) -> None:
         backend = self._backend
         match request:
-            case Sync():
+            case records.Sync():
                 self._asked.append(partial(self._answer, request, None))
-            case ReadMembers(_, channel):
+            case records.ReadMembers(_, channel):
                 self._asked.append(lambda: self._answer(request, room_of(backend, channel)))
-            case ReadHistory():
+            case records.ReadHistory():
                 self._asked.append(partial(self._read, request, partial(self._history, request)))
-            case FindStreams(_, channels):
+            case records.FindStreams(_, channels):
                 self._asked.append(
                     partial(self._read, request, lambda: [backend.history.is_stream(name, True) for name in channels])
                 )
-            case ReadIndex(_, shards) if shards and max(shards) < len(backend.view.shards):
+            case records.ReadIndex(_, shards) if shards and max(shards) < len(backend.view.shards):
                 backend.await_read_index(shards, partial(self._on_read_index, request))
-            case AskCluster(_, question):
+            case records.AskCluster(_, question):
                 self._registry.ask_cluster(question, partial(self._on_cluster_answers, request))
             case _:
                 raise BadMessage("a read index of no shard")
 
-    def _answer(self, request: Request, value: object, error: object = "") -> None:
+    def _answer(self, request: records.Request, value: object, error: object = "") -> None:
         if not self.is_closed:
-            self.frame.add(answer_of(request.number, value, str(error).encode(errors="replace").decode()))
+            self.frame.add(records.answer_of(request.number, value, str(error).encode(errors="replace").decode()))
 
-    def _on_cluster_answers(self, request: Request, answers: list[bytes]) -> None:
+    def _on_cluster_answers(self, request: records.Request, answers: list[bytes]) -> None:
         if self.has_room:
             self._answer(request, answers)
         else:
             self._when_live(partial(self._answer, request, answers))
 
-    def _on_read_index(self, request: Request, error: BusError | None) -> None:
+    def _on_read_index(self, request: records.Request, error: BusError | None) -> None:
         if error is not None:
             self._answer(request, None, error.reason)
         else:
@@ -308,14 +283,14 @@ class Feed:
             self._asked.append(step)
             self._wake()
 
-    def _history(self, request: ReadHistory) -> object:
+    def _history(self, request: records.ReadHistory) -> object:
         history, channel = self._backend.history, request.channel
         messages = request.after and history.read_after(channel, request.after, limits.BEHIND_READ_BYTES, request.kinds)
         newest = history.newest(channel, request.newest) if request.newest else []
         newest[1:] = [message._replace(body=b"") for message in newest[1:]]
         return history.last_id(channel), history.end(channel), messages, newest
 
-    def _read(self, request: Request, read: Callable[[], object]) -> None:
+    def _read(self, request: records.Request, read: Callable[[], object]) -> None:
         """While it waits for the disk, entries are applied. The gateway must get those first."""
 
         def done(value: object) -> None:

@@ -20,7 +20,7 @@ from riverbus.core.consensus.intake import Intake, header_of
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, for_level, ticket_of
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.questions import Answered, OpenQuestions, Questions
+from riverbus.core.delivery.cluster_query import Answered, OpenQuestions, Questions
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring, Views, change_of
@@ -29,20 +29,7 @@ from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import ERASED
 from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
 from riverbus.messages import BusError
-from riverbus.messages.feed import (
-    Answer,
-    Ask,
-    Ephemeral,
-    OffsetsLost,
-    Position,
-    PresenceUpdated,
-    Pulse,
-    Submit,
-    Unproposed,
-    UserDismissed,
-    View,
-    Welcome,
-)
+from riverbus.messages import feed as records
 from riverbus.messages.peer import CheckedForward
 
 if TYPE_CHECKING:
@@ -86,7 +73,8 @@ class Feeds:
     def __init__(self, node: HomeNode, reservations: Reservations, touch: Callable[[], None]) -> None:
         self._node = node
         self._reservations = reservations
-        self._parked: dict[tuple[Feed, int, int], Submit] = {}  # by shard and number; a copy replaces its original
+        # By shard and number; a copy replaces its original.
+        self._parked: dict[tuple[Feed, int, int], records.Submit] = {}
         self._touch = touch
         self.registry = node.registry
         self._backend = node.registry.backend
@@ -104,7 +92,7 @@ class Feeds:
         self.awake: dict[int, None] = {}  # the numbers of the feeds that may have work at the end of the turn
         self._ticks = 0
         self._offered_until = 0  # the ring's end when all feeds last had a turn
-        self._view: View | None = None
+        self._view: records.View | None = None
 
     def start(self, parse: Parse, encoders: tuple[ReplyEncoder, ReplyEncoder], cluster_id: str, keeps_s: float) -> None:
         """The ring keeps entries for `keeps_s`, for gateways that come from another home."""
@@ -130,7 +118,7 @@ class Feeds:
             return
         self.linked[feed.origin] = feed
         self.registry.gateways.on_linked(feed)
-        feed.frame.add(Welcome(self._cluster_id, self._backend.topology().node, len(self._node.shards)))
+        feed.frame.add(records.Welcome(self._cluster_id, self._backend.topology().node, len(self._node.shards)))
 
     def detach(self, feed: Feed) -> None:
         del self._open[feed.number]
@@ -139,14 +127,14 @@ class Feeds:
             del self.linked[feed.origin]
         self._questions.on_lost(feed.origin)
 
-    def submit(self, feed: Feed, submit: Submit) -> None:
+    def submit(self, feed: Feed, submit: records.Submit) -> None:
         origin, seq = header_of(submit.batch)
         if submit.shard >= len(self._node.shards) or origin != feed.origin or not seq & OF_GATEWAY:
             raise BadMessage("a batch of another origin, or for no shard")
         if not (self._reservations.is_active and self._parks(feed, submit, seq)):
             self._pass_on(feed, submit, seq)
 
-    def _parks(self, feed: Feed, submit: Submit, seq: int) -> bool:
+    def _parks(self, feed: Feed, submit: records.Submit, seq: int) -> bool:
         """A batch waits for a script that has reserved one of its names. The gateway's later ones wait behind it."""
         key = feed, submit.shard, seq
         try:
@@ -165,7 +153,7 @@ class Feeds:
         except BadMessage as error:
             feed.close(f"a bad frame: {error}")
 
-    def _pass_on(self, feed: Feed, submit: Submit, seq: int) -> None:
+    def _pass_on(self, feed: Feed, submit: records.Submit, seq: int) -> None:
         """A batch that can't be passed on is dropped: the gateway sends it again."""
         replica, links = self._node.shards[submit.shard].replica, self._node.links
         ticket = ticket_of(feed.number, seq, submit.is_first)
@@ -185,7 +173,7 @@ class Feeds:
 
     def on_rejected(self, shard: int, ticket: int, code: str, reason: str) -> None:
         if (feed := self._open.get(feed_of(ticket))) is not None:
-            feed.frame.add(Unproposed(shard, ticket & SEQ_MASK, code, reason))
+            feed.frame.add(records.Unproposed(shard, ticket & SEQ_MASK, code, reason))
 
     def _notify_nodes(self, question: bytes) -> None:
         """A node that is being removed is no peer any more, and may still lead a shard."""
@@ -210,10 +198,10 @@ class Feeds:
         number = next(self._numbers)
         self._questions.add(number, [feed.origin for feed in feeds], done)
         for feed in feeds:
-            feed.frame.add(Ask(number, question))
+            feed.frame.add(records.Ask(number, question))
         self._backend.schedule(deadline, partial(self._questions.finish, number))
 
-    def on_answer(self, feed: Feed, answer: Answer) -> None:
+    def on_answer(self, feed: Feed, answer: records.Answer) -> None:
         if self._questions.awaits(answer.number, feed.origin):
             self._questions.on_answer(answer.number, feed.origin, msgspec.msgpack.decode(answer.value, type=bytes))
 
@@ -229,7 +217,7 @@ class Feeds:
             self._items.append([runs])
 
     def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes], is_event: bool) -> None:
-        item = Ephemeral(channel, kind, list(payloads), is_event)
+        item = records.Ephemeral(channel, kind, list(payloads), is_event)
         if is_event and self._items is not None:
             self._items.append(item)
         elif self.linked:
@@ -242,11 +230,11 @@ class Feeds:
             if presence.is_full:  # it has left some out
                 come = [each for each in command.come if presence.is_held(command.origin, each[:2])]
                 command = command._replace(come=tuple(come))
-            self._items.append(PresenceUpdated(self._shard, command, presence.is_full))
+            self._items.append(records.PresenceUpdated(self._shard, command, presence.is_full))
         elif isinstance(command, Dismiss):
-            self._items.append(UserDismissed(command))
+            self._items.append(records.UserDismissed(command))
         elif isinstance(command, WebClientsLost):
-            self._items.append(OffsetsLost(command))
+            self._items.append(records.OffsetsLost(command))
 
     def on_user_changed(self, name: str, user: User | None) -> None:
         assert self._items is not None
@@ -256,7 +244,7 @@ class Feeds:
 
     def end_entry(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         items, self._items = self._items or [], None
-        position = Position(replica.shard, index, applied.time_ms, replica.applied_term)
+        position = records.Position(replica.shard, index, applied.time_ms, replica.applied_term)
         self.has_news |= position.term != self.ring.ends[replica.shard].term
         batches = [batch for batch in applied.results if batch.seq & OF_GATEWAY]
         for _, change, name in applied.changes if replica.machine.keyspace.erased == index else ():
@@ -300,7 +288,7 @@ class Feeds:
                 unread = unread if feed.cursor is None else min(unread, feed.cursor.number)
         self.ring.trim(unread, self._backend.time())
 
-    def _end_turn_of(self, feed: Feed, view: View, pulse: Pulse | None) -> None:
+    def _end_turn_of(self, feed: Feed, view: records.View, pulse: records.Pulse | None) -> None:
         if feed.end_turn():
             self._touch()
         if (pulse is None and feed.view is view) or feed.room_bytes <= 0:
@@ -314,9 +302,9 @@ class Feeds:
             is_catching_up = any(pulse.is_unfit or self._led_term(shards[each].replica) for each in feed.lacking)
             feed.frame.add(msgspec.structs.replace(pulse, is_catching_up=True) if is_catching_up else pulse)
 
-    def _pulse(self) -> Pulse:
+    def _pulse(self) -> records.Pulse:
         shards, topology = self._node.shards, self._backend.topology()
-        return Pulse(
+        return records.Pulse(
             [self._led_term(shard.replica) if shard.is_current else 0 for shard in shards],
             [self._backend.time_ms(shard.number) for shard in shards],
             topology.leaders,
@@ -340,8 +328,8 @@ class Feeds:
             assert all(self._open[feed.number] is feed and not feed.is_closed for feed in self.linked.values())
 
 
-def _position_of(replica: Replica) -> Position:
-    return Position(replica.shard, replica.machine.applied_index, replica.machine.time_ms, replica.applied_term)
+def _position_of(replica: Replica) -> records.Position:
+    return records.Position(replica.shard, replica.machine.applied_index, replica.machine.time_ms, replica.applied_term)
 
 
 class Liveness:

@@ -8,6 +8,7 @@ whose proxy was busy or pinned end.
 from __future__ import annotations
 
 from collections import OrderedDict
+from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -30,31 +31,20 @@ _IDLE_S = 2.0
 _COUNTED_TICKS = 20  # far above the time that the home needs for a full window
 
 
+@dataclass(eq=False, slots=True)
 class Forwarder:
     """One connection's proxy, as the gateway sees it."""
 
-    __slots__ = (
-        "_gathered",
-        "_slot",
-        "acknowledged",
-        "is_busy",
-        "is_pinned",
-        "known",
-        "received_bytes",
-        "repeatable",
-        "session",
-        "used_at",
-    )
-
-    def __init__(self, session: GatewaySession) -> None:
-        self.session = session
-        self.is_busy = self.is_pinned = False
-        self.known: object = None  # the state that the proxy has
-        self.received_bytes = self.acknowledged = 0
-        self.used_at = 0.0
-        self.repeatable: list[Command] = []  # the batch under way, while another home could run it instead
-        self._gathered: bytearray | None = None  # its replies so far. None: they are passed on at once
-        self._slot: PendingReply | None = None  # messages wait behind it
+    session: GatewaySession
+    is_busy: bool = False
+    is_pinned: bool = False
+    known: object = None  # the state that the proxy has
+    received_bytes: int = 0
+    acknowledged: int = 0
+    used_at: float = 0.0
+    repeatable: list[Command] = field(default_factory=list)  # the batch under way, while another home could run it
+    _gathered: bytearray | None = None  # its replies so far. None: they are passed on at once
+    _slot: PendingReply | None = None  # messages wait behind it
 
     @property
     def needs_home(self) -> bool:

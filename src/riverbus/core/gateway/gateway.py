@@ -108,10 +108,6 @@ class Gateway(CoreBase):
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 
-    def begin_turn(self, now: float, wall_ms: int) -> None:
-        self.timers.now, self.timers.wall_ms = now, wall_ms
-        self.registry.journal.time = now
-
     def on_tick(self) -> None:
         """Call it every TICK_S; and only once after a stall, however long that was."""
         now, deadline = self.timers.now, self.deadline

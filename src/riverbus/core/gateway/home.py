@@ -18,18 +18,7 @@ import msgspec
 from riverbus import limits
 from riverbus.core.loop.steps import slices
 from riverbus.core.model.levels import LEVEL
-from riverbus.messages.feed import (
-    VERSION,
-    Answer,
-    Attach,
-    Frame,
-    Interest,
-    Position,
-    PublishEphemeral,
-    Record,
-    Request,
-    Resume,
-)
+from riverbus.messages import feed
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.fanout import Fanout
@@ -40,7 +29,7 @@ NO_HOME = "this gateway has no home in reach"
 
 
 class _Open(msgspec.Struct):
-    request: Request
+    request: feed.Request
     kind: Any
     done: Callable[[Any], None]
     failed: Callable[[str], None]
@@ -57,11 +46,11 @@ class HomeLink:
         self.link: FeedLink | None = None
         self.is_attached = False  # the home has reached this gateway's positions
         self.is_ending_turn = False  # a flush follows anyway
-        self._frame = Frame()
+        self._frame = feed.Frame()
         self._held = Counter[Name]()  # watched beside the subscriptions
         self._changed: dict[Name, None] = {}
         self._open: dict[int, _Open] = {}
-        self._unsent = OrderedDict[int, Request]()  # of those
+        self._unsent = OrderedDict[int, feed.Request]()  # of those
         self._unanswered = 0  # requests on this link, also those that have run out of time
         self._numbers = count(1)
         self.interests_sent = 0  # how often
@@ -70,20 +59,20 @@ class HomeLink:
         """The home is to feed all that these subscribers want."""
         self._fanout, fanout.changed = fanout, self._changed
 
-    def on_up(self, link: FeedLink, positions: list[Position]) -> None:
-        self.link, self._frame = link, Frame()
-        self._frame.add(Attach(VERSION, self._origin, LEVEL))
+    def on_up(self, link: FeedLink, positions: list[feed.Position]) -> None:
+        self.link, self._frame = link, feed.Frame()
+        self._frame.add(feed.Attach(feed.VERSION, self._origin, LEVEL))
         self._changed.clear()
         self._changed.update(dict.fromkeys(chain(self._fanout.subscribed(), self._held)))
-        self.send(Resume(positions))
+        self.send(feed.Resume(positions))
         self._unsent, self._unanswered = OrderedDict((number, it.request) for number, it in self._open.items()), 0
         self._send_requests()
 
     def on_down(self) -> None:
-        self.link, self.is_attached, self._frame = None, False, Frame()
-        self._fail([each for each in self._open.values() if type(each.request) is PublishEphemeral])
+        self.link, self.is_attached, self._frame = None, False, feed.Frame()
+        self._fail([each for each in self._open.values() if type(each.request) is feed.PublishEphemeral])
 
-    def send(self, record: Record) -> None:
+    def send(self, record: feed.Record) -> None:
         """It is dropped if there is no link."""
         if self.link is not None:
             if self._changed:
@@ -121,13 +110,13 @@ class HomeLink:
         self._changed.clear()
         for some in slices(changed):
             counts: list[Any] = [(*name, self._fanout.count_in(*name) + self._held[name]) for name in some]
-            self.send(Interest(counts))
+            self.send(feed.Interest(counts))
 
     # --- requests ---------------------------------------------------------------------------------------------------
 
     def request(
         self,
-        request: Request,
+        request: feed.Request,
         kind: Any,
         done: Callable[[Any], None],
         failed: Callable[[str], None] = lambda _: None,
@@ -148,7 +137,7 @@ class HomeLink:
             self._unanswered += 1
             self.send(self._unsent.popitem(last=False)[1])
 
-    def on_answer(self, answer: Answer) -> None:
+    def on_answer(self, answer: feed.Answer) -> None:
         self._unanswered -= 1
         self._send_requests()
         if (asked := self._open.get(answer.number)) is None:

@@ -28,7 +28,7 @@ from riverbus.messages.feed import AskCluster, Monitored, Reported
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
     from riverbus.core.loop.cold_reads import ColdReads
-    from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder
+    from riverbus.core.ports.interfaces import Backend
     from riverbus.core.pusher.service import PusherService
     from riverbus.core.sessions.session import Session
 
@@ -48,20 +48,6 @@ class GatewayRegistry(Registry):
         self.monitors = _RemoteMonitors(self.home)
         self.hung_up = _HungUp(backend)
         self._last_id = (1 + origin % (2**20 - 1)) * limits.GATEWAY_CLIENT_IDS  # below 2**53, for JavaScript's sake
-
-    def open(
-        self,
-        output: Output,
-        encoder2: ReplyEncoder,
-        encoder3: ReplyEncoder,
-        address: str,
-        local_address: str,
-        now: float,
-    ) -> Session:
-        session = super().open(output, encoder2, encoder3, address, local_address, now)
-        assert isinstance(session, GatewaySession)
-        session.home, session.forwarding = self.home, self.forwarding
-        return session
 
     @property
     def has_room_for_subscriptions(self) -> bool:

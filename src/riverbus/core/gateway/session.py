@@ -32,8 +32,8 @@ from riverbus.messages import ErrorReply, NotAccepted
 from riverbus.messages.feed import Denied, Sync
 
 if TYPE_CHECKING:
-    from riverbus.core.gateway.forwarding import Forwarder, Forwarding
-    from riverbus.core.gateway.home import HomeLink
+    from riverbus.core.gateway.forwarding import Forwarder
+    from riverbus.core.gateway.registry import GatewayRegistry
 
 _PUBLISHES = frozenset((Publish,))
 _NAMES_AT_ONCE = 4096  # of pipelined subscriptions
@@ -42,11 +42,11 @@ _TOO_MANY_NAMES = ErrorReply("ERR the subscriptions are too large to move to a n
 
 class GatewaySession(Session):
     __slots__ = ("_held", "_is_hung_up", "_is_syncing", "_line", "_line_bytes", "forwarding", "home")
-    home: HomeLink  # its registry sets these two
-    forwarding: Forwarding
+    registry: GatewayRegistry
 
     def __init__(self, *known: Any, **more: Any) -> None:
         super().__init__(*known, **more)
+        self.home, self.forwarding = self.registry.home, self.registry.forwarding
         self._line: list[Command] = []
         self._line_bytes = 0
         self._held: list[Name] = []  # watched for the subscriptions that are about to begin

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 import msgspec
 
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.questions import Answered
+from riverbus.core.delivery.cluster_query import Answered
 from riverbus.core.delivery.reports import NO_ANSWER, Inquiry, NodeReport, ask_gateways
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import Counters, LostHistory, Totals

@@ -46,9 +46,10 @@ class CoreBase(ABC):
 
     # --- turns --------------------------------------------------------------------------------------------------------
 
-    @abstractmethod
     def begin_turn(self, now: float, wall_ms: int) -> None:
         """Call it before each input. `now` is in monotonic seconds, `wall_ms` in Unix milliseconds."""
+        self.timers.now, self.timers.wall_ms = now, wall_ms
+        self.registry.journal.time = now
 
     def end_turn(self, write_clients: Callable[[], None], after_work: Callable[[], None] | None = None) -> float | None:
         """Acts on the turn's inputs, and writes the output. Returns when the next timer is due, if there is one.

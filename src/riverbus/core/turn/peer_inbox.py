@@ -19,32 +19,13 @@ from riverbus.core.consensus.intake import Intake
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import feed_of
-from riverbus.core.delivery.questions import Questions
+from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.feeds.feeds import Feeds
 from riverbus.core.model.membership import name_of
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.entries import DamagedEntry
-from riverbus.messages.peer import (
-    Answer,
-    Ask,
-    CheckedForward,
-    Forward,
-    Health,
-    Held,
-    PeerMessage,
-    Proposed,
-    RaftMessage,
-    Recall,
-    Recalled,
-    Received,
-    Rejected,
-    Relay,
-    SnapshotStatus,
-    StateCopy,
-    SubscriberCounts,
-    WatchCounts,
-)
+from riverbus.messages import peer as kinds
 
 
 class Receiving(Protocol):
@@ -76,7 +57,7 @@ class PeerInbox:
         self._engine = engine
         self._touch = touch
 
-    def on_messages(self, peer: int, messages: Sequence[PeerMessage]) -> None:
+    def on_messages(self, peer: int, messages: Sequence[kinds.PeerMessage]) -> None:
         """Messages of one peer, in order. One that breaks the protocol is counted, and otherwise ignored."""
         engine = self._engine
         engine.turns.contact.silent_ticks[peer] = 0
@@ -115,59 +96,59 @@ class PeerInbox:
         engine.count_sender.forget(peer)
         engine.count_watcher.forget(peer)
 
-    def _on_message(self, peer: int, message: PeerMessage) -> None:
+    def _on_message(self, peer: int, message: kinds.PeerMessage) -> None:
         """Raises BadMessage."""
         engine = self._engine
         match message:
-            case Forward() | CheckedForward():
+            case kinds.Forward() | kinds.CheckedForward():
                 self._on_forward(peer, message)
-            case Proposed(number, seq, index):
+            case kinds.Proposed(number, seq, index):
                 if not feed_of(seq):
                     self._shard(number).route.on_proposed(seq, index)
-            case Rejected(number, seq, code, reason):
+            case kinds.Rejected(number, seq, code, reason):
                 engine.on_rejected(self._shard(number).number, seq, code, reason)
-            case Ask(asked, question):
+            case kinds.Ask(asked, question):
                 if asked == CLOCK_ASK:
-                    engine.links.send(peer, Answer(asked, engine.clocks.answer(question)))
+                    engine.links.send(peer, kinds.Answer(asked, engine.clocks.answer(question)))
                 elif (statement := engine.maintenance.agreement.on_question(peer, question)) is not None:
-                    engine.links.send(peer, Answer(asked, statement))
+                    engine.links.send(peer, kinds.Answer(asked, statement))
                 else:
                     engine.registry.answer(question, lambda answer: engine.questions.answer(peer, asked, answer))
-            case Answer(asked, answer) if asked == CLOCK_ASK:
+            case kinds.Answer(asked, answer) if asked == CLOCK_ASK:
                 engine.clocks.on_answer(peer, answer)
-            case Answer(asked, answer):
+            case kinds.Answer(asked, answer):
                 engine.questions.on_answer(asked, peer, answer)
-            case SnapshotStatus(number, is_ok):
+            case kinds.SnapshotStatus(number, is_ok):
                 self._shard(number).replica.raft.report(peer, "snapshot_ok" if is_ok else "snapshot_failed")
                 engine.replicas.groups.touch(number)
-            case StateCopy(number, index):
+            case kinds.StateCopy(number, index):
                 engine.maintenance.repair.on_message(peer, self._shard(number), index)
-            case Received(number, term, index):
+            case kinds.Received(number, term, index):
                 self._shard(number).memory_acks.on_received(peer, term, index)
-            case Held(number, term, index):
+            case kinds.Held(number, term, index):
                 self._shard(number).memory_acks.on_held(peer, term, index)
-            case Recall(number):
+            case kinds.Recall(number):
                 self._shard(number).recovery.on_recall(peer)
-            case Recalled(number):
+            case kinds.Recalled(number):
                 self._shard(number).recovery.on_recalled(peer, message)
-            case Relay():
+            case kinds.Relay():
                 engine.relayer.on_relay(message)
-            case WatchCounts():
+            case kinds.WatchCounts():
                 engine.count_sender.on_watch(peer, message)
-            case SubscriberCounts():
+            case kinds.SubscriberCounts():
                 engine.count_watcher.on_counts(peer, message)
-            case Health():
+            case kinds.Health():
                 engine.maintenance.on_health(peer, message)
-            case RaftMessage(number, data):
+            case kinds.RaftMessage(number, data):
                 if engine.shards[number].on_rare_raft(peer, data):
                     engine.mark(number)
                 engine.replicas.groups.touch(number)
 
-    def _on_forward(self, peer: int, forward: Forward | CheckedForward) -> None:
+    def _on_forward(self, peer: int, forward: kinds.Forward | kinds.CheckedForward) -> None:
         engine = self._engine
         self._shard(forward.shard)  # it checks the number
         if (refusal := engine.intake.take(peer, forward)) is not None:
-            engine.links.send(peer, Rejected(forward.shard, forward.seq, refusal.code, refusal.reason))
+            engine.links.send(peer, kinds.Rejected(forward.shard, forward.seq, refusal.code, refusal.reason))
 
     def _shard(self, number: int) -> Shard:
         if not 0 <= number < len(self._engine.shards):

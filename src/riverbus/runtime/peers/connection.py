@@ -131,8 +131,8 @@ class PeerConnection(FramedConnection):
         self.lost: asyncio.Future[None] = loop.create_future()
         self._registry = registry
         self._decoder = FrameDecoder(HANDSHAKE)
-        self._is_paused = False
-        self._writable: list[asyncio.Future[None]] = []
+        self._is_writable = asyncio.Event()
+        self._is_writable.set()
 
     # --- called by its owner ------------------------------------------------------------------------------------------
 
@@ -142,10 +142,8 @@ class PeerConnection(FramedConnection):
 
     async def wait_writable(self) -> None:
         """Returns when the transport's buffer is low, or the connection is lost."""
-        while self._is_paused and self.is_open:
-            waiter: asyncio.Future[None] = self._loop.create_future()
-            self._writable.append(waiter)
-            await waiter
+        while not self._is_writable.is_set() and self.is_open:
+            await self._is_writable.wait()
 
     def pause_reading(self) -> None:
         if self.is_open and self._transport is not None:
@@ -200,14 +198,10 @@ class PeerConnection(FramedConnection):
                 self.lost.set_result(None)
 
     def pause_writing(self) -> None:
-        self._is_paused = True
+        self._is_writable.clear()
 
     def resume_writing(self) -> None:
-        self._is_paused = False
-        waiters, self._writable = self._writable, []
-        for waiter in waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+        self._is_writable.set()
 
     def _shake_hands(self) -> bool:
         """Continue the handshake. True if it is done and the connection is open."""

@@ -112,7 +112,7 @@ class Bulk:
 
     def serve(self, connection: PeerConnection) -> None:
         """Send a snapshot to a peer that has dialed for one and has authenticated."""
-        talk = _Talk(self._loop)
+        talk = _Talk()
         talk.on_handshake(connection)
         connection.owner = talk
         self._start(self._serve(talk, connection), f"snapshot for {connection.address}")
@@ -169,7 +169,7 @@ class Bulk:
         return f"given up after {1 + limits.SNAPSHOT_FETCH_RETRIES} tries: {failure}"
 
     async def _try_to_fetch(self, peer: int, shard: int, index: int) -> None:
-        talk = _Talk(self._loop)
+        talk = _Talk()
         connection = await self._connect(peer, Role.BULK, talk)
         file: SnapshotFile | None = None
         try:
@@ -338,28 +338,27 @@ class Bulk:
 class _Talk(Owner):
     """Lets a coroutine take the frames of a connection one by one."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
+    def __init__(self) -> None:
         self._connection: PeerConnection | None = None  # once its handshake is done
         self._frames: deque[Frame] = deque()
         self._failure: str | None = None
         self._is_reading = True
-        self._waiter: asyncio.Future[None] | None = None
+        self._has_news = asyncio.Event()
 
     def on_handshake(self, connection: PeerConnection) -> None:
         self._connection = connection
-        self._wake()
+        self._has_news.set()
 
     def on_frames(self, connection: PeerConnection, frames: list[Frame]) -> None:
         self._frames.extend(frames)
         if self._is_reading and len(self._frames) > _FRAMES_WAITING_MAX:
             self._is_reading = False
             connection.pause_reading()
-        self._wake()
+        self._has_news.set()
 
     def on_lost(self, connection: PeerConnection) -> None:
         self._failure = connection.reason
-        self._wake()
+        self._has_news.set()
 
     async def wait_ready(self) -> None:
         """Raises BulkError if the handshake fails or takes too long."""
@@ -386,13 +385,9 @@ class _Talk(Owner):
     async def _wait(self, timeout_s: float | None) -> None:
         if self._failure is not None:
             raise BulkError(self._failure)
-        self._waiter = self._loop.create_future()
+        self._has_news.clear()
         async with asyncio.timeout(timeout_s):
-            await self._waiter
-
-    def _wake(self) -> None:
-        if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
+            await self._has_news.wait()
 
 
 async def _answer(talk: _Talk) -> Frame:
