@@ -196,7 +196,7 @@ class _Loop:
     def create_future(self) -> _Future:
         return _Future()
 
-    def call_later(self, delay: float, callback: Callable[[], None]) -> _Timer:
+    def call_later(self, delay: float, callback: Callable[..., None], *arguments: object) -> _Timer:
         return _Timer()
 
     def call_soon(self, callback: Callable[[], None]) -> _Timer:
