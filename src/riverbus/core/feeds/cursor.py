@@ -1,4 +1,4 @@
-"""A gateway's position in the ring. It turns the later entries into records, as far as the link has room.
+"""What a gateway watches, and its position in the ring. Later entries become records, as far as the link has room.
 
 A shard whose entries the ring has dropped is skipped: the gateway learns which of its channels have changed, and its
 subscribers read them from history. That search takes many turns. It may name too many channels, which does no harm,
@@ -8,14 +8,18 @@ because a subscriber ignores live messages while it reads history.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
-from riverbus._native import Run
+from riverbus._native import BadMessage, Run, Runs
 from riverbus.commands import PublishOnce, PublishRun, WebClientOpen
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.delivery.fanout import DELIVERED
+from riverbus.core.delivery.remote import CountedPatterns, CountTable
+from riverbus.core.delivery.subscriber import SPACES, SUBSCRIPTION_US
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.levels import ORDERED_FEED
@@ -23,49 +27,73 @@ from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.queries import ChangedChannels, PresenceMembers
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.state.replies import Deferred
-from riverbus.messages import ID_MIN, ErrorReply, MessageId
-from riverbus.messages.feed import (
-    Ephemeral,
-    Fed,
-    FedRun,
-    Outcome,
-    Passed,
-    Position,
-    PresenceUpdated,
-    Room,
-    Skipped,
-    UserDismissed,
-    UsersChanged,
-    Withheld,
-)
+from riverbus.messages import ID_MIN, ErrorReply, MessageId, feed
 
 if TYPE_CHECKING:
-    from riverbus.core.feeds.frames import Frame
-    from riverbus.core.feeds.ring import Item, Ring, RingEntry
-    from riverbus.core.feeds.views import Views
-    from riverbus.core.feeds.watches import Watches
+    from riverbus.core.delivery.fanout import Fanout
+    from riverbus.core.feeds.ring import Item, Ring, RingEntry, Views
     from riverbus.core.ports.interfaces import Backend
     from riverbus.core.sessions.registry import Registry
 
 
+class Watches(CountTable):
+    """What one gateway watches. Its subscribers count in the node's `Fanout`, for PUBLISH, PUBSUB and other nodes."""
+
+    def __init__(self, fanout: Fanout) -> None:
+        super().__init__((*SPACES, "history", "members"), CountedPatterns())
+        self._fanout = fanout
+        self.rooms, self.globs = self.tables["members"], self.patterns.globs
+        self.channels: dict[bytes, int] = {}  # in how many spaces each is watched
+
+    def set(self, space: str, name: bytes, count: int) -> int:
+        """Returns the time that it took. Raises BadMessage."""
+        if (more := self.put(space, name, count)) and space in SPACES:
+            self._fanout.count_fed(space, name, more)
+        return SUBSCRIPTION_US.get(space, 1) + (len(name) if space == "pattern" else 0)
+
+    def _add(self, space: str, name: bytes) -> None:
+        if space == "pattern" and len(name) > limits.PATTERN_BYTES_MAX:
+            raise BadMessage("a pattern is too long")
+        if self.held_bytes > limits.FEED_WATCHES_BYTES_MAX:
+            raise BadMessage(f"the names that it watches take more than {limits.FEED_WATCHES_BYTES_MAX} bytes")
+        super()._add(space, name)
+        if space not in ("pattern", "members"):
+            self.channels[name] = self.channels.get(name, 0) + 1
+
+    def _remove(self, space: str, name: bytes) -> None:
+        super()._remove(space, name)
+        if space not in ("pattern", "members") and (left := self.channels.pop(name) - 1):
+            self.channels[name] = left
+
+    def clear(self) -> Task[None]:
+        for space, table in self.tables.items():
+            for name in list(table):
+                yield self.set(space, name, 0)
+
+    def has(self, channel: bytes) -> bool:
+        return channel in self.channels or bool(self.globs and self.patterns.matching(channel))
+
+    def select(self, appended: list[Runs]) -> list[feed.FedRun]:
+        found: list[feed.FedRun] = []
+        tables = None if self.globs else (self.channels,)
+        for runs in appended:
+            found += runs.select(tables, DELIVERED)
+        return [run for run in found if self.has(run[0])] if self.globs else found
+
+
+@dataclass(eq=False)
 class FeedCursor:
-    def __init__(
-        self,
-        ring: Ring,
-        registry: Registry,
-        watches: Watches,
-        frame: Frame,
-        origin: int,
-        level: int,
-        positions: list[Position],
-    ) -> None:
-        """Without `positions` it begins at the ring's end."""
-        self._ring = ring
-        self._registry = registry
-        self._watches = watches
-        self._frame = frame
-        self._origin = origin
-        self._is_ordered = level >= ORDERED_FEED
+    _ring: Ring
+    _registry: Registry
+    _watches: Watches
+    _frame: feed.Frame
+    _origin: int
+    _level: int
+    positions: list[feed.Position]  # without any it begins at the ring's end
+
+    def __post_init__(self) -> None:
+        ring, positions = self._ring, self.positions
+        self._is_ordered = self._level >= ORDERED_FEED
         self.positions = positions or list(ring.ends)
         self.number = -1 if positions else ring.next  # of the next entry to read
         self._began = ring.next  # the last home has sent the ephemeral messages before this entry
@@ -97,7 +125,9 @@ class FeedCursor:
                 shard = 0 if entry.position is None else entry.position.shard
                 for batch in entry.batches:  # first: a publisher that also subscribes gets its message after the reply
                     if batch.origin == self._origin:
-                        self._frame.add(Outcome(shard, batch.seq, _results(batch, self._registry.fanout.receivers)))
+                        self._frame.add(
+                            feed.Outcome(shard, batch.seq, _results(batch, self._registry.fanout.receivers))
+                        )
                 for item in entry.items:
                     self._add(shard, item)
                 work += entry.work
@@ -122,7 +152,7 @@ class FeedCursor:
             self._on_reached(position)
         return position.index > index
 
-    def _on_reached(self, position: Position) -> None:
+    def _on_reached(self, position: feed.Position) -> None:
         """The ring goes on from here. The gateway must be at this very entry, not at one that a new leader replaced."""
         own = self.positions[position.shard]
         self.ahead.discard(position.shard)
@@ -139,31 +169,31 @@ class FeedCursor:
             if self._ring.erased and self._is_ordered and self.number < self._ring.fresh:
                 runs = self._withhold_erased(shard, runs)
             if runs:
-                add(Fed(shard, runs))
-        elif isinstance(item, Ephemeral):
+                add(feed.Fed(shard, runs))
+        elif isinstance(item, feed.Ephemeral):
             if watches.has(item.channel):
                 add(item)
-        elif isinstance(item, PresenceUpdated):
+        elif isinstance(item, feed.PresenceUpdated):
             origin, come, gone = item.command
             come = tuple([each for each in come if each.channel in watches.rooms])
             gone = tuple([each for each in gone if each[0] in watches.rooms])
             if come or gone or origin == self._origin:
-                add(PresenceUpdated(shard, item.command._replace(come=come, gone=gone), item.is_full))
-        elif isinstance(item, UserDismissed):
+                add(feed.PresenceUpdated(shard, item.command._replace(come=come, gone=gone), item.is_full))
+        elif isinstance(item, feed.UserDismissed):
             if item.command.user in watches.rooms:
                 add(item)
-        elif isinstance(item, UsersChanged):
+        elif isinstance(item, feed.UsersChanged):
             if self._is_ordered:
                 add(item)
         elif item.command.origin == self._origin:
             add(item)
 
-    def _withhold_erased(self, shard: int, runs: list[FedRun]) -> list[FedRun]:
+    def _withhold_erased(self, shard: int, runs: list[feed.FedRun]) -> list[feed.FedRun]:
         """Returns the other runs."""
         names = {run[0] for run in runs if self._ring.erased.get(run[0], -1) >= self.number}
         if names:
             spans = [(name, first, first.plus(len(some) - 1)) for name, _, first, some in runs if name in names]
-            self._frame.add(Withheld(shard, spans))
+            self._frame.add(feed.Withheld(shard, spans))
         return [run for run in runs if run[0] not in names]
 
     def send_positions(self) -> None:
@@ -177,7 +207,9 @@ class FeedCursor:
         for shard in range(len(self.positions)):
             runs = [run for runs in self._ring.newest_runs(shard) for run in self._watches.select(runs)]
             if runs:
-                self._frame.add(Passed(shard, [(name, first.plus(len(some) - 1)) for name, _, first, some in runs]))
+                self._frame.add(
+                    feed.Passed(shard, [(name, first.plus(len(some) - 1)) for name, _, first, some in runs])
+                )
 
     def skip(self, shard: int, views: Views) -> Task[None]:
         """Moves the shard's position to the ring's present end. Raises OSError."""
@@ -189,8 +221,8 @@ class FeedCursor:
             return  # the state was rewound meanwhile
         self.send_positions()
         if users is not None:
-            self._frame.add(UsersChanged(users, [], is_whole=True))
-        self._frame.add(Skipped(end, list(changed.items()), forgotten_until, rooms))
+            self._frame.add(feed.UsersChanged(users, [], is_whole=True))
+        self._frame.add(feed.Skipped(end, list(changed.items()), forgotten_until, rooms))
         self.positions[shard] = end
         self.lost.remove(shard)
         self.ahead.discard(shard)
@@ -215,12 +247,12 @@ class FeedCursor:
         return changed, forgotten_until
 
 
-def before(position: Position) -> MessageId:
+def before(position: feed.Position) -> MessageId:
     """All messages of later entries have ids above this one."""
     return max(ID_MIN, MessageId(position.time_ms, 0).previous())
 
 
-def room_of(backend: Backend, channel: bytes) -> Room:
+def room_of(backend: Backend, channel: bytes) -> feed.Room:
     members = backend.query(backend.shard_of(channel), PresenceMembers(channel))
     return tuple([(member, present.info, present.origins) for member, present in members.items()])
 

@@ -21,21 +21,15 @@ from riverbus.core.cluster.relay import ephemeral_replies
 from riverbus.core.consensus.group_commit import GroupCommit
 from riverbus.core.consensus.reach import Deadline
 from riverbus.core.consensus.tickets import RightsCheck
-from riverbus.core.feeds.frames import answer_of
-from riverbus.core.gateway.access import HomeAccess
-from riverbus.core.gateway.fetches import HomeReads
-from riverbus.core.gateway.follower import Follower
+from riverbus.core.gateway.fetches import HomeReads, KnownStreams, Rooms
+from riverbus.core.gateway.follower import Follower, HomeAccess
 from riverbus.core.gateway.history import RemoteHistory
 from riverbus.core.gateway.home import NO_HOME, HomeLink
-from riverbus.core.gateway.registry import GatewayRegistry
-from riverbus.core.gateway.reporter import Reporter
-from riverbus.core.gateway.rooms import Rooms
+from riverbus.core.gateway.registry import GatewayRegistry, Reporter
 from riverbus.core.gateway.route import GatewayRoute
-from riverbus.core.gateway.stay import Stay
-from riverbus.core.gateway.streams import KnownStreams
 from riverbus.core.handlers import client_list
 from riverbus.core.model.counters import Counters
-from riverbus.core.model.rules import NONE, rules_from_bytes
+from riverbus.core.model.rules import rules_from_bytes
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
 from riverbus.core.observe.explain.at_gateway import add_explain
@@ -43,21 +37,30 @@ from riverbus.core.observe.health import gateway_status
 from riverbus.core.ports import queries
 from riverbus.core.ports.interfaces import Done, FeedLink, NodeAddress, Topology
 from riverbus.core.ports.view import ClusterView
-from riverbus.core.ports.writes import Write, hand_out, split_by_shard
+from riverbus.core.ports.writes import Write, hand_out
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.turn.base import CoreBase
 from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
+from riverbus.messages.feed import answer_of
 
 if TYPE_CHECKING:
+    from riverbus.core.gateway.forwarding import Forwarding
     from riverbus.messages.pusher import App
 
 _decode = msgspec.msgpack.Decoder(list[feed.ToGateway]).decode
 _NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False, is_cut_off=True)
 _BEAT_TICKS = 10  # the home hears from the gateway at least so often
+_LEADERLESS_TICKS = 30  # longer than any election: this home is cut off from the leader, and another may not be
+_BEHIND_TICKS = 2  # a healthy follower catches up within so many ticks
+_NAMES_PER_TICK = 2000  # a busy home learns at least so many of a new gateway's interests
+_LEAVE_TICKS = 5  # an edge that leaves its home waits so long for forwarded commands
+_STAY_TICKS = 10  # ... and it stays at least so long at one that was unfit from the start, as all may be
 
 
 class Gateway(CoreBase):
     registry: GatewayRegistry
+    routes: list[GatewayRoute]
+    _access: HomeAccess
 
     def __init__(
         self,
@@ -86,8 +89,7 @@ class Gateway(CoreBase):
         self.reporter = Reporter(self.pusher, self._home)
         add_explain(registry, lambda shard: self.follower.positions[shard].index)
         client_list.add_reports(registry)
-        self.routes: list[GatewayRoute] = []
-        self._dirty: set[GatewayRoute] = set()  # these may have writes to send
+        self.routes, self._dirty, self.mark = [], set(), self._mark
         self._group_commit = GroupCommit(self.timers, touch)
         self._uncounted = Counters()  # the home counts what it relays
         self.on_apps: Callable[[Sequence[App]], None] = self.pusher.configure
@@ -106,10 +108,6 @@ class Gateway(CoreBase):
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 
-    def begin_turn(self, now: float, wall_ms: int) -> None:
-        self.timers.now, self.timers.wall_ms = now, wall_ms
-        self.registry.journal.time = now
-
     def on_tick(self) -> None:
         """Call it every TICK_S; and only once after a stall, however long that was."""
         now, deadline = self.timers.now, self.deadline
@@ -119,7 +117,7 @@ class Gateway(CoreBase):
             reason = "the shard has no leader in reach" if self._home.is_attached else NO_HOME
             route.on_tick(now, deadline.too_old, None if route.term else NotAccepted(f"{reason}; retry is safe"))
             route.check_progress()
-        self._dirty.update(self.routes)
+        self._dirty.update(range(len(self.routes)))
         self._home.on_tick(now, deadline.too_old)
         self._forwarding.expire(deadline.too_old)
         self._streams.on_tick(now)
@@ -215,8 +213,9 @@ class Gateway(CoreBase):
             self._cluster_id, shards = welcome.cluster_id, welcome.shards
             self._set_shards(shards)
             positions = self.follower.positions
+            self.routes = []
             for n in range(shards):
-                rights = RightsCheck(self, lambda: positions[USERS_SHARD].index, partial(self._wake_route, n))
+                rights = RightsCheck(self, lambda: positions[USERS_SHARD].index, partial(self._dirty.add, n))
                 self.routes.append(GatewayRoute(n, shards, self.origin, self._home, self.registry, rights))
         if (welcome.cluster_id, welcome.shards) == (self._cluster_id, len(self.routes)):
             self.home = welcome.node
@@ -254,21 +253,21 @@ class Gateway(CoreBase):
         self._pulse, self._pulse_at, self.deadline.wait_s = pulse, self.timers.now, pulse.wait_s
         for route, term in zip(self.routes, pulse.terms, strict=True) if self._home.is_attached else ():
             route.on_term(term)
-            self._dirty.add(route)
+            self._dirty.add(route.shard)
 
     def _on_position(self, position: feed.Position) -> None:
         self.follower.positions[position.shard] = position
         if (route := self.routes[position.shard]).on_entry(position.index, position.term):
-            self._dirty.add(route)
+            self._dirty.add(route.shard)
 
     def _on_outcome(self, outcome: feed.Outcome) -> None:
         (route := self.routes[outcome.shard]).on_outcome(outcome)
         if route.is_waiting:
-            self._dirty.add(route)
+            self._dirty.add(route.shard)
 
     def _on_unproposed(self, refusal: feed.Unproposed) -> None:
         self.routes[refusal.shard].on_rejected(refusal.seq, refusal.code, refusal.reason)
-        self._dirty.add(self.routes[refusal.shard])
+        self._dirty.add(refusal.shard)
 
     def _on_skipped(self, skipped: feed.Skipped) -> None:
         if skipped.position.shard not in self.follower.positions:
@@ -283,6 +282,10 @@ class Gateway(CoreBase):
 
     # --- the turn's end ---------------------------------------------------------------------------------------------
 
+    def _mark(self, shard: int) -> None:
+        self._dirty.add(shard)
+        self._touch()
+
     def do_work(self) -> None:
         self._home.is_ending_turn = True
         self.registry.end_turn()
@@ -295,8 +298,8 @@ class Gateway(CoreBase):
 
     def _send_writes(self) -> None:
         """They wait for each other as at a leader: a batch costs both ends nearly the same, however small it is."""
-        now, routes = self.timers.now, [route for route in self.routes if route in self._dirty]
-        is_settled = not any(route.flying_bytes for route in routes)
+        now, routes = self.timers.now, [route for route in self.routes if route.shard in self._dirty]
+        is_settled = not sum([route.flying_bytes for route in routes])
         queued_bytes = sum([route.pending_bytes - route.flying_bytes for route in routes])
         if not self._group_commit.is_waiting(now, is_settled, queued_bytes):
             self._dirty.clear()
@@ -311,21 +314,7 @@ class Gateway(CoreBase):
 
     # --- calls from the sessions (Backend) ----------------------------------------------------------------------------
 
-    def submit(self, write: Write) -> None:
-        if write.ack == NONE:
-            self._publish_ephemeral(write)
-            return
-        for shard, part in split_by_shard(write, self.shard_of).items() if len(self.routes) > 1 else ((0, write),):
-            route = self.routes[shard]
-            if route.submit(part, self.timers.now):
-                if route.pending_bytes >= route.room_bytes:
-                    self.view.full_shards.add(shard)
-                self._group_commit.on_arrival(len(part.commands))
-                if route not in self._dirty:
-                    self._dirty.add(route)
-                    self._touch()
-
-    def _publish_ephemeral(self, write: Write) -> None:
+    def _submit_ephemeral(self, write: Write) -> None:
         link = self._home.link
         if link is None and self.deadline.is_cut_off:
             write.fail(NotAccepted(f"{NO_HOME}; retry is safe"))
@@ -365,9 +354,6 @@ class Gateway(CoreBase):
         assert isinstance(query, queries.LookUp), f"a gateway can't answer {query}"
         return None
 
-    def leads(self, shard: int) -> bool:
-        return False
-
     def topology(self) -> Topology:
         pulse = self._pulse
         return Topology(self.home or -1, [NodeAddress(*each) for each in pulse.nodes], pulse.leaders, pulse.is_majority)
@@ -382,9 +368,6 @@ class Gateway(CoreBase):
         if not self._pulse.times_ms:
             return self.timers.wall_ms
         return self._pulse.times_ms[shard] + int((self.timers.now - self._pulse_at) * 1000)
-
-    def access(self) -> HomeAccess:
-        return self._access
 
     def status(self) -> Status:
         return gateway_status(self.pusher, self.home, self.unready())
@@ -406,3 +389,47 @@ class Gateway(CoreBase):
         self.history.invariants()
         for route in self.routes:
             route.invariants()
+
+
+class Stay:
+    """Decides when an edge gives up its home: that is silent, behind, without a leader, or about to stop.
+
+    It counts ticks, not seconds. An edge that was stopped has heard nothing meanwhile, and its home is not to blame.
+    One link's time. Call `poll` or `check_only_home` at each tick; they return the reason to leave, or None.
+    """
+
+    def __init__(self, forwarding: Forwarding) -> None:
+        self._forwarding = forwarding
+        self.silent_ticks = 0  # each frame resets it
+        self._ticks = self._leaderless_ticks = self._behind_ticks = self._leaving_ticks = 0
+
+    def check_only_home(self) -> str | None:
+        self.silent_ticks += 1
+        return self._silence(limits.ONLY_HOME_SILENT_S)
+
+    def poll(
+        self, is_led: bool, is_unfit: bool, is_hurried: bool, is_behind: bool, is_writing: bool, unsent_names: int
+    ) -> str | None:
+        """`is_behind`: a new home says that it is catching up. `unsent_names`: the interests it may be learning.
+
+        `is_hurried`: the home has no majority, and commands still wait for the edge to find one that has.
+        """
+        self._ticks += 1
+        self.silent_ticks += 1
+        self._leaderless_ticks = 0 if is_led else self._leaderless_ticks + 1
+        self._behind_ticks = self._behind_ticks + 1 if is_behind else 0
+        is_urgent = is_writing and self.silent_ticks > 1 and not self._forwarding.needs_home
+        if reason := self._silence(limits.HOME_SILENT_WRITING_S if is_urgent else limits.HOME_SILENT_S):
+            return reason
+        if self._behind_ticks > _BEHIND_TICKS:
+            return "the home is catching up"
+        if self._leaderless_ticks > _LEADERLESS_TICKS + unsent_names // _NAMES_PER_TICK:
+            return "the home is behind, or reaches no leader"
+        if self._leaving_ticks or (is_unfit and (is_hurried or self._ticks > _STAY_TICKS)):
+            self._forwarding.is_held, self._leaving_ticks = True, self._leaving_ticks + 1
+            if self._leaving_ticks > _LEAVE_TICKS or not self._forwarding.is_busy:
+                return "the home stops, or is cut off from its cluster"
+        return None
+
+    def _silence(self, most_s: float) -> str | None:
+        return f"the home was silent for {most_s:g} s" if self.silent_ticks * limits.TICK_S > most_s else None

@@ -35,7 +35,7 @@ class GatewayRoute(BaseRoute):
         self, shard: int, shards: int, origin: int, home: HomeLink, registry: Delivery, rights: RightsCheck
     ) -> None:
         super().__init__(origin, shards, registry.counters, registry.journal, rights)
-        self._shard = shard
+        self.shard = shard
         self._home = home
         self._backend = registry.backend
         self._sent_at = 0.0  # when the oldest batch in flight began to wait
@@ -44,7 +44,7 @@ class GatewayRoute(BaseRoute):
 
     @property
     def _level(self) -> int:
-        return self._backend.view.levels[self._shard]
+        return self._backend.view.levels[self.shard]
 
     def _extra_work(self, write: Write) -> int:
         return 0
@@ -56,7 +56,7 @@ class GatewayRoute(BaseRoute):
             self._sent_at = self._backend.time()
         while self.term and (batch := self.next_batch((0, self.term))) is not None:
             seq, data = batch
-            self._home.send(Submit(self._shard, self.term, self.is_first(seq), data, self.users_index(seq)))
+            self._home.send(Submit(self.shard, self.term, self.is_first(seq), data, self.users_index(seq)))
 
     def on_term(self, term: int) -> None:
         """0: no leader is in reach."""
@@ -78,7 +78,7 @@ class GatewayRoute(BaseRoute):
             runs: list[bytes] | None = [] if self._journal.is_on else None
             results, messages = self._results(batch.commands, outcome.results, runs)
             if runs:
-                self._journal.add_published(self._shard, batch.seq, runs)
+                self._journal.add_published(self.shard, batch.seq, runs)
             self._finish(batch, results, messages)
             self.web_offsets.clear()
 

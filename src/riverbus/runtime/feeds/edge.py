@@ -28,7 +28,6 @@ from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import shortage
 from riverbus.runtime.feeds.dialer import Dialer
-from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import NAME_LENGTH_MAX, ClientPorts
 from riverbus.runtime.gateway import GatewayDriver
 from riverbus.runtime.process import Service
@@ -143,8 +142,8 @@ class EdgeProcess(GatewayDriver, Service):
             self._finding = self._spawn(self._link_up(), "finding a home")
 
     async def _link_up(self) -> None:
-        transport, received = await self._dialer.find()
-        self.attach(Link(), transport, received)
+        link = await self._dialer.find()
+        self.attach(link, link.login.rest)
 
     def on_home_lost(self, reason: str) -> None:
         self._said_home = None
