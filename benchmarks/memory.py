@@ -78,12 +78,12 @@ def measure(case: Case) -> dict[str, object]:
     resident = resident_bytes() - resident
     gc.collect()
     objects = len(gc.get_objects()) - objects
-    messages = machine.retained_messages
+    messages = machine.store.messages
     return {
         **asdict(case),
         "retained": messages,
-        "over_payload_resident": round((resident - machine.retained_bytes) / messages, 1),
-        "over_payload_estimated": round((machine.memory_bytes - machine.retained_bytes) / messages, 1),
+        "over_payload_resident": round((resident - machine.store.bytes) / messages, 1),
+        "over_payload_estimated": round((machine.store.memory_bytes - machine.store.bytes) / messages, 1),
         "collector_objects_per_channel": round(objects / case.channels, 3),
     }
 

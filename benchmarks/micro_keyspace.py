@@ -78,12 +78,12 @@ def memory() -> None:
     fill(machine, 100)
     seconds(machine, entries_of(machine, [XGroupCreate(KEY, GROUP, ID_MIN)]))
     reads = entries_of(machine, [XReadGroup(GROUP, b"consumer", (KEY,), (None,), 100)] * (MESSAGES // 100), 1)
-    accounted = machine.memory_bytes
+    accounted = machine.store.memory_bytes
     resident = resident_bytes()
     seconds(machine, reads)
     taken = resident_bytes() - resident
     print(f"{'a pending entry takes':<52} {taken / MESSAGES:>12.1f} bytes", end="")
-    print(f" ({(machine.memory_bytes - accounted) / MESSAGES:.1f} accounted)")
+    print(f" ({(machine.store.memory_bytes - accounted) / MESSAGES:.1f} accounted)")
 
 
 def others() -> None:

@@ -150,4 +150,4 @@ async def test_what_is_left_of_killed_nodes_is_salvaged(tmp_path: Path) -> None:
         assert acknowledged(history) <= set(old.values())
         await assert_torn(cluster, old, "c0")
     with one.open("rb") as file:
-        assert 1000 <= sum(machine.retained_messages for _, machine in states(BackupReader(file))) < len(old)
+        assert 1000 <= sum(machine.store.messages for _, machine in states(BackupReader(file))) < len(old)

@@ -247,7 +247,7 @@ def snapshot_loses_last_ids() -> Iterator[None]:
         machine = finish(restore)
         machine.time_ms = 0
         for name in list(machine.names()):
-            channel = machine.channel(name)
+            channel = machine.store.get(name)
             if channel is not None and channel.length < 3:
                 channel.last_ms = channel.last_seq = 0
         return machine

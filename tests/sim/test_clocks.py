@@ -70,7 +70,7 @@ def test_a_restored_clusters_time_is_meant_to_be_ahead_and_nobody_is_warned() ->
     engine = engine_of(story)
     for shard in engine.shards:  # as after a restore and a start
         machine = shard.replica.machine
-        machine._store.restore_gaps = RestoreGaps(due_since=machine.time_ms)
+        machine.store.restore_gaps = RestoreGaps(due_since=machine.time_ms)
         engine.clocks._times[shard.number] = None
     story.carry_out("wait 2")
     assert lead_ms(story) == pytest.approx(10_000, abs=500)

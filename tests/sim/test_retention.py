@@ -58,7 +58,7 @@ def test_what_is_over_the_budget_is_taken_from_the_shards_that_hold_most_and_sai
     assert min(kept[:2]) > PART / 1000, "and the others share what it leaves"
     assert BUDGET * 0.8 < 1000 * sum(kept) < BUDGET
     for engine in engines(story):
-        assert sum(machine.memory_bytes for machine in engine.machines) <= BUDGET
+        assert sum(machine.store.memory_bytes for machine in engine.machines) <= BUDGET
         assert engine.maintenance.retention.cut == {
             "count": 0,
             "bytes": 0,
@@ -73,7 +73,7 @@ def test_what_is_over_the_budget_is_taken_from_the_shards_that_hold_most_and_sai
     story.carry_out("crash 3")
     story.carry_out("start 3")  # from a snapshot: the limits that leaders set are in it
     story.carry_out("wait 2")
-    limits = {tuple(machine.memory_max for machine in engine.machines) for engine in engines(story)}
+    limits = {tuple(machine.store.memory_max for machine in engine.machines) for engine in engines(story)}
     assert len(limits) == 1
     assert limits != {(PART,) * SHARDS}
     assert engines(story)[2].maintenance.retention.cut["memory"] == 0, "what a start replays is not counted again"
@@ -91,7 +91,7 @@ def test_the_budget_holds_while_a_node_is_down_that_nobody_has_heard_since_the_s
         publish(story, channel, 40)
     story.carry_out("wait 1")
     for engine in engines(story):
-        assert sum(machine.memory_bytes for machine in engine.machines) <= BUDGET
+        assert sum(machine.store.memory_bytes for machine in engine.machines) <= BUDGET
 
 
 def test_writes_are_refused_only_when_keys_fill_the_memory_and_that_is_said() -> None:

@@ -23,7 +23,7 @@ def test_memory_runs_out_and_nothing_is_half_done(seed):
     world = World(Options(seed, nodes=3, chaos_s=8, has_faults=False, changes=SHORT | {"has_operator": False}))
     assert world.run().violations == []
     assert {audit.result for audit in world.audits if audit.ticket is None} >= {"ok", "fail"}
-    assert any(node.engine.machines[0].cut.refused for node in world.nodes)
+    assert any(node.engine.machines[0].store.cut.refused for node in world.nodes)
 
 
 def contend(world, node, words, replies, depth):

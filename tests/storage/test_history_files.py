@@ -12,7 +12,7 @@ from riverbus._native import HistoryDamaged, Volume
 from riverbus.commands import StoredShare
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.restore import restore_all
+from riverbus.core.state.restore import fed_with
 from riverbus.limits import KIB, MIB
 from riverbus.messages import ID_MAX, ID_MIN, XADD
 from riverbus.runtime.disk.files import OTHERS, make_directory
@@ -52,7 +52,7 @@ class Stream:
         finished(self.archive.compact(self.archive.segments))
 
     def check(self, path):
-        machine = restore_all(self.snapshot, Volume.open(path, 0, 10**6))
+        machine = fed_with(self.snapshot, Volume.open(path, 0, 10**6)).finish()
         assert bodies_of(machine) == self.bodies
         for tree in (*machine.catalog.archive.layers, *machine.catalog.archive.segments):
             finished(tree.verify())

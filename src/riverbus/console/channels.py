@@ -150,14 +150,14 @@ def _order_of(given: Given) -> str:
 
 def _length(registry: Registry, name: bytes) -> int:
     machine = machine_of(registry, name)
-    channel = machine.channel(machine.shown_log(name))
+    channel = machine.store.get(machine.shown_log(name))
     return 0 if channel is None else channel.length
 
 
 def _found(registry: Registry, name: bytes) -> FoundChannel:
     backend = registry.backend
     machine, subscribers = machine_of(registry, name), registry.fanout.subscriber_count(name, shard=False)
-    channel = machine.channel(machine.shown_log(name))
+    channel = machine.store.get(machine.shown_log(name))
     if channel is None or not channel.length:
         return FoundChannel(text_of(name), 0, 0, 0, 0.0, subscribers)
     count, size, rate = machine.figures(channel, backend.time_ms(backend.shard_of(name)))
@@ -193,7 +193,7 @@ def describe(registry: Registry, given: Given) -> Task[object]:
 def _described(registry: Registry, name: bytes) -> dict[str, object]:
     backend = registry.backend
     machine, rule = machine_of(registry, name), backend.view.rule_of(name)
-    channel, now_ms = machine.channel(machine.shown_log(name)), backend.time_ms(backend.shard_of(name))
+    channel, now_ms = machine.store.get(machine.shown_log(name)), backend.time_ms(backend.shard_of(name))
     groups = machine.query(XInfoGroups(name), now_ms)
     return {
         **msgspec.structs.asdict(_found(registry, name)),

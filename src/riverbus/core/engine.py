@@ -319,7 +319,7 @@ class Engine(CoreBase):
 
     def _read_membership(self) -> None:
         """Shard 0 may have a new membership."""
-        if (membership := self.shards[MEMBERSHIP_SHARD].replica.machine.membership) is not None:
+        if (membership := self.shards[MEMBERSHIP_SHARD].replica.machine.keyspace.membership) is not None:
             self.follow(membership)
 
     def follow(self, membership: Membership) -> None:

@@ -268,7 +268,7 @@ class Driver(Turning):
         room = room_of(self.data, disk, self.config.limits.disk_reserve)
         engine.disk.on_poll(shortage_of(disk, room.reserve_bytes - room.temporary_bytes))  # snapshots may borrow it
         engine.disk.on_room(
-            room, [machine.memory_bytes for machine in engine.machines], engine.maintenance.history.room()
+            room, [machine.store.memory_bytes for machine in engine.machines], engine.maintenance.history.room()
         )
         if self._snapshot_store is not None:
             self._snapshot_store.log_room_bytes = engine.disk.log_room_bytes

@@ -191,7 +191,7 @@ class SimCluster:
         by_rule = self._trimmed_by_rule(channel, found)
         # Where `limits.stored` is nearly used up, BUS.ACK also drops acknowledged messages that the rule would keep.
         if channel in self.streams and self.has_acknowledged and self.swarm.stored_bytes:
-            cut = self.observer.reference.machines[self.shard_of(channel)].cut
+            cut = self.observer.reference.machines[self.shard_of(channel)].store.cut
             if cut.disk:
                 return max(MessageId(cut.disk_ms, SEQ_MAX), by_rule or ID_MIN)
         return by_rule

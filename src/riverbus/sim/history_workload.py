@@ -141,6 +141,6 @@ class HistoryClient(Asking):
         elif verb == b"BUS.ERASE":
             shard, values = self._shard_of(name), self._values[name]
             erased = [values.pop(id_) for id_ in rest or [*values] if id_ in values]
-            self._reference.erasures.append(Erasure(shard, self._reference.machines[shard].erased, erased))
+            self._reference.erasures.append(Erasure(shard, self._reference.machines[shard].keyspace.erased, erased))
         elif verb == b"BUS.RULE":
             self._has_rule = b"disk" in rest

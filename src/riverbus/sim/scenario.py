@@ -262,7 +262,7 @@ class Story:
                 lines.append(
                     f"  shard {shard.number}: {_ROLES[replica.role]}, applied {replica.applied_index}, log "
                     f"{status['first']}..{status['last']}, snapshot {shard.keeper.last_index}, "
-                    f"installed {shard.install.installed}, {replica.machine.retained_messages} messages"
+                    f"installed {shard.install.installed}, {replica.machine.store.messages} messages"
                 )
         return lines
 

@@ -82,11 +82,11 @@ def test_bounds_hold(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_memory_is_accounted_for() -> None:
     machine = StateMachine(Rules())
-    before = machine.memory_bytes
+    before = machine.store.memory_bytes
     apply(machine, AclSetUser(b"a", (b"~" + b"x" * 5000,)))
-    assert machine.memory_bytes - before > 5000
+    assert machine.store.memory_bytes - before > 5000
     apply(machine, AclDelUser((b"a",)))
-    assert machine.memory_bytes == before
+    assert machine.store.memory_bytes == before
 
 
 def test_a_snapshot_is_of_its_moment_while_users_change() -> None:

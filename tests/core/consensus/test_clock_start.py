@@ -12,7 +12,9 @@ NOW_MS = 1_700_000_000_000
 def node(number, wall_ms, *shard_times_ms):
     timers, links = Timers(), Mock()
     timers.wall_ms = wall_ms
-    shards = [Mock(replica=Mock(machine=Mock(time_ms=ms, awaits_restore_gap=False))) for ms in shard_times_ms]
+    shards = [
+        Mock(replica=Mock(machine=Mock(time_ms=ms, **{"store.restore_gaps.is_due": False}))) for ms in shard_times_ms
+    ]
     return Clocks(Mock(members=Members.founding(number, (1, 2, 3))), shards, links, timers), links
 
 

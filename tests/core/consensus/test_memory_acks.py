@@ -43,7 +43,7 @@ class Node:
         self.replica: Any = SimpleNamespace(
             node=1, electorate=Electorate((tuple(range(1, size + 1)),)),
             shard=0, term=7, leader=1, is_leader=True, awaits_batch=0, applied_index=10, proposed_for={},
-            machine=SimpleNamespace(has_memory_rules=has_rule),
+            machine=SimpleNamespace(store=SimpleNamespace(has_memory_rules=has_rule)),
             raft=SimpleNamespace(term_of=lambda index: self.terms.get(index, self.replica.term)),
         )  # fmt: skip
         route: Any = SimpleNamespace(on_held=lambda term, index: self.held.append((term, index)))
@@ -173,7 +173,7 @@ def test_nobody_is_counted_before_the_mark_is_on_disk() -> None:
 def test_the_mark_goes_once_no_rule_asks_for_it_and_all_that_was_counted_is_applied() -> None:
     node = Node()
     node.append()
-    node.replica.machine.has_memory_rules = False
+    node.replica.machine.store.has_memory_rules = False
     node.acks.on_rules()
     node.acks.on_turn()
     assert node.log.metas == {MARK_KEY: b"1"}

@@ -156,7 +156,7 @@ def test_probes_change_nothing(seed):
     for at_ms in range(10**6, 10**6 + 4000, 20):
         settings = [some_setting(dice, at_ms)] * (dice.random() < 0.15)
         both.do(at_ms, *settings, *(some_write(dice, both.warm) for _ in range(4)))
-        if dice.random() < 0.2 and not both.machine.is_flushing:
+        if dice.random() < 0.2 and not both.machine.keyspace.flushed:
             make_cold(both.machine)
     both.machine.invariants()
 

@@ -468,7 +468,7 @@ def test_a_write_with_a_grace_period_outlasts_the_others_of_its_batch(fate):
     elif fate == "lost with its leader":
         log.apply(term=NEXT_LEADER[1])
         log.apply(take(route, NEXT_LEADER)[1], term=NEXT_LEADER[1])
-        assert log.machine.retained_messages == 0
+        assert log.machine.store.messages == 0
     tick(route, 6.0)
     [outcome] = patient.outcomes
     assert isinstance(outcome, OutcomeUnknown) if fate == "never heard of" else outcome == 0

@@ -145,7 +145,7 @@ def test_a_peer_that_waits_for_a_snapshot_gets_one_though_early_entries_are_neve
     for _ in range(5):
         node.turn()
     replica = shard.replica
-    assert replica.machine.retained_messages == 2
+    assert replica.machine.store.messages == 2
     assert not shard.keeper.begin(node.now)
     assert not shard.keeper.begin(node.now + 60), "nobody waits for it"
     monkeypatch.setattr(replica, "raft", Mock(wraps=replica.raft, snapshot_wanted=lambda: replica.applied_index))
@@ -156,7 +156,7 @@ def test_a_peer_that_waits_for_a_snapshot_gets_one_though_early_entries_are_neve
     while (framed := shard.keeper.writer.next_slice(GIB)) is not None:
         restore.feed(framed)
     state = restore.finish()
-    assert (state.applied_index, state.retained_messages) == (replica.applied_index, 1)
+    assert (state.applied_index, state.store.messages) == (replica.applied_index, 1)
     assert state.running_hash == replica.running_hash
 
 

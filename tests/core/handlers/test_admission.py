@@ -28,7 +28,7 @@ def fill(client, room=0):
     """Fills the shard of `f`."""
     machine = client.node.machine(b"f")
     ask(client, "SET f x")
-    assert ask(client, f"APPEND f {'x' * (machine.memory_max - machine.explicit_bytes - room)}") > 1
+    assert ask(client, f"APPEND f {'x' * (machine.store.memory_max - machine.store.explicit_bytes - room)}") > 1
 
 
 def nouns(*lines):
@@ -172,9 +172,9 @@ def test_what_only_frees_memory_passes(run, line):
     fill(client)
     ask(client, "XREADGROUP GROUP g ann STREAMS d >")
     [machine] = client.node.machines
-    assert (before := machine.explicit_bytes) > machine.memory_max
+    assert (before := machine.store.explicit_bytes) > machine.store.memory_max
     assert not isinstance(run(client, "PUBLISH c news", line), Exception)
-    assert machine.explicit_bytes < before
+    assert machine.store.explicit_bytes < before
 
 
 @pytest.mark.parametrize("other", [(), ("SELECT 1", "SET a 1", "SELECT 0")])

@@ -349,7 +349,7 @@ def test_info_tells_the_keys(node: FakeNode, client: FakeClient) -> None:
     client.do(set_(b"a"), SetString(b"b", b"v", 1000))
     assert b"db0:keys=2,expires=1,avg_ttl=0" in client.do(Info((b"keyspace",)))
     assert 0 < client.do(Ttl(b"b", False)) <= 1000
-    assert b"used_memory:%d\r\n" % sum(machine.memory_bytes for machine in node.machines) in client.do(
+    assert b"used_memory:%d\r\n" % sum(machine.store.memory_bytes for machine in node.machines) in client.do(
         Info((b"memory",))
     )
     assert b"expired_keys:0" in client.do(Info((b"stats",)))

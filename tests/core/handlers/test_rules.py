@@ -146,9 +146,9 @@ def rule(client: FakeClient, text: str) -> object:
 @several_shards
 def test_a_rule_that_is_set_holds_in_every_shard_before_it_is_answered(node: FakeNode, client: FakeClient) -> None:
     assert rule(client, "BUS.RULE SET fast.* DURABILITY none WINDOW 10m PAYLOAD 1KiB") == b"OK"
-    assert [machine.rule_of(b"fast.x").durability for machine in node.machines] == ["none", "none"]
+    assert [machine.store.window_for(b"fast.x").rule.durability for machine in node.machines] == ["none", "none"]
     assert rule(client, "BUS.RULE SET live.b* COUNT 5 AGE 2s BYTES 1MiB") == b"OK"  # before the configuration's
-    assert [machine.rule_of(b"live.b1").durability for machine in node.machines] == ["quorum", "quorum"]
+    assert [machine.store.window_for(b"live.b1").rule.durability for machine in node.machines] == ["quorum", "quorum"]
     shown = node.connect(3, "other").do(BusRuleGet(b"live.b*"))
     assert shown == {
         b"pattern": b"live.b*", b"count": 5, b"age": 2000, b"bytes": 2**20, b"durability": b"quorum",
@@ -159,7 +159,7 @@ def test_a_rule_that_is_set_holds_in_every_shard_before_it_is_answered(node: Fak
     assert client.do(BusRuleGet(b"live.*")) is None
     assert client.do(RuleDel(b"fast.*")) == 1
     assert client.do(RuleDel(b"fast.*")) == 0
-    assert [machine.rule_of(b"fast.x").durability for machine in node.machines] == ["quorum", "quorum"]
+    assert [machine.store.window_for(b"fast.x").rule.durability for machine in node.machines] == ["quorum", "quorum"]
 
 
 @pytest.mark.parametrize(
@@ -199,7 +199,10 @@ def test_a_leaders_configuration_leaves_commanded_rules_alone() -> None:
     builder = BatchBuilder(1)
     builder.add_rules(rules_to_bytes(Rules(channels=(ChannelRule("*", count=9),))))
     shard.apply(builder)
-    assert (shard.machine.rule_of(b"a1").count, shard.machine.rule_of(b"b1").count) == (3, 9)
+    assert (shard.machine.store.window_for(b"a1").rule.count, shard.machine.store.window_for(b"b1").rule.count) == (
+        3,
+        9,
+    )
     assert shard.machine.rules.is_configured_as(Rules(channels=(ChannelRule("*", count=9),)))
     assert not shard.machine.rules.is_configured_as(Rules())
 
@@ -209,7 +212,7 @@ def test_rules_written_before_there_were_modes_are_read() -> None:
     builder.add_rules(b'{"channels":[{"match":"a*","count":1,"age_ms":2,"bytes":3}],"default":{},"shard_bytes_max":9}')
     machine = StateMachine(Rules())
     machine.apply(1, encode_entry(1, [builder.finish(1)]))
-    assert machine.rule_of(b"a1") == ChannelRule("a*", 1, 2, 3)
+    assert machine.store.window_for(b"a1").rule == ChannelRule("a*", 1, 2, 3)
 
 
 def test_there_is_a_limit_of_rules() -> None:

@@ -34,7 +34,7 @@ def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
     dice, shard, refused = random.Random(seed), Shard(RULES), 0
     for _ in range(60):
         shard.at_ms += dice.choice([0, 1, 200])
-        shard.do(MemoryShare(shard.machine.memory_bytes + dice.choice([0, 1000, 2500, 6000])))
+        shard.do(MemoryShare(shard.machine.store.memory_bytes + dice.choice([0, 1000, 2500, 6000])))
         noun, before = some_transaction(dice, shard.machine), visible(shard.machine)
         twin, old = restored(shard), restored(shard)
         old.machine.keyspace.level = ALL_OR_NOTHING - 1

@@ -37,7 +37,7 @@ def digest_of_life(seed: int) -> int:
     for index in range(1, 150):
         at_ms += dice.choice([0, 0, 1, 20])
         machine.apply(index, some_entry(dice, at_ms))
-        digest.update(b"%b %d %d" % (machine.running_hash, machine.cut.count, machine.cut.bytes))
+        digest.update(b"%b %d %d" % (machine.running_hash, machine.store.cut.count, machine.store.cut.bytes))
         if index % 20 == 0:
             while writer is not None and (framed := writer.next_slice(10**5)) is not None:
                 digest.update(framed)

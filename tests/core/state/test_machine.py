@@ -136,7 +136,7 @@ def test_short_of_memory_each_channel_keeps_its_newest(
             assert result.outcome is None or result.outcome == OUT_OF_MEMORY
         assert [r.first for r in results if r.first] == model.apply(GivenEntry(entry.time_ms, admitted))
         machine.invariants()
-        assert machine.memory_bytes <= shard_bytes_max
+        assert machine.store.memory_bytes <= shard_bytes_max
         for name, expected in model.channels.items():
             messages = machine.range(name, ID_MIN, ID_MAX)
             visible = expected.visible(model.time_ms)
@@ -196,7 +196,7 @@ def test_an_idle_channel_is_forgotten_and_its_reader_is_told_of_the_gap() -> Non
     tick(machine, START_MS + 99)
     assert bodies(machine, b"a") == [b"1", b"2"]
     tick(machine, START_MS + 100)
-    assert (machine.channel_count, machine.memory_bytes, machine.channel(b"a")) == (0, 0, None)
+    assert (machine.store.channels, machine.store.memory_bytes, machine.store.get(b"a")) == (0, 0, None)
     assert machine.read_after(b"a", first) == (first.plus(1), [], first.plus(1), False)
     assert machine.read_after(b"a", first.plus(1)).gap_until is None
     assert machine.last_id(b"a") == first.plus(1)
@@ -205,7 +205,7 @@ def test_an_idle_channel_is_forgotten_and_its_reader_is_told_of_the_gap() -> Non
 def test_a_channel_that_was_forgotten_in_the_same_millisecond_gets_higher_ids() -> None:
     machine = StateMachine(Rules(default=ChannelRule(age_ms=0)))
     assert publish(machine, START_MS, (b"a", [b"1"])) == [MessageId(START_MS, 0)]
-    assert machine.channel_count == 0
+    assert machine.store.channels == 0
     assert publish(machine, START_MS, (b"a", [b"2"])) == [MessageId(START_MS, 1)]
 
 
@@ -213,12 +213,12 @@ def test_the_sweep_goes_on_over_entries() -> None:
     machine = StateMachine(Rules(default=ChannelRule(age_ms=100)))
     publish(machine, START_MS, *((b"channel %d" % number, [b"x"]) for number in range(1000)))
     tick(machine, START_MS + 200)
-    assert machine.channel_count == 1000 - store.SWEEP_STEPS
+    assert machine.store.channels == 1000 - store.SWEEP_STEPS
     assert all(not bodies(machine, b"channel %d" % number) for number in range(1000))
     assert machine.next_expiry_ms is not None
     assert machine.next_expiry_ms <= machine.time_ms
     tick(machine, START_MS + 200, times=3)
-    assert machine.channel_count == 0
+    assert machine.store.channels == 0
 
 
 def test_at_level_1_the_oldest_chunks_go_first_when_memory_is_short() -> None:
@@ -242,7 +242,7 @@ def test_xadd_beyond_the_memory_is_refused_and_leaves_nothing() -> None:
     runs = results_in(machine.apply(machine.applied_index + 1, entry.encode()), Run)
     assert [(run.first, run.outcome) for run in runs] == [(None, OUT_OF_MEMORY), (None, OUT_OF_MEMORY)]
     assert machine.running_hash != before
-    assert machine.channel(b"new") is None
+    assert machine.store.get(b"new") is None
     assert len(bodies(machine, b"s")) == 1
 
 
@@ -277,7 +277,7 @@ def test_new_rules_and_less_memory_may_come_together(entries: list[tuple[AnyComm
         for noun in nouns:
             builder.add_write(noun)
         shard.apply(builder)
-    assert shard.machine.retained_messages == 0
+    assert shard.machine.store.messages == 0
 
 
 def test_rules_that_follow_rules_at_once_wait_for_their_turn() -> None:
@@ -289,7 +289,7 @@ def test_rules_that_follow_rules_at_once_wait_for_their_turn() -> None:
         machine.invariants()
     assert machine.rules == third
     tick(machine, START_MS, times=6)
-    assert machine.retained_messages == 600
+    assert machine.store.messages == 600
 
 
 def test_the_first_rule_that_matches_holds() -> None:
@@ -303,7 +303,7 @@ def test_small_messages_one_by_one_share_chunks() -> None:
     machine = StateMachine(FOREVER)
     for number in range(500):
         publish(machine, START_MS + number, (b"a", [b"%03d" % number]))
-    channel = machine.channel(b"a")
+    channel = machine.store.get(b"a")
     assert channel is not None
     assert channel.chunks is not None
     assert len(channel.chunks) < 10
@@ -314,7 +314,7 @@ def test_a_window_of_one_message_holds_no_more_than_twice_that() -> None:
     machine = StateMachine(Rules(default=ChannelRule(count=1)))
     for number in range(100):
         publish(machine, START_MS + number, (b"a", [b"x" * 100] * (1 + number % 2 * 50)))
-        assert machine.memory_bytes < 1000
+        assert machine.store.memory_bytes < 1000
 
 
 def test_the_hash_depends_on_every_entry_and_its_time() -> None:
@@ -334,7 +334,7 @@ def test_an_entry_that_cannot_be_read_changes_nothing() -> None:
         machine.apply(1, good[:-1])
     with pytest.raises(UnknownEntry):
         machine.apply(1, b"\x02" + good[1:])
-    assert (machine.running_hash, machine.applied_index, machine.channel_count) == (*state, 0)
+    assert (machine.running_hash, machine.applied_index, machine.store.channels) == (*state, 0)
 
 
 def test_an_empty_entry_only_counts() -> None:

@@ -32,7 +32,7 @@ from riverbus.core.model.rules import ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.backup import slices_of
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.restore import restore_all
+from riverbus.core.state.restore import fed_with
 from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId
 from tests.core.state.batches import BatchBuilder, Result, results_in
 from tests.core.state.shard import FOREVER, Shard, body, machine_at, plain
@@ -72,7 +72,7 @@ class Restless:
         if self.jobs:
             self.jobs.pop().run()
         elif self.writer is None:
-            if not self.machine.is_flushing:
+            if not self.machine.keyspace.flushed:
                 self.writer, self.slices = self.machine.begin_snapshot(self.jobs.append), []
         elif (framed := self.writer.next_slice(self.dice.choice([500, 10**6, 10**6]))) is None:
             self.snapshot, self.writer = (self.slices, self.writer.archive), None
@@ -95,7 +95,7 @@ class Restless:
         if self.writer is not None and self.dice.random() < 0.2:
             self.writer = self.writer.abort()
         elif self.snapshot is not None and self.dice.random() < 0.2:
-            self.machine, self.writer = restore_all(self.snapshot[0], self.volume), None
+            self.machine, self.writer = fed_with(self.snapshot[0], self.volume).finish(), None
             for index in range(self.machine.applied_index, len(self.log)):
                 self.machine.apply(index + 1, self.log[index])
             self.restarts += 1
@@ -120,12 +120,12 @@ def entry_of(at_ms, *nouns):
 
 def some_write(dice, machine):
     name = dice.choice(NAMES)
-    known = [each.id for each in machine.range(machine.log_name(name), ID_MIN, ID_MAX)] or [MessageId(1, 1)]
+    known = [each.id for each in machine.range(machine.store.log_name(name), ID_MIN, ID_MAX)] or [MessageId(1, 1)]
     if dice.random() < 0.3:
         return [name, dice.choice([0, XADD]), [body(dice.randbytes(dice.choice([0, 9, 900])))] * dice.randint(1, 12)]
     if dice.random() < 0.7:
         return some_noun(dice, machine)
-    last = machine.last_id(machine.log_name(name))
+    last = machine.last_id(machine.store.log_name(name))
     reuse = XSetId(name, last, max_deleted=MessageId(0, 1)), XSetId(name, known[-2:][0])
     return dice.choice(
         [
@@ -199,7 +199,7 @@ def test_long_trims_skip_rows_and_mind_holes(seed):
         run = [b"s", XADD, [body(bytes(dice.randrange(2000))) for _ in range(300)]]
         entry = entry_of(index, run, XDel(b"s", ids[:1]) if index % 9 else XTrim(b"s", dice.choice(trims)))
         assert replies_of(on_disk.apply(entry)) == replies_of(in_memory.apply(index, entry, True))
-        ours, theirs = on_disk.machine.channel(b"s"), in_memory.channel(b"s")
+        ours, theirs = on_disk.machine.store.get(b"s"), in_memory.store.get(b"s")
         assert (ours.retained_bytes, ours.dropped_id) == (theirs.retained_bytes, theirs.dropped_id)
         assert ours.count_below(ids[1]) == theirs.count_below(ids[1])
         assert on_disk.machine.range(b"s", *ids, 200, index % 2 == 0) == in_memory.range(
@@ -215,7 +215,7 @@ def test_keys_that_left_memory_expire_in_order_and_in_parts():
         shard.do(StoredShare(PLENTY))
         shard.do(Transaction((), tuple(writes)))
     make_cold(shards[0].machine)
-    assert shards[0].machine.keyspace.store.resident_bytes == 0 == shards[0].machine.memory_bytes
+    assert shards[0].machine.keyspace.store.resident_bytes == 0 == shards[0].machine.store.memory_bytes
     assert shards[0].machine.next_expiry_ms == shards[1].machine.next_expiry_ms
     for left in (444, 188, 0):
         for shard in shards:
@@ -245,7 +245,7 @@ def test_eviction_goes_on_until_a_long_stream_has_left_memory():
     machine.apply(200, entry_of(2, XAdd(b"s", body(b"keeps it resident"))))
     for _ in range(5):
         machine.catalog.evict(0, PLENTY)
-    assert machine.catalog.resident_bytes < 50_000
+    assert machine.catalog.store.resident_bytes < 50_000
 
 
 def test_replicas_agree_on_a_stream_made_of_a_channel_that_flushall_has_emptied():

@@ -117,7 +117,7 @@ def seen(machine: StateMachine) -> object:
         members,
         list(machine.keyspace.hooks.waiting.items()),
         machine.keyspace.hooks.next_number,
-        machine.memory_bytes,
+        machine.store.memory_bytes,
     )
 
 

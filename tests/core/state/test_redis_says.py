@@ -295,10 +295,10 @@ def test_what_does_not_fit_is_refused_and_changes_nothing() -> None:
     assert shard.ask(DbSize()) == 0
     replies = [shard.do(XAdd(b"s", body(b"x" * 500))) for _ in range(20)]
     assert replies.count(full) > 10
-    assert shard.machine.memory_bytes <= 5000
+    assert shard.machine.store.memory_bytes <= 5000
     assert shard.do(XGroupCreate(b"s", b"g" * 900, None)) == full
     shard.publish(b"c", b"x" * 500)  # messages that were only published make room
-    assert shard.machine.memory_bytes <= 5000
+    assert shard.machine.store.memory_bytes <= 5000
     shard.do(XTrim(b"s", Trim(maxlen=1)))
     assert shard.do(SetString(b"k", b"x" * 100)) == "OK"
 

@@ -139,7 +139,7 @@ def seen(shard: Shard) -> object:
         pages.opened,
         list(hooks.sequences.items()),
     )
-    return *state, dict(shard.machine.keyspace.presence.counted), shard.machine.memory_bytes
+    return *state, dict(shard.machine.keyspace.presence.counted), shard.machine.store.memory_bytes
 
 
 @settings(max_examples=100, deadline=None)

@@ -110,7 +110,7 @@ def visible(machine: StateMachine) -> object:
     now_ms = machine.time_ms
     names = machine.query(Keys(b"*"), now_ms)
     assert isinstance(names, list)
-    found: list[object] = [machine.running_hash, machine.memory_bytes, machine.key_count, sorted(names)]
+    found: list[object] = [machine.running_hash, machine.store.memory_bytes, machine.key_count, sorted(names)]
     for name in (*NAMES, b"t"):
         found.append([name, machine.version(name, now_ms), plain(machine.query(Ttl(name, False), now_ms))])
         found.append(plain(machine.query(XInfoStream(name, True, 0), now_ms)))

@@ -36,7 +36,7 @@ def test_the_states_of_a_backup_are_those_that_were_written(seed: int) -> None:
         row = member_of(section, machine)
         assert (row.entry, row.messages, row.keys) == (
             expected.applied_index,
-            expected.retained_messages,
+            expected.store.messages,
             expected.key_count,
         )
 
@@ -74,7 +74,7 @@ def test_a_node_opens_the_new_directory_with_the_same_state_and_another_identity
             reading.feed(framed)
         machine = reading.finish()
         assert all_of(machine) == all_of(expected)
-        assert machine.awaits_restore_gap
+        assert machine.store.restore_gaps.is_due
     log.close()
     identity.close()
 

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from riverbus import limits
 from riverbus._native import Volume
 from riverbus.core.state.backup import slices_of
-from riverbus.core.state.restore import restore_all
+from riverbus.core.state.restore import fed_with
 from riverbus.messages import XADD
 from riverbus.runtime.peers import snapshot_transfer
 from riverbus.runtime.peers.connection import PeerConnection
@@ -42,7 +42,7 @@ async def fetching(path):
 
 
 def fetched(node, index=40):
-    return messages_of(restore_all(node.store.read(5, index), node.store.volume))
+    return messages_of(fed_with(node.store.read(5, index), node.store.volume).finish())
 
 
 def trees_kept(node):

@@ -83,7 +83,10 @@ class Maintenance:
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
         self.agreement = Agreement(
-            settings, ask, self.on_agreement, lambda: any(shard.replica.machine.restore_gap_ms for shard in shards)
+            settings,
+            ask,
+            self.on_agreement,
+            lambda: any(shard.replica.machine.store.restore_gaps.last.ms for shard in shards),
         )
         self.retention = Retention(shards, timers, self.agreement, self._write)
         self.disk_budget = DiskBudget(shards, self.agreement, self._write)
@@ -174,7 +177,7 @@ class Maintenance:
         self.disk_budget.maybe_begin(shard)
 
     def _maybe_mark_restore(self, shard: Shard) -> None:
-        if shard.replica.machine.awaits_restore_gap:
+        if shard.replica.machine.store.restore_gaps.is_due:
             self._write(shard, MarkRestore())
 
     def _write(

@@ -118,7 +118,7 @@ class Clocks:
             seen = max(each.replica.machine.time_ms for each in self._shards) - CLOCK_LEADER_APART_MS_MAX - now * 1000
             offset = next((offset for offset in possible if offset >= seen), possible[-1])
             ms = offset + now * 1000
-            if replica.machine.awaits_restore_gap:
+            if replica.machine.store.restore_gaps.is_due:
                 ms = max(ms, replica.machine.time_ms) + RESTORE_GAP_AHEAD_MS
             self._times[shard] = SteadyTime(now, ms)
 
@@ -258,8 +258,10 @@ class Clocks:
         """The cluster began with a backup so short a time ago that its time is meant to be ahead."""
         for shard in self._shards:
             machine = shard.replica.machine
-            since_ms = self.time_ms(shard.number) - machine.restore_gap_ms
-            if machine.awaits_restore_gap or (machine.restore_gap_ms and since_ms < RESTORE_GAP_AHEAD_MS / DRAW):
+            since_ms = self.time_ms(shard.number) - machine.store.restore_gaps.last.ms
+            if machine.store.restore_gaps.is_due or (
+                machine.store.restore_gaps.last.ms and since_ms < RESTORE_GAP_AHEAD_MS / DRAW
+            ):
                 return True
         return False
 

@@ -64,7 +64,7 @@ class MemoryAcks:
         if not self.is_on:
             self._on_since = self._replica.applied_index
             self._notified.clear()
-        self.is_on = self._replica.machine.has_memory_rules
+        self.is_on = self._replica.machine.store.has_memory_rules
         if self.is_on and not self._is_marked:
             self._is_marked = True
             self._log.put_meta(self._replica.shard, MARK_KEY, b"1")

@@ -116,7 +116,7 @@ class SnapshotKeeper:
     def is_worthwhile(self) -> bool:
         """The next flush should be that of a snapshot: one is needed, or costs little beside the log since the last."""
         replica = self._replica
-        is_cheap = replica.logged_bytes - self._last_bytes >= 2 * replica.machine.memory_bytes
+        is_cheap = replica.logged_bytes - self._last_bytes >= 2 * replica.machine.store.memory_bytes
         return is_cheap or self._is_due or bool(self._awaited) or replica.raft.snapshot_wanted() is not None
 
     @property
@@ -248,7 +248,7 @@ class SnapshotKeeper:
         False also after a start, until the entry is applied again that made the present membership.
         """
         replica = self._replica
-        if self._taking is not None or replica.applied_index <= self.last_index or replica.machine.is_flushing:
+        if self._taking is not None or replica.applied_index <= self.last_index or replica.machine.keyspace.flushed:
             return False
         if self._install.brings(replica.applied_index):
             return False  # the fetched file would replace this one, and name other trees
@@ -281,7 +281,7 @@ class SnapshotKeeper:
             replica.is_early_paused = True
             return None
         machine = replica.state_at(replica.applied_index)
-        if machine.is_flushing:
+        if machine.keyspace.flushed:
             self._install.free(machine)
         else:
             self._copy = machine

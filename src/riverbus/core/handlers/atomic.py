@@ -134,7 +134,7 @@ def _admitted(session: Session, operations: list[Operation]) -> list[Operation] 
 def _publishes_to_streams(session: Session, queued: Sequence[Command]) -> list[Operation] | ErrorReply | None:
     """A full shard refuses a PUBLISH to a stream. So such publishes are one operation, if they can be."""
     names = {command.channel for command in queued if type(command) is Publish}
-    channels = (machine_of(session.registry, name).channel(name) for name in names)
+    channels = (machine_of(session.registry, name).store.get(name) for name in names)
     if not any(channel is not None and channel.is_explicit for channel in channels):
         return None
     if sum(map(command_bytes, queued)) <= TRANSACTION_BYTES_MAX and (operation := _of_plain_writes(session, queued)):

@@ -135,7 +135,7 @@ def _figures(registry: Registry, shard: int, channel: Channel) -> Task[tuple[int
 
     def read() -> tuple[int, int, float] | None:
         machine = machines_of(registry)[shard]
-        latest = machine.channel(name)
+        latest = machine.store.get(name)
         return None if latest is None or machine.shown_name(name) is None else machine.figures(latest, now_ms)
 
     return (yield from fetching(registry.reads.volume, read))

@@ -164,7 +164,7 @@ def starts_of(session: Session, command: XRead) -> _Starts:
 
 def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> MessageId:
     machine = machine_of(session.registry, name)
-    log = machine.log_name(name)
+    log = machine.store.log_name(name)
     if after is None:
         # A stream that is made anew may get any ids, even lower ones than it had before.
         return machine.last_id(log) if machine.is_stream(name) or machine.length(log) else ID_MIN

@@ -34,7 +34,7 @@ def _subscriber_lag(
     late_s = max(0, now_ms - unread.ms) / 1000
     if channel.is_explicit:  # a stream is trimmed by its clients
         return late_s, None
-    oldest, rule = next(pieces_from(channel, cut_ms + 1, 0)), machine.rule_of(query.channel)
+    oldest, rule = next(pieces_from(channel, cut_ms + 1, 0)), machine.store.window_for(query.channel).rule
     covered_s = max(1, now_ms - oldest.ms) / 1000
     ahead_s = (unread.ms - oldest.ms) / 1000  # for so long, older messages are dropped first
     left = [(unread.ms + rule.age_ms - now_ms) / 1000]
@@ -57,7 +57,7 @@ def _changed_channels(machine: StateMachine, query: queries.ChangedChannels, _: 
 
 
 def _look_up(machine: StateMachine, query: queries.LookUp, _: int) -> None:
-    machine.channel(query.key)
+    machine.store.get(query.key)
     machine.stream_view(query.key)
 
 
@@ -86,8 +86,8 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.KeyVersion: lambda machine, query, now_ms: machine.version(query.key, now_ms),
     queries.KeySummary: _key_summary,
     queries.KeyBytes: lambda machine, query, now_ms: machine.key_bytes(query.key, now_ms),
-    queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.log_name(query.key)),
-    queries.NodeEntries: lambda machine, it, _: node_entries(machine.channel(it.key), it.most, it.first_bytes),
+    queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.store.log_name(query.key)),
+    queries.NodeEntries: lambda machine, it, _: node_entries(machine.store.get(it.key), it.most, it.first_bytes),
     queries.KeyCount: lambda machine, query, _: machine.keyspace.sizes(query.database)[0],
     queries.LatestRules: lambda machine, *_: machine.rules,
     queries.CursorCount: lambda machine, query, _: len(machine.keyspace.cursors.names.get(query.owner, ())),

@@ -127,7 +127,7 @@ def _subscribed(
     fanout, is_received = registry.fanout, partial(_is_received, registry)
     if not fanout.patterns():
         for name in filter(is_received, [*fanout.names(shard=False), *fanout.names(shard=True)]):
-            if registry.backend.shard_of(name) == shard and new.channel(name) is not None:
+            if registry.backend.shard_of(name) == shard and new.store.get(name) is not None:
                 yield name, new.last_id(name)
         return
     store, position = new.keyspace.store, (0, b"")

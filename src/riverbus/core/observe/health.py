@@ -155,7 +155,9 @@ def _counted(counters: Counters) -> SessionsStatus:
 
 
 def data_status(machines: Sequence[StateMachine]) -> DataStatus:
-    data = DataStatus(sum(each.memory_bytes for each in machines), sum(each.rules.shard_bytes_max for each in machines))
+    data = DataStatus(
+        sum(each.store.memory_bytes for each in machines), sum(each.rules.shard_bytes_max for each in machines)
+    )
     for database in sorted({0}.union(*[each.keyspace.others for each in machines])):
         keys, expiring = map(sum, zip(*[each.keyspace.sizes(database) for each in machines], strict=True))
         if keys:
@@ -181,9 +183,9 @@ def _shard_status(shard: Shard) -> ShardStatus:
         snapshots_installed=shard.install.installed,
         snapshot_failure=shard.keeper.last_failure or shard.install.last_failure,
         hash=replica.running_hash.hex(),
-        channels=replica.machine.channel_count,
-        messages=replica.machine.retained_messages,
-        bytes=replica.machine.retained_bytes,
+        channels=replica.machine.store.channels,
+        messages=replica.machine.store.messages,
+        bytes=replica.machine.store.bytes,
         pending_bytes=shard.route.pending_bytes,
         unknown_outcomes=shard.route.unknown_outcomes,
     )

@@ -96,7 +96,10 @@ def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
         return None
     if execute.has_conflict(space, transaction):
         return NULL_ARRAY
-    overlay, writes = Overlay(space), [command for command in transaction.commands if not execute.is_read(command)]
+    overlay, writes = (
+        Overlay(space),
+        [command for command in transaction.commands if type(command) not in execute.READS],
+    )
     for name in dict.fromkeys(name for command in writes for name in touched_by(command)):
         overlay.borrow(name, space)
     if not transaction.ignores_memory:

@@ -252,7 +252,7 @@ def disk_bytes_of(*machines: StateMachine) -> int | msgspec.UnsetType:
     total = 0
     for machine in machines:
         file_bytes = sum(tree.bytes for _, tree in trees_in(machine.catalog.archive))
-        total += min(file_bytes, machine.keyspace.store.stored_bytes)
+        total += min(file_bytes, machine.store.stored_bytes)
     return total or msgspec.UNSET
 
 

@@ -57,7 +57,7 @@ def unreadable_operation(space: Keyspace, command: Unreadable) -> Reply:
 def mark_restore(space: Keyspace, command: MarkRestore) -> Reply:
     """The first entry of a shard that was restored from a backup. A second leader may propose it again."""
     store = space.store
-    if store.restore_gaps.due_since is None:
+    if not store.restore_gaps.is_due:
         return 0
     store.restore_gaps = store.restore_gaps.with_next(space.time_ms - 1)
     space.cursors.postpone(store.restore_gaps.gaps[-1].pause_ms)

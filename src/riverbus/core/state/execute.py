@@ -59,7 +59,7 @@ def execute(space: Keyspace, command: AnyCommand) -> Outcome:
 
 
 def query(space: Keyspace, command: AnyCommand, now_ms: int) -> Reply:
-    answer = _READS[type(command)](space, command, now_ms)
+    answer = READS[type(command)](space, command, now_ms)
     if not isinstance(answer, GeneratorType):
         return answer
     reply = whole(answer)
@@ -76,15 +76,6 @@ def _read_at_once(array: LazyArray) -> Reply:
             return REPLY_TOO_LARGE
         items += chunk
     return items if array.wrap is None else array.wrap(items)
-
-
-def query_in_steps(space: Keyspace, command: AnyCommand, now_ms: int) -> Any:
-    """Like `query`, but a command that may be long gives a task. Its reply shows the state at the first step."""
-    return _READS[type(command)](space, command, now_ms)
-
-
-def is_read(command: AnyCommand) -> bool:
-    return type(command) in _READS
 
 
 def has_conflict(space: Keyspace, command: Transaction) -> bool:
@@ -119,6 +110,6 @@ def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
 
 
 WRITES: dict[type[AnyCommand], Write] = _by_type(2) | {Transaction: _transaction}
-_READS: dict[type[AnyCommand], Read] = _by_type(3)
+READS: dict[type[AnyCommand], Read] = _by_type(3)
 # The commands that may use the entries or groups of a stream. All others treat it as any key.
-ON_STREAMS = frozenset(kind for kind, function in (WRITES | _READS).items() if getmodule(function) in _STREAMS)
+ON_STREAMS = frozenset(kind for kind, function in (WRITES | READS).items() if getmodule(function) in _STREAMS)

@@ -19,8 +19,7 @@ from xxhash import xxh3_128_digest
 from riverbus._native import Job, Volume, apply_batch
 from riverbus.commands import OTHERS, Transaction, plain_name
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
-from riverbus.core.model.membership import Membership
-from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.model.rules import Rules
 from riverbus.core.ports.history import ReadResult
 from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.state.admission import execute_whole
@@ -30,7 +29,7 @@ from riverbus.core.state.channels.history import View
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.entries import Entry, decode_entry
-from riverbus.core.state.execute import WRITES, execute, query, query_in_steps
+from riverbus.core.state.execute import READS, WRITES, execute, query
 from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -61,15 +60,12 @@ class StateMachine:
     """`rules` hold until an entry replaces them. The log begins after `applied_index`."""
 
     def __init__(self, rules: Rules, applied_index: int = 0, volume: Volume | None = None) -> None:
-        self._take_state(Keyspace(Store(rules, volume)), applied_index, 0, bytes(16))
-
-    def _take_state(self, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes) -> None:
-        self.keyspace = keyspace
-        self._store = store = keyspace.store
-        self.catalog, self.ranking, self.cut = store.catalog, store.ranking, store.cut
+        self.store = Store(rules, volume)
+        self.catalog = self.store.catalog
+        self.keyspace = Keyspace(self.store)
         self.applied_index = applied_index
-        self.time_ms = time_ms
-        self.running_hash = running_hash
+        self.time_ms = 0
+        self.running_hash = bytes(16)
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
@@ -84,7 +80,7 @@ class StateMachine:
             self.applied_index = index
             return AppliedEntry(self.time_ms, [])
         entry = entry or decode_entry(data)
-        store, keyspace = self._store, self.keyspace
+        store, keyspace = self.store, self.keyspace
         time_ms = self.time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
         generation, memory_before = store.generation, store.memory_bytes
         view = generation, store.level, keyspace.settings
@@ -135,10 +131,10 @@ class StateMachine:
 
         It may be too early, but never too late. At or before `time_ms` it means: propose an entry at once.
         """
-        flushes = self._store.database_flushes
+        flushes = self.store.database_flushes
         if self.keyspace.has_flushed or (flushes and not all(flush.is_only_on_disk for flush in flushes.values())):
             return self.time_ms
-        due_ms, key_ms = self._store.next_due_ms(self.time_ms), self.keyspace.next_expiry_ms
+        due_ms, key_ms = self.store.next_due_ms(self.time_ms), self.keyspace.next_expiry_ms
         return due_ms if key_ms is None else key_ms if due_ms is None else min(due_ms, key_ms)
 
     # --- keys ---------------------------------------------------------------------------------------------------------
@@ -151,8 +147,11 @@ class StateMachine:
         return query(self.keyspace, command, max(now_ms, self.time_ms))
 
     def query_in_steps(self, command: AnyCommand, now_ms: int) -> Any:
-        """Like `query`, but a command that may be long gives a task. Entries may be applied between its steps."""
-        return query_in_steps(self.keyspace, command, max(now_ms, self.time_ms))
+        """Like `query`, but a command that may be long gives a task. Entries may be applied between its steps.
+
+        Its reply shows the state at the first step.
+        """
+        return READS[type(command)](self.keyspace, command, max(now_ms, self.time_ms))
 
     def version(self, name: bytes, now_ms: int) -> int:
         """A number that changes with the key: for WATCH, and the `watched` of a Transaction."""
@@ -164,17 +163,13 @@ class StateMachine:
     def is_xadd_stream(self, name: bytes) -> bool:
         """Would a publish write into a stream that XADD has made?"""
         key = self.keyspace.see(name, self.time_ms)
-        if not isinstance(key, StreamKey) or (channel := self._store.get(name)) is None:
+        if not isinstance(key, StreamKey) or (channel := self.store.get(name)) is None:
             return False
-        return channel.is_explicit and is_of_xadd(key, channel) and not self._store.keeps_apart(name)
-
-    def log_name(self, name: bytes) -> bytes:
-        """The name under which the methods for history find what stream commands see."""
-        return self._store.log_name(name)
+        return channel.is_explicit and is_of_xadd(key, channel) and not self.store.keeps_apart(name)
 
     def shown_log(self, name: bytes) -> bytes:
         """Which log tools show under a name: the channel's, unless only a stream that is apart has messages."""
-        log_name = self._store.log_name(name)
+        log_name = self.store.log_name(name)
         return log_name if log_name != name and self.length(log_name) and not self.length(name) else name
 
     def shown_name(self, log_name: bytes) -> bytes | None:
@@ -189,106 +184,50 @@ class StateMachine:
         key = self.keyspace.see(name, max(now_ms, self.time_ms))
         if key is None:
             return None
-        channel = self._store.get(key.log_name) if isinstance(key, StreamKey) else None
+        channel = self.store.get(key.log_name) if isinstance(key, StreamKey) else None
         return key.memory + (channel.memory() + channel.stored() if channel is not None else 0)
-
-    @property
-    def membership(self) -> Membership | None:
-        """Only shard 0 has it. None while the founders are the members."""
-        return self.keyspace.membership
-
-    @property
-    def level(self) -> int:
-        """The level, which says what the shard's log may hold (model/levels.py)."""
-        return self._store.level
-
-    @property
-    def erased(self) -> int:
-        """The index of the entry that erased messages last."""
-        return self.keyspace.erased
-
-    @property
-    def key_count(self) -> int:
-        return self.keyspace.count - sum(flush.keys for flush in self._store.database_flushes.values())
 
     # --- figures ------------------------------------------------------------------------------------------------------
 
     @property
+    def level(self) -> int:
+        """The level, which says what the shard's log may hold (model/levels.py)."""
+        return self.store.level
+
+    @property
+    def key_count(self) -> int:
+        return self.keyspace.count - sum(flush.keys for flush in self.store.database_flushes.values())
+
+    @property
     def rules(self) -> Rules:
         """The latest rules. They may still wait until all channels have moved to the rules before them."""
-        return self._store.latest_rules
-
-    @property
-    def has_memory_rules(self) -> bool:
-        """Is there a rule of durability memory? Then the nodes report to each other what they have in memory."""
-        return self._store.has_memory_rules
-
-    def rule_of(self, channel: bytes) -> ChannelRule:
-        """The rule that now holds for a channel."""
-        return self._store.window_for(channel).rule
-
-    @property
-    def channel_count(self) -> int:
-        return self._store.channels
+        return self.store.latest_rules
 
     def names(self) -> Iterator[bytes]:
         """All channels that have state, in no meaningful order."""
-        return (channel.name for channel in self._store)
+        return (channel.name for channel in self.store)
 
     @property
     def forgotten_until(self) -> MessageId:
         """A channel with neither state nor a tombstone never had an id above this."""
-        return max(self._store.floor, self._store.restore_gaps.last)
+        return max(self.store.floor, self.store.restore_gaps.last)
 
     def forgotten_after(self, id_: MessageId, partition: int | None = None) -> list[tuple[bytes, MessageId]]:
         """Channels without state whose last id was above `id_`, with that last id."""
         packed_id = id_.ms << 64 | id_.seq
-        tombstones = self._store.tombstones
+        tombstones = self.store.tombstones
         items = tombstones.items() if partition is None else tombstones.of_partition(partition)
         return [(name, unpack(packed)) for name, packed in items if packed > packed_id]
 
-    @property
-    def retained_messages(self) -> int:
-        """Includes messages that are too old but not freed yet."""
-        return self._store.messages
-
-    @property
-    def retained_bytes(self) -> int:
-        """Bytes of payloads."""
-        return self._store.bytes
-
-    @property
-    def memory_bytes(self) -> int:
-        """Payloads and an estimate of the bookkeeping: `memory_max` is its limit."""
-        return self._store.memory_bytes
-
-    @property
-    def memory_max(self) -> int:
-        """The shard's part of the node's memory now."""
-        return self._store.memory_max
-
-    @property
-    def has_share(self) -> bool:
-        """Was `memory_max` set by an entry? If not, all shards of a node have equal parts, which the rules give."""
-        return self._store.share > 0
-
-    @property
-    def explicit_bytes(self) -> int:
-        """The part of `memory_bytes` that belongs to keys and streams, which are never dropped."""
-        return self._store.explicit_bytes
-
     # --- history ------------------------------------------------------------------------------------------------------
 
-    def channel(self, name: bytes) -> Channel | None:
-        return self._store.get(name)
-
     def length(self, name: bytes) -> int:
-        channel = self._store.get(name)
-        return 0 if channel is None else history.visible_length(channel, self._store.cut_ms(channel, self.time_ms))
+        channel = self.store.get(name)
+        return 0 if channel is None else history.visible_length(channel, self.store.cut_ms(channel, self.time_ms))
 
     def figures(self, channel: Channel, now_ms: int) -> tuple[int, int, float]:
         """The number of a channel's messages, their bytes, and the messages per second since the oldest of them."""
-        cut_ms = self._store.cut_ms(channel, self.time_ms)
+        cut_ms = self.store.cut_ms(channel, self.time_ms)
         count = history.visible_length(channel, cut_ms)
         if not count:
             return 0, 0, 0.0
@@ -302,11 +241,11 @@ class StateMachine:
 
         If the channel's state is long gone, this may be above its last id.
         """
-        return self._store.last_id(name, self.time_ms)
+        return self.store.last_id(name, self.time_ms)
 
     def end(self, name: bytes) -> MessageId:
         """A reader that starts after this id gets all messages from now on, and no gap."""
-        return max(self.last_id(name), self._store.restore_gaps.last)
+        return max(self.last_id(name), self.store.restore_gaps.last)
 
     def range(
         self, name: bytes, first: MessageId, last: MessageId, count: int | None = None, reverse: bool = False
@@ -320,14 +259,12 @@ class StateMachine:
 
         None: the channel has no state.
         """
-        channel = self._store.get(name)
-        return None if channel is None else View(channel, self._store.cut_ms(channel, self.time_ms))
+        channel = self.store.get(name)
+        return None if channel is None else View(channel, self.store.cut_ms(channel, self.time_ms))
 
     def stream_view(self, name: bytes) -> View | None:
         """Like `view`, for stream commands."""
-        store = self._store
-        channel = store.get(store.log_name(name) if store.may_have_apart else name)
-        return None if channel is None else View(channel, store.cut_ms(channel, self.time_ms))
+        return self.view(self.store.log_name(name) if self.store.may_have_apart else name)
 
     def read_after(
         self,
@@ -342,106 +279,73 @@ class StateMachine:
         `gap_until` is exact while the channel has state or a tombstone. Later, every `after` below the shard's
         floor has a gap. `more` without runs means that many messages of other kinds were skipped: read on.
         """
-        channel = self._store.get(name)
+        channel = self.store.get(name)
         if channel is None:
             last_id = self.last_id(name)
             read = ReadResult(last_id if last_id > after else None, [], max(after, last_id), False)
         else:
-            cut_ms = self._store.cut_ms(channel, self.time_ms)
+            cut_ms = self.store.cut_ms(channel, self.time_ms)
             read = history.read_after(channel, cut_ms, after, count, bytes_max, kinds)
-        return self._store.restore_gaps.split(read, after)
-
-    @property
-    def awaits_restore_gap(self) -> bool:
-        """The state was restored from a backup, and no entry has followed yet that says so (`MarkRestore`)."""
-        return self._store.restore_gaps.due_since is not None
-
-    @property
-    def restore_gap_ms(self) -> int:
-        """The time of the last `MarkRestore`, or 0."""
-        return self._store.restore_gaps.last.ms
+        return self.store.restore_gaps.split(read, after)
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
-    @property
-    def is_flushing(self) -> bool:
-        """Do entries still free keys that FLUSHALL deleted? Then no snapshot may begin."""
-        return bool(self.keyspace.flushed)
-
     def begin_snapshot(self, start: Callable[[Job], object] = Job.run) -> SnapshotWriter:
-        """A snapshot of the state as it is now, written while entries are applied. There may be one at a time."""
-        return SnapshotWriter(self.keyspace, self.applied_index, self.time_ms, self.running_hash, start)
+        """A snapshot of the state as it is now, written while entries are applied. There may be one at a time.
 
-    @classmethod
-    def restored(cls, keyspace: Keyspace, applied_index: int, time_ms: int, running_hash: bytes) -> StateMachine:
-        """The state that `Restore` has read."""
-        machine = cls.__new__(cls)
-        machine._take_state(keyspace, applied_index, time_ms, running_hash)
-        keyspace.time_ms, keyspace.index = time_ms, applied_index
-        return machine
+        None may begin while entries still free keys that FLUSHALL deleted (`Keyspace.flushed`).
+        """
+        return SnapshotWriter(self.keyspace, self.applied_index, self.time_ms, self.running_hash, start)
 
     def settle(self) -> None:
         """Frees at once what FLUSHALL deleted, so that a snapshot can begin. Only for a state that nobody serves."""
         while self.keyspace.has_flushed:
             self.keyspace.discard_some()
 
-    @property
-    def restore_gap_count(self) -> int:
-        return len(self._store.restore_gaps.gaps)
-
-    def skip(self, ms: int) -> None:
-        """Entries are missing here, and the next one is of a later time than `ms`. Only for a salvage."""
-        self._store.restore_gaps = self._store.restore_gaps.with_hole(ms)
-
     def leave_cluster(self) -> None:
         """Prepares the state of a backup to begin the log of another cluster. Everything after the backup is lost.
 
         Like any new cluster, it begins at the highest level that its only node knows.
         """
-        self._store.restore_gaps.due_since = self.time_ms
+        self.store.restore_gaps.due_since = self.time_ms
         self.keyspace.level, self.keyspace.membership, self.keyspace.erased = LEVEL, None, 0
 
     def release_some(self) -> bool:
-        """Frees a part of a state that another one has replaced. False once nothing is left."""
-        return release_some(self.keyspace)
+        """Frees a bounded part of a state that another one has replaced. False once nothing is left.
+
+        To free it all at once would stop the event loop. It can't be left to the collector either: channels and their
+        windows refer to each other, and nothing collects old cycles (runtime/collector.py).
+        """
+        store, keyspace = self.store, self.keyspace
+        for window in (*store.windows, *store.retired):
+            window.heap = []
+        if store.aborted:
+            if store.aborted[-1].discard_some():
+                store.aborted.pop()
+            return True
+        freed = 0
+        while store.resident and freed < _RELEASED_PER_STEP:
+            freed += len(store.resident.pop())
+        if store.resident:
+            return True
+        while keyspace.flushed and freed < _RELEASED_PER_STEP:
+            freed += 1 + len(keyspace.flushed.pop())
+        if len(keyspace.garbage) > _RELEASED_PER_STEP:
+            del keyspace.garbage[-_RELEASED_PER_STEP:]
+            return True
+        partitions, keys = store.partitions, keyspace.partitions
+        if freed + len(partitions) + store.channels + keyspace.count <= _RELEASED_PER_STEP:
+            partitions.clear()  # a small state goes at once, without the loop below
+            keys.clear()
+            store.ranking.heaps.clear()
+        while partitions and freed < _RELEASED_PER_STEP:
+            freed += 1 + len(partitions.pop()) + len(keys.pop())
+            del store.ranking.heaps[len(partitions) :]
+        if not partitions:  # these two refer back to the state, and would keep its trees on the disk
+            vars(store.catalog).clear()
+            vars(keyspace.disk_keys).clear()
+        return bool(partitions)
 
     def invariants(self) -> None:
-        self._store.invariants(self.keyspace.memory)
+        self.store.invariants(self.keyspace.memory)
         self.keyspace.invariants()
-
-
-def release_some(keyspace: Keyspace) -> bool:
-    """Frees a bounded part of a state that was replaced. False once nothing is left.
-
-    To free it all at once would stop the event loop. It can't be left to the collector either: channels and their
-    windows refer to each other, and nothing collects old cycles (runtime/collector.py).
-    """
-    store = keyspace.store
-    for window in (*store.windows, *store.retired):
-        window.heap = []
-    if store.aborted:
-        if store.aborted[-1].discard_some():
-            store.aborted.pop()
-        return True
-    freed = 0
-    while store.resident and freed < _RELEASED_PER_STEP:
-        freed += len(store.resident.pop())
-    if store.resident:
-        return True
-    while keyspace.flushed and freed < _RELEASED_PER_STEP:
-        freed += 1 + len(keyspace.flushed.pop())
-    if len(keyspace.garbage) > _RELEASED_PER_STEP:
-        del keyspace.garbage[-_RELEASED_PER_STEP:]
-        return True
-    partitions, keys = store.partitions, keyspace.partitions
-    if freed + len(partitions) + store.channels + keyspace.count <= _RELEASED_PER_STEP:
-        partitions.clear()  # a small state goes at once, without the loop below
-        keys.clear()
-        store.ranking.heaps.clear()
-    while partitions and freed < _RELEASED_PER_STEP:
-        freed += 1 + len(partitions.pop()) + len(keys.pop())
-        del store.ranking.heaps[len(partitions) :]
-    if not partitions:  # these two refer back to the state, and would keep its trees on the disk
-        vars(store.catalog).clear()
-        vars(keyspace.disk_keys).clear()
-    return bool(partitions)

@@ -171,7 +171,7 @@ class Quarantine:
 
 def note_failure(failures: Failures, machine: StateMachine, index: int, error: HistoryDamaged) -> bool:
     """Call it when an entry has broken off. False if it has failed at that point before."""
-    known, position = failures.setdefault(index, {}), machine.keyspace.store.operation
+    known, position = failures.setdefault(index, {}), machine.store.operation
     is_new = position not in known
     known[position] = str(error)
     return is_new

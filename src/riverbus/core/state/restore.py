@@ -16,10 +16,8 @@ from riverbus._native import Volume
 from riverbus.core.model.rules import Rules, rules_from_bytes
 from riverbus.core.state.channels.channel import Channel, Head
 from riverbus.core.state.channels.restore_gaps import RestoreGap, RestoreGaps
-from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
-from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.machine import StateMachine, release_some
+from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, ArchiveRestore
 from riverbus.core.state.snapshot.records import RECORDS, KeyspaceRestore
 from riverbus.core.state.snapshot.writer import (
@@ -57,9 +55,9 @@ class Restore:
     def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
         self._buffer = bytearray()
         self._digest = xxh3_128()
-        self._store = Store(rules, volume)
+        self._machine = StateMachine(rules, volume=volume)
+        self._store, self._keyspace = self._machine.store, self._machine.keyspace
         self.archive: ArchiveRestore | None = None
-        self._keyspace = Keyspace(self._store)
         self._is_begun = False
         self._retired: dict[int, Window] = {}
         self._keys = KeyspaceRestore(self._keyspace)
@@ -70,7 +68,6 @@ class Restore:
         self._chunks = 0
         self._is_ended = False
         self._announced: tuple[int, ...] = ()
-        self._machine: StateMachine | None = None
 
     def feed(self, framed: bytes) -> None:
         """Takes one slice. Raises DamagedSnapshot."""
@@ -85,11 +82,11 @@ class Restore:
 
     def release_some(self) -> bool:
         """Instead of `finish`: frees a part of what was read. False once nothing is left."""
-        return release_some(self._keyspace)
+        return self._machine.release_some()
 
     def finish(self) -> StateMachine:
         """The volume must have the snapshot's trees by now. Raises DamagedSnapshot, HistoryDamaged."""
-        if self._machine is None or not self._is_ended or self._buffer:
+        if not self._is_ended or self._buffer:
             raise DamagedSnapshot("the end is missing")
         store = self._store
         counters = (store.channels, store.messages, store.bytes, store.memory_bytes, store.explicit_bytes)
@@ -178,7 +175,9 @@ class Restore:
         self._announced = tuple(counters)
         *_, memory, _ = counters
         store.prepare_ranking(memory)  # it then grows slice by slice, and not at once in the next entry
-        self._machine = StateMachine.restored(self._keyspace, index, time_ms, running_hash)
+        self._machine.applied_index = self._keyspace.index = index
+        self._machine.time_ms = self._keyspace.time_ms = time_ms
+        self._machine.running_hash = running_hash
 
     def _take_tombstones(self, record: bytes) -> None:
         at = RECORD.size
@@ -245,13 +244,8 @@ class Restore:
         return window
 
 
-def restore_all(slices: Iterable[bytes], volume: Volume | None = None) -> StateMachine:
-    """Reads a whole snapshot at once. Raises DamagedSnapshot."""
-    return fed_with(slices, volume).finish()
-
-
-def fed_with(slices: Iterable[bytes], volume: Volume | None) -> Restore:
-    """Like `restore_all`, but the trees may still come."""
+def fed_with(slices: Iterable[bytes], volume: Volume | None = None) -> Restore:
+    """Reads a whole snapshot at once. The trees may still come before `finish`. Raises DamagedSnapshot."""
     restore = Restore(Rules(), volume)
     for framed in slices:
         restore.feed(framed)
@@ -265,4 +259,4 @@ def _end_of_record(data: bytearray | memoryview, at: int) -> int:
     return header_end + size
 
 
-__all__ = ["DamagedSnapshot", "Restore", "fed_with", "restore_all"]
+__all__ = ["DamagedSnapshot", "Restore", "fed_with"]

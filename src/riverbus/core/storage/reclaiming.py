@@ -53,7 +53,7 @@ class Reclaiming:
         return self._snapshot(now)
 
     def _growth_bytes(self, shard: Shard) -> int:
-        return shard.replica.machine.memory_bytes - self._disk.snapshot_bytes(shard.number)
+        return shard.replica.machine.store.memory_bytes - self._disk.snapshot_bytes(shard.number)
 
     def _go_on(self, now: float) -> bool:
         """False if no pass is under way."""
@@ -73,7 +73,7 @@ class Reclaiming:
         while self._due and len(self._begun) < _SNAPSHOTS_MAX:
             shard = self._due[0]
             machine = shard.replica.machine
-            room_bytes -= machine.memory_bytes
+            room_bytes -= machine.store.memory_bytes
             if self._begun and room_bytes < 0:
                 break
             if shard.keeper.payload_bytes < self._disk.free_bytes and shard.keeper.begin(now):
@@ -124,9 +124,9 @@ class Cleaning:
     def waiting(self) -> dict[int, int]:
         """The last erasure of each shard, if the erased data may still be on this disk."""
         return {
-            shard.number: shard.replica.machine.erased
+            shard.number: shard.replica.machine.keyspace.erased
             for shard in self._shards
-            if shard.replica.machine.erased > self._cleaned[shard.number]
+            if shard.replica.machine.keyspace.erased > self._cleaned[shard.number]
         }
 
     def on_tick(self, now: float) -> None:

@@ -81,29 +81,34 @@ class Retention:
         machines = [shard.replica.machine for shard in self._shards]
         if any(machine.level < FITTED_BUDGET for machine in machines):
             return None  # it may not have applied all that the release before has stored
-        in_equal_parts = [machine.memory_bytes * len(machines) for machine in machines if not machine.has_share]
-        return max([sum(machine.memory_bytes for machine in machines), *in_equal_parts])
+        in_equal_parts = [machine.store.memory_bytes * len(machines) for machine in machines if not machine.store.share]
+        return max([sum(machine.store.memory_bytes for machine in machines), *in_equal_parts])
 
     def _tend_rankings(self) -> None:
         """A shard can't foresee that others will take its memory. So its ranking is built as the node fills up."""
         machines = [shard.replica.machine for shard in self._shards]
-        filled = sum(each.memory_bytes for each in machines) / (machines[0].rules.shard_bytes_max * len(machines))
-        step = 1 + PARTITIONS * _RANKED_PER_TICK // (1 + sum(each.channel_count for each in machines))
+        filled = sum(each.store.memory_bytes for each in machines) / (machines[0].rules.shard_bytes_max * len(machines))
+        step = 1 + PARTITIONS * _RANKED_PER_TICK // (1 + sum(each.store.channels for each in machines))
         for machine in machines:
-            ranking, is_used = machine.ranking, machine.level >= LARGEST_FIRST
+            ranking, is_used = machine.store.ranking, machine.level >= LARGEST_FIRST
             if is_used and filled > RANKED_FROM:
                 ranking.cover(len(ranking.heaps) + step)
-            elif ranking.heaps and (not is_used or max(filled, machine.memory_bytes / machine.memory_max) < 1 / 2):
+            elif ranking.heaps and (
+                not is_used or max(filled, machine.store.memory_bytes / machine.store.memory_max) < 1 / 2
+            ):
                 ranking.release(step)
 
     def _balance(self, led: Sequence[Shard]) -> None:
         if not self._agreement.is_complete:
-            led = [shard for shard in led if shard.replica.machine.has_share]  # its log has such entries already
+            led = [shard for shard in led if shard.replica.machine.store.share]  # its log has such entries already
         if not led:
             return
         machines = [shard.replica.machine for shard in self._shards]
         budget = led[0].replica.machine.rules.shard_bytes_max * len(machines)
-        shares = [Share(machine.memory_bytes, machine.explicit_bytes, machine.memory_max) for machine in machines]
+        shares = [
+            Share(machine.store.memory_bytes, machine.store.explicit_bytes, machine.store.memory_max)
+            for machine in machines
+        ]
         for number, limit in new_limits(shares, [it.number for it in led], budget, budget // _MARGIN_PARTS).items():
             self._propose(self._shards[number], MemoryShare(limit))
 
@@ -111,7 +116,7 @@ class Retention:
 
     def _count(self, shard: Shard) -> None:
         replica = shard.replica
-        machine, cut = replica.machine, replica.machine.cut
+        machine, cut = replica.machine, replica.machine.store.cut
         counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.disk, cut.refused, shard.store.disk_refusals)
         seen = self._seen.get(shard.number)
         self._seen[shard.number] = machine, counts

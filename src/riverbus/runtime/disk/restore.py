@@ -46,7 +46,7 @@ class Member(NamedTuple):
 def member_of(section: Section, machine: StateMachine, newest_on_disk: MessageId = ID_MIN) -> Member:
     in_memory = (name for partition in machine.keyspace.store.partitions for name in partition)
     newest = max(newest_on_disk, max(map(machine.last_id, in_memory), default=ID_MIN))
-    counts = machine.channel_count, machine.retained_messages, machine.key_count
+    counts = machine.store.channels, machine.store.messages, machine.key_count
     return Member(section.shard, section.index, *counts, str(newest))
 
 

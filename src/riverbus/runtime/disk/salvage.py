@@ -145,10 +145,10 @@ def _go_on(machine: StateMachine, log: _Log, last: int, scratch: Scratch) -> Ite
                 sure_ms = max(time_ms, machine.time_ms) + 2 if data and sure_ms is None else sure_ms
                 if sure_ms is None or time_ms < sure_ms:
                     continue
-                if machine.restore_gap_count >= RESTORE_GAPS_MAX - 1:
+                if len(machine.store.restore_gaps.gaps) >= RESTORE_GAPS_MAX - 1:
                     break
                 yield index - first_lost, _gap(first_lost, index - 1, machine.time_ms, time_ms - 1)
-                machine.skip(time_ms - 1)
+                machine.store.restore_gaps = machine.store.restore_gaps.with_hole(time_ms - 1)
                 first_lost = sure_ms = None
             machine.apply(index, data)
             scratch.on_bytes(len(data))
@@ -265,7 +265,7 @@ def opened(paths: Sequence[Path], room: Path) -> Iterator[Salvage]:
                 if not directory.cluster:
                     with _scratch(room) as scratch:
                         directory.identify(
-                            rebuild(0, [directory], scratch).machine.membership if directory.lasts else None
+                            rebuild(0, [directory], scratch).machine.keyspace.membership if directory.lasts else None
                         )
             else:
                 sources.append(BackupSource(path))

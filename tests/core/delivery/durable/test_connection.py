@@ -201,7 +201,7 @@ def test_a_pattern_is_told_of_channels_that_lost_all_they_had(make_node) -> None
     node.advance(5)
     publisher.do(publish(b"x", b""))
     publisher.do(publish(b"x", b""))
-    assert node.machines[0].channel(b"c1") is None
+    assert node.machines[0].store.get(b"c1") is None
     client = node.connect()
     client.do(ClientSetName(NAME))
     items = client.do(Subscribe("pattern", (b"c*",)))

@@ -99,7 +99,7 @@ def test_a_channel_that_is_made_anew_while_the_subscriber_comes_back_has_its_gap
         story.publish(channel)
     story.node.advance(5)
     story.tidy()
-    assert not any(story.node.machine(channel).channel(channel) for channel in channels)
+    assert not any(story.node.machine(channel).store.get(channel) for channel in channels)
     story.come_back()
     for channel in channels:
         story.publish(channel)

@@ -35,7 +35,7 @@ def flood(shard, channels):
     for start in range(0, 3000, 100):
         shard.at_ms += 1
         shard.apply(batch((number % channels for number in range(start, start + 100)), 500))
-        assert shard.machine.memory_bytes <= BUDGET
+        assert shard.machine.store.memory_bytes <= BUDGET
 
 
 def reloaded(machine):
@@ -52,7 +52,7 @@ def test_a_flood_spares_a_quiet_channel(channels, level, kept):
     shard.publish(b"quiet", *[b"hello"] * 10)
     flood(shard, channels)
     assert shard.machine.length(b"quiet") == kept
-    assert len(shard.machine._store.windows[0].heap) <= 1.25 * shard.machine.channel_count
+    assert len(shard.machine.store.windows[0].heap) <= 1.25 * shard.machine.store.channels
 
 
 def test_a_large_idle_channel_gives_way_to_small_busy_ones():
@@ -76,14 +76,14 @@ def test_empty_channels_go_before_any_message():
 def test_an_entry_frees_as_much_as_it_adds():
     shard = shard_of()
     shard.apply(batch(range(3000), 1))
-    assert shard.machine.memory_bytes <= BUDGET
+    assert shard.machine.store.memory_bytes <= BUDGET
 
 
 def test_nothing_is_ranked_while_memory_is_plentiful():
     shard = shard_of()
     shard.apply(batch(range(100), 500))
-    assert not shard.machine.ranking.heaps
-    assert not shard.machine.ranking.changed
+    assert not shard.machine.store.ranking.heaps
+    assert not shard.machine.store.ranking.changed
 
 
 @pytest.mark.full
@@ -123,12 +123,12 @@ def test_replicas_drop_the_same_whenever_they_build_their_ranking(seed):
             shard.publish(name, b"x", kind=Kind.XADD)
         else:
             shard.apply(batch(dice.choices(range(dice.choice([3, 100])), k=10), size))
-        ranked = (channel for channel in shard.machine._store if not channel.is_explicit)
-        assert shard.machine.ranking.first() is min(ranked, key=rank_of, default=None)
+        ranked = (channel for channel in shard.machine.store if not channel.is_explicit)
+        assert shard.machine.store.ranking.first() is min(ranked, key=rank_of, default=None)
         other.apply(other.applied_index + 1, shard.entries[-1])
         assert other.running_hash == shard.machine.running_hash
         if dice.random() < 0.1:
             other = reloaded(other)
         elif dice.random() < 0.1:
-            other.ranking.release(dice.randint(1, 2000))
-    assert shard.machine.cut.memory
+            other.store.ranking.release(dice.randint(1, 2000))
+    assert shard.machine.store.cut.memory

@@ -92,7 +92,7 @@ def test_messages_do_not_grow_old_between_the_backup_and_the_tear() -> None:
     assert shard.machine.length(b"old") == 0
     assert shard.machine.length(b"a") == 0
     shard.tick(HOUR_MS)
-    assert shard.machine.channel_count == 0
+    assert shard.machine.store.channels == 0
 
 
 def test_a_second_backup_and_restore_adds_a_second_tear() -> None:
@@ -118,9 +118,9 @@ def test_a_snapshot_keeps_tears(is_due: bool) -> None:
         restore.feed(framed)
     restored = restore.finish()
     restored.invariants()
-    assert restored.awaits_restore_gap == is_due
+    assert restored.store.restore_gaps.is_due == is_due
     assert read_all(restored, b"a", ID_MIN) == read_all(machine, b"a", ID_MIN)
-    assert restored._store.restore_gaps.gaps == machine._store.restore_gaps.gaps
+    assert restored.store.restore_gaps.gaps == machine.store.restore_gaps.gaps
 
 
 def test_tears_are_bounded_and_in_order() -> None:

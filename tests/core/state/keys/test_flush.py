@@ -57,7 +57,7 @@ def filled(count: int, level: int = LEVEL) -> Shard:
 
 def settle(shard: Shard) -> int:
     entries = 0
-    while shard.machine.is_flushing:
+    while shard.machine.keyspace.flushed:
         assert shard.machine.next_expiry_ms is not None
         assert shard.machine.next_expiry_ms <= shard.at_ms, "the leader goes on at once"
         shard.tick(1)
@@ -70,8 +70,8 @@ def test_a_flush_hides_all_keys_at_once_and_frees_them_later(slow: None, level: 
     history = 0 if level >= AT_HOME else 1
     shard.do(XGroupCreate(b"s1", b"g", ID_MIN))
     assert shard.do(FlushAll()) == "OK"
-    assert shard.machine.is_flushing
-    memory = shard.machine.memory_bytes
+    assert shard.machine.keyspace.flushed
+    memory = shard.machine.store.memory_bytes
     assert shard.ask(DbSize()) == 0
     assert shard.machine.length(b"log") == history
     for number in range(20):
@@ -82,7 +82,7 @@ def test_a_flush_hides_all_keys_at_once_and_frees_them_later(slow: None, level: 
         assert (shard.machine.length(name), shard.machine.range(name, ID_MIN, ID_MAX)) == (0, [])
         assert shard.machine.read_after(name, ID_MIN).runs == []
     assert settle(shard) > 10
-    assert shard.machine.memory_bytes < memory
+    assert shard.machine.store.memory_bytes < memory
     assert shard.machine.length(b"log") == history
 
 
@@ -167,7 +167,7 @@ def test_a_snapshot_that_is_given_up_lets_go_of_what_was_flushed(slow: None) -> 
     shard.do(FlushAll())
     writer.abort()
     settle(shard)
-    while shard.machine._store.aborted:
+    while shard.machine.store.aborted:
         shard.tick(1)
     assert not writer._key_partitions
     finish(shard.machine.begin_snapshot(), [])
@@ -198,7 +198,7 @@ def test_replicas_agree_through_any_flushes(slow: None, seed: int, level: int) -
         for machine in followers:
             machine.apply(machine.applied_index + 1, shard.entries[-1])
             assert machine.running_hash == shard.machine.running_hash
-        if not shard.machine.is_flushing and len(followers) < 4 and dice.random() < 0.2:
+        if not shard.machine.keyspace.flushed and len(followers) < 4 and dice.random() < 0.2:
             followers.append(finish(shard.machine.begin_snapshot(), []))
     assert followers
 
@@ -242,10 +242,10 @@ def test_flushall_takes_the_history_of_channels_and_flushdb_leaves_it() -> None:
         found = machine.range(b"c", ID_MIN, ID_MAX)
         assert [message.body for message in found] == [b"0", b"1"]
         assert found[0].id > last
-    assert shard.machine.channel(b"d") is not None
+    assert shard.machine.store.get(b"d") is not None
     while shard.machine.next_expiry_ms == shard.machine.time_ms:
         shard.apply(BatchBuilder(1))
-    assert shard.machine.retained_messages == 2
+    assert shard.machine.store.messages == 2
 
 
 def publish_run(shard: Shard, channel: bytes, count: int) -> None:

@@ -26,7 +26,7 @@ from riverbus.core.model.levels import LAZY_FLUSHDB, LEVEL
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.state.backup import slices_of
 from riverbus.core.state.keys import flushing, keyspace
-from riverbus.core.state.restore import restore_all
+from riverbus.core.state.restore import fed_with
 from riverbus.messages import ID_MIN, MessageId
 from tests.core.fakes import ask
 from tests.core.state.shard import Shard, body, machine_at
@@ -70,7 +70,7 @@ def test_the_keys_are_gone_at_once_and_are_freed_later_without_events():
             assert shard.machine.next_expiry_ms <= shard.at_ms, "the leader goes on at once"
         shard.tick(100)
         assert (shard.applied.changes, shard.applied.expired_keys, shard.applied.has_flushed) == ([], 0, False)
-    assert (space.count, shard.machine.retained_messages, space.store.database_flushes) == (1, 0, {})
+    assert (space.count, shard.machine.store.messages, space.store.database_flushes) == (1, 0, {})
     assert (shard.ask(GetString(OTHER)), shard.machine.version(b"k1", 0)) == (b"stays", missing)
 
 
@@ -84,7 +84,7 @@ def test_of_the_same_entry_only_later_writes_stay_also_in_a_snapshot():
     shard = filled()
     new = SetString(b"k1", b"new"), XAdd(b"s1", body(b"new"), MessageId(1, 1))
     shard.do(together(SetString(b"early", b"v"), FLUSH, SetString(b"between", b"v"), FLUSH, *new))
-    restored = restore_all(slices_of(shard.machine))
+    restored = fed_with(slices_of(shard.machine)).finish()
     for _ in range(32):
         restored.invariants()
         assert sorted(restored.query(Keys(b"*"), 0)) == [b"k1", b"s1"]
@@ -106,7 +106,7 @@ def test_watch_notices_it(name):
 @pytest.mark.parametrize(("size", "reply"), [(250_000, "OK"), (400_000, "OOM")])
 def test_a_full_shard_has_the_memory_of_the_keys_at_once(way, size, reply):
     shard = filled(value=bytes(10_000))
-    shard.do(MemoryShare(shard.machine.memory_bytes))
+    shard.do(MemoryShare(shard.machine.store.memory_bytes))
     write = SetString(b"large", bytes(size))
     if way != "same transaction":
         shard.do(FLUSH)

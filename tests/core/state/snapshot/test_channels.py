@@ -41,13 +41,13 @@ def visible_state(machine: StateMachine) -> object:
         machine.applied_index,
         machine.time_ms,
         machine.rules,
-        machine.memory_bytes,
-        machine.retained_bytes,
+        machine.store.memory_bytes,
+        machine.store.bytes,
     ]
-    state += [machine.channel_count, machine.retained_messages, machine._store.dropped]
+    state += [machine.store.channels, machine.store.messages, machine.store.dropped]
     for name in CHANNELS:
         state.append(machine.range(name, ID_MIN, ID_MAX))
-        channel = machine.channel(name)
+        channel = machine.store.get(name)
         state.append(None if channel is None else (machine.length(name), channel.added, channel.is_explicit))
         state.append((machine.read_after(name, ID_MIN), machine.last_id(name)))
     return state
@@ -165,7 +165,7 @@ def test_many_channels_take_many_bounded_slices() -> None:
     machine.apply(1, GivenEntry(START_MS, [GivenRun(name, 0, [b"x"]) for name in names]).encode())
     slices = all_slices(machine, 1 << 20)
     assert len(slices) > 3000 // snapshot_writer.RECORDS_PER_SLICE
-    assert restore(slices).channel_count == 3000
+    assert restore(slices).store.channels == 3000
 
 
 def test_an_aborted_snapshot_lets_the_next_begin_and_gives_its_memory_back() -> None:
@@ -176,7 +176,7 @@ def test_an_aborted_snapshot_lets_the_next_begin_and_gives_its_memory_back() -> 
     writer.abort()
     slices = all_slices(machine, 1000)
     machine.apply(61, GivenEntry(START_MS + 61, [GivenRun(CHANNELS[0], 0, [b"y"])]).encode())
-    assert not machine._store.aborted
+    assert not machine.store.aborted
     assert writer.next_slice(100) is None
     assert restore(slices).applied_index == 60
     machine.invariants()
@@ -209,7 +209,7 @@ def test_an_empty_bus_is_restored_with_its_time_and_floor() -> None:
     machine = StateMachine(Rules(default=ChannelRule(age_ms=10)))
     machine.apply(7, GivenEntry(START_MS, [GivenRun(b"a", 0, [b"x"])]).encode())
     machine.apply(8, GivenEntry(START_MS + 10, []).encode())
-    assert machine.channel_count == 0
+    assert machine.store.channels == 0
     restored = restore(all_slices(machine, 100))
     assert (restored.applied_index, restored.time_ms, restored.running_hash) == (8, START_MS + 10, machine.running_hash)
     assert restored.last_id(b"a") == MessageId(START_MS, 0)

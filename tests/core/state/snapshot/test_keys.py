@@ -145,7 +145,7 @@ def test_a_snapshot_of_before_there_were_keys_is_read_and_its_streams_get_keys()
     for name in (b"c", b"s"):
         assert restored.range(name, ID_MIN, ID_MAX) == machine.range(name, ID_MIN, ID_MAX)
     assert restored.query(Keys(b"*"), START_MS) == [b"s"]
-    assert restored.memory_bytes == machine.memory_bytes
+    assert restored.store.memory_bytes == machine.store.memory_bytes
 
 
 def as_version_1(framed: bytes, machine: StateMachine) -> bytes:

@@ -9,7 +9,7 @@ import pytest
 from riverbus._native import Export, Import, Volume
 from riverbus.commands import Rename, StoredShare, Trim, XDel, XTrim
 from riverbus.core.state.backup import BackupReader, BadBackup, Section, read_shard, slices_of, states
-from riverbus.core.state.restore import restore_all
+from riverbus.core.state.restore import fed_with
 from riverbus.core.state.snapshot.trees import archive_of, live_rows, manifest_of, trees_in
 from riverbus.core.state.snapshot.writer import FRAME, frame
 from riverbus.runtime.disk.restore import verify
@@ -39,7 +39,7 @@ def by_transfer(machine):
     slices, volume = list(slices_of(machine)), Volume.in_memory(10**9)
     for is_segment, tree in trees_in(archive_of(slices, machine.catalog.archive.volume)):
         Import(volume).tree(is_segment, tree.flushes, Export.whole(tree), tree.id)
-    return restore_all(slices, volume)
+    return fed_with(slices, volume).finish()
 
 
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 200))])
@@ -47,7 +47,7 @@ def test_copies_go_on_like_the_original(seed):
     machine = some_state(dice := random.Random(seed), Volume.in_memory(0))
     backup = backup_of([machine])
     [row] = verify(BackupReader(io.BytesIO(backup)))
-    assert row[2:5] == (machine.channel_count, machine.retained_messages, machine.key_count)
+    assert row[2:5] == (machine.store.channels, machine.store.messages, machine.key_count)
     copies = by_transfer(machine), next(states(BackupReader(io.BytesIO(backup))))[1]
     for _ in range(3):
         for copy in copies:
@@ -112,7 +112,7 @@ def test_rows_that_are_missing_doubled_or_misplaced_are_refused(shard, is_writte
     machine, volume = shard.machine, Volume.in_memory(0) if is_written else None
     section, slices = Section(0, machine.applied_index, 1), list(slices_of(machine))
     catalog, segment = (list(rows_in(blocks)) for blocks in live_rows(machine.catalog.archive))
-    assert read_shard(section, slices, [catalog, segment], volume).machine.retained_messages == 5
+    assert read_shard(section, slices, [catalog, segment], volume).machine.store.messages == 5
     bad = [[], [catalog], [segment, catalog], [catalog, segment, segment]]
     bad += [[each, segment] for each in spoiled(catalog)] + [[catalog, each] for each in spoiled(segment)]
     for trees in bad:

@@ -9,7 +9,7 @@ import riverbus
 from riverbus.commands import FlushAll, RuleSet
 from riverbus.core.model.rules import APART, ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.channels.store import MIGRATE_STEPS
-from riverbus.core.state.restore import restore_all
+from riverbus.core.state.restore import fed_with
 from riverbus.core.state.streams.apart import MIXED
 from riverbus.core.state.streams.append import append
 from riverbus.messages import ID_MAX, ID_MIN, PUBLISH
@@ -169,14 +169,14 @@ def test_snapshots_and_replays_agree_while_the_rule_changes(seed, is_long):
 
     def contents(machine):
         machine.invariants()
-        return {name: (machine.log_name(name), machine.range(name, ID_MIN, ID_MAX)) for name in machine.names()}
+        return {name: (machine.store.log_name(name), machine.range(name, ID_MIN, ID_MAX)) for name in machine.names()}
 
     for round_ in range(300 if is_long else 10):
         before, writer = contents(node.machines[0]), node.machines[0].begin_snapshot()
         for number in range(20):
             ask(client, draw(random, lines, 20 * round_ + number))
             node.now += 0.002
-        restored = restore_all(iter(lambda writer=writer: writer.next_slice(4096), None))
+        restored = fed_with(iter(lambda writer=writer: writer.next_slice(4096), None)).finish()
         assert contents(restored) == before
         for index in range(restored.applied_index + 1, node.machines[0].applied_index + 1):
             restored.apply(index, node.log.entry(0, index)[2])
@@ -190,7 +190,7 @@ def test_a_snapshot_between_two_rules_does_not_see_a_later_flush():
     shard.do(RuleSet(b"other"))
     writer = shard.machine.begin_snapshot()
     shard.do(FlushAll("flushall"))
-    restored = restore_all(iter(lambda: writer.next_slice(4096), None))
+    restored = fed_with(iter(lambda: writer.next_slice(4096), None)).finish()
     assert sum(map(restored.length, restored.names())) == MIGRATE_STEPS + 1
 
 

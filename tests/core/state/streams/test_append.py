@@ -86,8 +86,8 @@ def disk_number_of(seed: int, is_bundled: bool) -> list[object]:
             seen += result.reply if isinstance(result.reply, list) else [result.reply]
             events += result.events
         seen += applied.results[0].appended.select()
-        seen += [*events, *applied.events, machine.memory_bytes, *(machine.version(name, 0) for name in NAMES)]
-        if index % 5 == 0 and not machine.is_flushing:
+        seen += [*events, *applied.events, machine.store.memory_bytes, *(machine.version(name, 0) for name in NAMES)]
+        if index % 5 == 0 and not machine.keyspace.flushed:
             while writer is not None and (framed := writer.next_slice(10**5)) is not None:
                 seen.append(framed)
             machine.running_hash = bytes(16)  # it covers the bytes of the entries, which differ

@@ -57,7 +57,7 @@ def test_while_a_group_works_a_channel_keeps_what_its_rule_says(rule: ChannelRul
         shard.publish(KEY, *[PAYLOAD] * 10)
         work(shard)
         assert min(sent, 100) <= len(content(shard)) <= 100 + CHUNK
-    cut = shard.machine.cut
+    cut = shard.machine.store.cut
     assert cut.count + cut.bytes + cut.age == sent - len(content(shard))
 
 
@@ -163,8 +163,8 @@ def test_where_memory_is_short_what_is_done_makes_room() -> None:
     for _ in range(50):
         assert isinstance(shard.publish(KEY, *[PAYLOAD] * 20), MessageId)
         work(shard)
-    assert 45_000 < shard.machine.memory_bytes < 55_000
-    assert shard.machine.cut.memory == 1000 - len(content(shard))
+    assert 45_000 < shard.machine.store.memory_bytes < 55_000
+    assert shard.machine.store.cut.memory == 1000 - len(content(shard))
 
 
 def test_a_message_that_is_left_behind_the_last_id_of_all_goes_when_it_is_acknowledged() -> None:

@@ -308,7 +308,7 @@ def test_a_group_that_has_seen_four_billion_consumers_takes_more(shard: Shard) -
     for name in names:
         shard.do(XReadGroup(b"g", name, (KEY,), (None,), 1))
         if name == b"first":
-            channel = shard.machine.channel(KEY)
+            channel = shard.machine.store.get(KEY)
             assert channel is not None
             assert isinstance(channel.stream, StreamKey)
             channel.stream.groups[b"g"].next_number = 2**32 - 2

@@ -223,7 +223,7 @@ def test_other_channels_are_swept_beside_a_damaged_one(tmp_path):
     node.restart()
     flip(node.table("segments"))
     node.ask(rule.format(10))
-    node.until(lambda: node.engine.machines[0].channel(b"room.good").length == 10)
+    node.until(lambda: node.engine.machines[0].store.get(b"room.good").length == 10)
 
 
 def test_a_write_that_needs_more_fetches_than_allowed_is_proposed(tmp_path, monkeypatch):

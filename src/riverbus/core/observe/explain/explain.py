@@ -68,7 +68,7 @@ class Explain(Witness):
     def _trip(self, channel: bytes, id_: MessageId) -> Task[Trip]:
         shard, journal = self._backend.shard_of(channel), self._journal
         machine = self._shards[shard].replica.machine
-        kept_in = [each for each in (channel, machine.log_name(channel)) if machine.range(each, id_, id_)]
+        kept_in = [each for each in (channel, machine.store.log_name(channel)) if machine.range(each, id_, id_)]
         log, is_kept = kept_in[0] if kept_in else machine.shown_log(channel), bool(kept_in)
         begins, leaver = self._wall_ms(journal.begun), self._wall_ms(journal.noted_since)
         trip = Trip(begins, leaver, is_kept, str(machine.last_id(log)))

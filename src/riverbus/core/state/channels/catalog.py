@@ -60,7 +60,7 @@ class Catalog:
     keys: KeyRecords
 
     def __init__(self, store: Store, archive: Archive) -> None:
-        self._store = store
+        self.store = store
         self.archive = archive
         self.channels = 0  # resident or not
         self.dirty: Names = {}
@@ -77,13 +77,13 @@ class Catalog:
         self._may_evict = True  # since the last round that freed nothing, a name was loaded, flushed or released
 
     def _table(self, name: bytes) -> dict[bytes, Channel | None]:
-        if (resident := self._store.resident) is None:
-            resident = self._store.resident = [{} for _ in range(PARTITIONS)]
+        if (resident := self.store.resident) is None:
+            resident = self.store.resident = [{} for _ in range(PARTITIONS)]
         return resident[catalog_partition(name)]
 
     def _put(self, name: bytes, channel: Channel | None) -> None:
         table = self._table(name)
-        self._store.resident_bytes += _cost(name, channel) - (_cost(name, table[name]) if name in table else 0)
+        self.store.resident_bytes += _cost(name, channel) - (_cost(name, table[name]) if name in table else 0)
         table[name] = channel
 
     def peek(self, name: bytes) -> Channel | None:
@@ -100,7 +100,7 @@ class Catalog:
 
     def add(self, channel: Channel) -> None:
         """Makes a disk channel of one that the store does not count as memory."""
-        store = self._store
+        store = self.store
         self.mark(channel.name)
         channel.set_archive(self.archive)
         channel.wipes = store.wipes
@@ -118,14 +118,14 @@ class Catalog:
         self.mark(channel.name)
         self._put(channel.name, None)
         self.channels -= 1
-        self._store.stored_bytes -= channel.stored()
-        self._store.cuttable_bytes -= channel.stored()
+        self.store.stored_bytes -= channel.stored()
+        self.store.cuttable_bytes -= channel.stored()
         channel.set_archive(None)
 
     # --- residency ----------------------------------------------------------------------------------------------------
 
     def _decode(self, name: bytes, record: bytes) -> Channel:
-        channel, key = channel_of_record(self.archive, name, record, self._store.window_for(name))
+        channel, key = channel_of_record(self.archive, name, record, self.store.window_for(name))
         if key:
             self.keys.decode(channel, key)
         return channel
@@ -140,7 +140,7 @@ class Catalog:
 
     def take_records(self, records: dict[bytes, bytes | None]) -> None:
         """Like `load`, for what was read since the last flush ended."""
-        unknown, _ = self._store.survey(records)
+        unknown, _ = self.store.survey(records)
         for name in unknown:
             self._take_record(name, records[name])
 
@@ -167,13 +167,13 @@ class Catalog:
         if record is None:
             self._put(name, None)
             return None
-        self._store.absent -= 1
+        self.store.absent -= 1
         self.keys.on_loaded(channel := self.adopt(name, record))
         return channel
 
     def scan(self, start: int, stop: int) -> Iterator[Channel]:
         """The channels of some partitions. Those that are not resident are copies, which must not be changed."""
-        store = self._store
+        store = self.store
         records = self.archive.records(start, stop) if store.absent else []
         copies = self.copies(records)
         yield from [each for table in (store.resident or [])[start:stop] for each in table.values() if each is not None]
@@ -185,7 +185,7 @@ class Catalog:
 
     def evict(self, bytes_max: int, steps: int) -> None:
         """Frees what the archive has, while more than `bytes_max` is resident. Never call it within an entry."""
-        store, flushing = self._store, () if self._flush is None else self._flush.names
+        store, flushing = self.store, () if self._flush is None else self._flush.names
         if (resident := store.resident) is None or not self._may_evict:
             return
         start, before = self._hand + 1, store.resident_bytes
@@ -215,24 +215,20 @@ class Catalog:
     @property
     def unflushed_bytes(self) -> int:
         """About the memory that the next flush would make evictable."""
-        store = self._store
+        store = self.store
         changed = min(store.resident_bytes, store.unflushed_bytes + _EMPTY_COST * len(self.dirty))
         return changed + _HOLE_COST * store.unflushed_holes
-
-    @property
-    def resident_bytes(self) -> int:
-        return self._store.resident_bytes
 
     @property
     def unwritten_bytes(self) -> int:
         """`unflushed_bytes`, and those of the flush that is under way."""
         flushing = 0 if self._flush is None else self._flush.bytes + _EMPTY_COST * len(self._flush.names)
-        return min(self.resident_bytes, self.unflushed_bytes + flushing)
+        return min(self.store.resident_bytes, self.unflushed_bytes + flushing)
 
     @property
     def evictable_bytes(self) -> int:
         """An estimate, which may be negative."""
-        return self.resident_bytes - self.unwritten_bytes - _EMPTY_COST * len(self.pinned)
+        return self.store.resident_bytes - self.unwritten_bytes - _EMPTY_COST * len(self.pinned)
 
     @property
     def is_flushing(self) -> bool:
@@ -246,7 +242,7 @@ class Catalog:
     def begin_flush(self, with_pinned: bool = True) -> None:
         """`with_pinned`: a snapshot needs the records of all pinned channels."""
         assert self._flush is None, "one flush at a time"
-        store, pinned = self._store, self.pinned.copy() if with_pinned else {}
+        store, pinned = self.store, self.pinned.copy() if with_pinned else {}
         store.epoch += 1
         self._released += store.take_released()
         self._flush = _Flush(Flush(self.archive, self._released), self.dirty, pinned, store.unflushed_bytes)
@@ -294,12 +290,12 @@ class Catalog:
         flush, self._flush = self._flush, None
         if flush is not None:
             self.dirty |= dict.fromkeys(flush.names)
-            self._store.unflushed_bytes += flush.bytes
+            self.store.unflushed_bytes += flush.bytes
             if flush.job is not None:
                 flush.job.cancel()
 
     def invariants(self, channels: list[Channel]) -> None:
-        store = self._store
+        store = self.store
         resident = {name: channel for table in store.resident or () for name, channel in table.items()}
         assert len(channels) == self.channels == store.absent + sum(each is not None for each in resident.values())
         assert sum(channel.stored() for channel in channels) == store.stored_bytes

@@ -44,6 +44,10 @@ class RestoreGaps:
         self.last = MessageId(gaps[-1].ms, 0) if gaps else ID_MIN
         self.due_since = due_since
 
+    @property
+    def is_due(self) -> bool:
+        return self.due_since is not None
+
     def with_next(self, ms: int) -> RestoreGaps:
         """Returns these gaps and the one that was due."""
         assert self.due_since is not None

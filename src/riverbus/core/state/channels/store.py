@@ -117,9 +117,9 @@ class Store(ChannelStore):
         self._window_of = {window.pattern: window for window in self.windows[:-1]}  # the last is for all other names
         self._patterns = GlobIndex(self._window_of)
         self.window_ms_max = max(rule.window_ms for rule in rules.in_order)
-        in_order = rules.in_order
-        self.has_memory_rules = any(rule.durability == MEMORY for rule in in_order)
-        self.may_have_apart |= any(rule.streams == APART for rule in in_order)
+        # With a rule of durability memory, the nodes report to each other what they have in memory.
+        self.has_memory_rules = any(rule.durability == MEMORY for rule in rules.in_order)
+        self.may_have_apart |= any(rule.streams == APART for rule in rules.in_order)
 
     @property
     def latest_rules(self) -> Rules:
@@ -523,7 +523,7 @@ class Store(ChannelStore):
     def invariants(self, keyspace_memory: int) -> None:
         channels = list(self)
         for channel in channels:
-            check_invariants(channel, bool(self.restore_gaps.gaps) or self.restore_gaps.due_since is not None)
+            check_invariants(channel, bool(self.restore_gaps.gaps) or self.restore_gaps.is_due)
         self.catalog.invariants([channel for channel in channels if channel.is_on_disk])
         homes = {id(channel): channel.home for channel in channels}
         windows = (*self.retired, *self.windows)

@@ -49,7 +49,7 @@ class Cache:
 
     @property
     def resident_bytes(self) -> int:
-        return sum(each.catalog.resident_bytes for each in self.flushers)
+        return sum(each.catalog.store.resident_bytes for each in self.flushers)
 
     @property
     def unwritten_bytes(self) -> int:
@@ -70,7 +70,7 @@ class Cache:
 
     def on_tick(self) -> None:
         for flusher in self.flushers:
-            if flusher.catalog.resident_bytes:
+            if flusher.catalog.store.resident_bytes:
                 self.has_turn = True
                 if flusher.catalog.failure is not None:
                     flusher.begin()

@@ -186,7 +186,7 @@ class Compactor:
             return
         if self._retired_since is None:
             self._retired_since = now
-        wait_s = _PERIOD_S if retired >= shard.replica.machine.memory_bytes else limits.LOG_TRAILING_S
+        wait_s = _PERIOD_S if retired >= shard.replica.machine.store.memory_bytes else limits.LOG_TRAILING_S
         if now - self._retired_since < wait_s and not is_urgent:
             return
         if shard.replica.applied_index > shard.keeper.last_index:

@@ -38,7 +38,7 @@ class Erasure:
     @property
     def is_waiting(self) -> bool:
         machine = self._replica.machine
-        return machine.erased > self._cleaned and machine.keyspace.store.stored_max > 0
+        return machine.keyspace.erased > self._cleaned and machine.keyspace.store.stored_max > 0
 
     @property
     def awaits_removal(self) -> bool:
@@ -56,7 +56,7 @@ class Erasure:
 
     def go_on(self, unused: Set[int]) -> None:
         """Call it while `is_waiting`. `unused`: the trees on the disk that no shard's present state has."""
-        this = self._pass = self._pass or _Pass(self._replica.machine.erased)
+        this = self._pass = self._pass or _Pass(self._replica.machine.keyspace.erased)
         if this.last_flush is None:
             if self._flusher.flushed_index < this.erased:
                 self._flusher.begin()
