@@ -10,8 +10,6 @@ import pytest
 
 from riverbus.core.model.rules import Rules
 from riverbus.core.state.channels import store
-from riverbus.core.state.channels.store import Store
-from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
 from tests.core.churn import Churn, Node
 from tests.faults.tables import table_sizes
@@ -66,10 +64,9 @@ def test_to_begin_a_snapshot_costs_the_same_however_many_channels_there_were() -
 
 def _begin_bytes(forgotten: int) -> int:
     """Allocated while a snapshot begins of a state that remembers so many channels."""
-    state = Store(Rules())
+    machine = StateMachine(Rules(), 1)
     for number in range(forgotten):
-        state.tombstones.add(b"%d" % number, number)
-    machine = StateMachine.restored(Keyspace(state), 1, 0, bytes(16))
+        machine.store.tombstones.add(b"%d" % number, number)
     tracemalloc.start()
     try:
         writer = machine.begin_snapshot()
@@ -81,10 +78,10 @@ def _begin_bytes(forgotten: int) -> int:
 
 
 def test_a_slice_of_a_snapshot_has_no_more_than_some_thousand_dropped_channels() -> None:
-    state = Store(Rules())
+    machine = StateMachine(Rules(), 1)
     for number in range(10_000):
-        state.tombstones.add(b"%d" % number, number)
-    writer = StateMachine.restored(Keyspace(state), 1, 0, bytes(16)).begin_snapshot()
+        machine.store.tombstones.add(b"%d" % number, number)
+    writer = machine.begin_snapshot()
     slices = 0
     while writer.next_slice(1 << 20):
         slices += 1

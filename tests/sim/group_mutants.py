@@ -14,8 +14,7 @@ from riverbus._native import Excerpt
 from riverbus.commands import XAck, XAutoClaim
 from riverbus.core.consensus.route import Route
 from riverbus.core.consensus.tickets import SEQ_MASK
-from riverbus.core.state.idempotency.producers import Used
-from riverbus.core.state.idempotency.publish_keys import PublishKeys
+from riverbus.core.state.idempotency.keys import PublishKeys, Used
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace

@@ -2,7 +2,7 @@
 
 from unittest.mock import patch
 
-from riverbus.core.state import stamps
+from riverbus.core.state import rehearsal
 from riverbus.core.state.execute import execute
 from riverbus.sim.swarm import Window
 from tests.sim.mutants import Mutant
@@ -22,8 +22,8 @@ def only_versions_are_checked():
 
 def stamps_lack_versions():
     """Then only streams and channels conflict, and two scripts may count the same number."""
-    pack = stamps._pack
-    return patch.object(stamps, "_pack", lambda version, *rest: pack(0, *rest))
+    pack = rehearsal._pack
+    return patch.object(rehearsal, "_pack", lambda version, *rest: pack(0, *rest))
 
 
 TRANSACTION_MUTANTS = {

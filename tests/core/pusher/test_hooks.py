@@ -16,7 +16,7 @@ from riverbus.commands import Publish
 from riverbus.core.model.counters import HOOK_REFUSED
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.service import PusherService
-from riverbus.core.state import hook_queue
+from riverbus.core.state import presence
 from riverbus.limits import HOOKS_AT_ONCE
 from riverbus.messages import Kind
 from riverbus.messages.pusher import App, ClientEvent, Webhook
@@ -235,7 +235,7 @@ def test_a_hook_that_nobody_takes_is_given_up_in_time(node: FakeNode) -> None:
 
 
 def test_hooks_for_which_the_log_has_no_room_are_counted(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hook_queue, "HOOKS_MAX", 3)
+    monkeypatch.setattr(presence, "HOOKS_MAX", 3)
     pusher, poster, app = edge_with(node, Webhook(url=URL))
     page = Page(pusher, app)
     for _ in range(5):

@@ -23,7 +23,7 @@ from riverbus.commands import (
     XLen,
     XReadGroup,
 )
-from riverbus.core.state.idempotency import publish_keys
+from riverbus.core.state.idempotency import keys as idempotency_keys
 from riverbus.limits import IDMP_PRODUCERS_MAX, PUBLISH_KEYS_MS
 from riverbus.messages import ID_MIN, MessageId
 from tests.core.state.shard import Shard, body
@@ -124,9 +124,9 @@ def test_a_keyed_publish_is_delivered_once(shard: Shard) -> None:
 @given(numbers=st.lists(st.integers(0, 400), max_size=120), bucket=st.sampled_from([2, 5]))
 def test_the_newest_keys_of_a_bucket_are_remembered(numbers: list[int], bucket: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(publish_keys, "BUCKETS", 4)
-        patch.setattr(publish_keys, "BUCKET_KEYS_MAX", bucket)
-        keys, known = publish_keys.PublishKeys(), dict[int, dict[bytes, MessageId]]()
+        patch.setattr(idempotency_keys, "BUCKETS", 4)
+        patch.setattr(idempotency_keys, "BUCKET_KEYS_MAX", bucket)
+        keys, known = idempotency_keys.PublishKeys(), dict[int, dict[bytes, MessageId]]()
         for at, number in enumerate(numbers):
             digest = keys.digest(b"c", b"%d" % number)
             model = known.setdefault(digest[0] % 4, {})

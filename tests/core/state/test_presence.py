@@ -12,7 +12,7 @@ from riverbus.commands import MEMBERS, OCCUPANCY, Hook, HooksSent, PresenceMembe
 from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.model.rules import Rules
-from riverbus.core.state import hook_queue, presence
+from riverbus.core.state import presence
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
@@ -84,7 +84,7 @@ def test_the_hooks_that_an_app_wants_are_queued_with_the_change_itself(shard: Sh
 
 
 def test_of_too_many_hooks_the_oldest_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hook_queue, "HOOKS_MAX", 2)
+    monkeypatch.setattr(presence, "HOOKS_MAX", 2)
     shard = Shard()
     assert shard.do(QueueHooks(tuple(Hook(name, b"c") for name in "abc"))) == 2
     assert [hook.name for _, hook in shard.machine.keyspace.hooks.after(0)] == ["b", "c"]

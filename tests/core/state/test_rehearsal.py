@@ -13,9 +13,8 @@ from riverbus.core.state.execute import query
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.rehearsal import Rehearsal
+from riverbus.core.state.rehearsal import Rehearsal, stamp_of
 from riverbus.core.state.replies import Deferred
-from riverbus.core.state.stamps import stamp_of
 from tests.core.seeds import seeds
 from tests.core.state import traffic
 from tests.core.state.batches import BatchBuilder, results_in

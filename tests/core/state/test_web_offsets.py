@@ -22,7 +22,7 @@ from riverbus.commands import (
 )
 from riverbus.core.model.presence import WebOffset
 from riverbus.core.model.rules import Rules
-from riverbus.core.state import hook_queue, web_offsets
+from riverbus.core.state import presence, web_offsets
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.restore import Restore
 from riverbus.limits import WEB_AWAY_MS, WEB_SOCKETS_MAX
@@ -95,7 +95,7 @@ def test_if_there_are_too_many_those_go_that_have_been_away_longest(monkeypatch:
 def test_hooks_that_are_written_again_are_queued_once_and_leave_half_of_the_room(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(hook_queue, "HOOKS_MAX", 6)
+    monkeypatch.setattr(presence, "HOOKS_MAX", 6)
     shard = Shard()
     hooks = (Hook("client_event", b"c"),) * 2
     assert [shard.do(HooksSeen(1, 1, hooks)) for _ in range(2)] == [2, 0]

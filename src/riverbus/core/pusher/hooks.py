@@ -1,4 +1,4 @@
-"""Posts hooks to the apps' webhooks, on the node that leads their shard (core/state/hook_queue.py has the queue).
+"""Posts hooks to the apps' webhooks, on the node that leads their shard (core/state/presence.py has the queue).
 
 A webhook gets the hooks of one channel in order, and those of different channels concurrently. A refused hook is
 retried for as long as the app wants, and delays only its own channel. Finished hooks are then removed from the log. A

@@ -7,8 +7,8 @@ A cheap estimate shows that most transactions are far from every limit. The othe
 keys, so memory that one command frees counts for the next. Once admitted, no command is refused for memory: an estimate
 that is too low lets the shard exceed its memory a little, but never leaves a transaction half done.
 
-A script is a conflict if one of its stamps has changed (stamps.py). Where no stamps vouch for its writes to streams, as
-at level 6, it is rehearsed. It is then a conflict unless they have the results that it saw (`Transaction.expected`).
+A script is a conflict if one of its stamps has changed (rehearsal.py). Where no stamps vouch for its writes to streams,
+as at level 6, it is rehearsed. It is then a conflict unless they have the results that it saw (`Transaction.expected`).
 """
 
 from __future__ import annotations
@@ -27,9 +27,8 @@ from riverbus.core.state.keys.flushing import memory_by_partition
 from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.overlay import Overlay
+from riverbus.core.state.rehearsal import Overlay, stamp_of
 from riverbus.core.state.replies import Outcome
-from riverbus.core.state.stamps import stamp_of
 from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply
 
 LIMIT_ERRORS = (

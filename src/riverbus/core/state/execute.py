@@ -19,9 +19,8 @@ from riverbus.commands import Publish, Transaction
 from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import cluster, legacy, publishing, scanning, subscribers, sweeping
-from riverbus.core.state.collections import hashes, lists, pops, sets, sorted_sets
+from riverbus.core.state.collections import common, hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import commands as key_commands
-from riverbus.core.state.keys import strings
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, together
@@ -29,9 +28,8 @@ from riverbus.core.state.streams import append, deliveries, done, groups, inspec
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, groups, inspection, stream, trimming)
-_COLLECTIONS = (hashes, lists, pops, sets, sorted_sets)
-_KEYS = (key_commands, scanning, strings)
-_MODULES = (*_STREAMS, *_COLLECTIONS, *_KEYS, cluster, legacy, publishing, subscribers, sweeping)
+_COLLECTIONS = (common, hashes, lists, pops, sets, sorted_sets)
+_MODULES = (*_STREAMS, *_COLLECTIONS, cluster, key_commands, legacy, publishing, scanning, subscribers, sweeping)
 _ITEM_BYTES = 8  # about the framing of a string in a reply
 
 Write = Callable[[Keyspace, Any], Outcome]

@@ -7,7 +7,7 @@ from functools import partial
 
 from riverbus.commands import Publish, PublishOnce, PublishRun, Receivers
 from riverbus.core.state import replies
-from riverbus.core.state.idempotency.publish_keys import PublishKeys
+from riverbus.core.state.idempotency.keys import PublishKeys
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.replies import Deferred
 from riverbus.core.state.streams.append import append

@@ -26,8 +26,8 @@ from riverbus.commands import (
     whole_ms,
 )
 from riverbus.core.model.levels import AT_HOME, DISTINCT_SOCKETS
-from riverbus.core.state.hook_queue import count_of, member_hooks
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.presence import count_of, member_hooks
 from riverbus.messages import Reply
 
 

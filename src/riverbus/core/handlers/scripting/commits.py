@@ -24,8 +24,8 @@ from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Result, Write, ack_of
 from riverbus.core.state.admission import ANY_RESULT, digest_of
+from riverbus.core.state.rehearsal import ALWAYS, NEVER
 from riverbus.core.state.replies import Outcome
-from riverbus.core.state.stamps import ALWAYS, NEVER
 from riverbus.messages import NULL_ARRAY, BusError, DiskFull, ErrorReply, OutcomeUnknown
 
 if TYPE_CHECKING:

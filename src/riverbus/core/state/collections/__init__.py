@@ -1,1 +1,1 @@
-"""Hashes, sets, sorted sets and lists. access.py and reading.py have what their commands share."""
+"""Hashes, sets, sorted sets and lists. access.py and common.py have what their commands share."""

@@ -6,23 +6,30 @@ is empty between two commands.
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from riverbus import limits
-from riverbus._native import size_of
+from riverbus._native import Table, size_of
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import Estimate
-from riverbus.core.state.keys.key import COLLECTION_COST, ELEMENT_COST_MAX, CollectionKey
+from riverbus.core.state.keys.key import COLLECTION_COST, ELEMENT_COST_MAX, CollectionKey, HashKey, SetKey, SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply
 
 KeyT = TypeVar("KeyT", bound=CollectionKey)
+EMPTY: dict[type, Table[Any]] = {kind: kind.new_items() for kind in (HashKey, SetKey, SortedSetKey)}
 
 
 def for_reading(space: Keyspace, name: bytes, kind: type[KeyT], now_ms: int) -> KeyT | ErrorReply | None:
     key = space.see(name, now_ms)
     return key if key is None or isinstance(key, kind) else replies.WRONG_TYPE
+
+
+def table_of(space: Keyspace, name: bytes, kind: type[CollectionKey], now_ms: int) -> Table[Any] | ErrorReply:
+    """The items of a hash, set or sorted set, for reading. A missing key has none."""
+    key = for_reading(space, name, kind, now_ms)
+    return key.items if isinstance(key, CollectionKey) else key or EMPTY[kind]
 
 
 def for_changing(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT | ErrorReply | None:

@@ -6,15 +6,9 @@ from itertools import chain
 
 from riverbus._native import Table
 from riverbus.commands import (
-    HDel,
-    HExists,
-    HGet,
     HGetAll,
     HIncrBy,
     HIncrByFloat,
-    HLen,
-    HMGet,
-    HRandField,
     HScan,
     HSet,
     HSetNx,
@@ -22,25 +16,23 @@ from riverbus.commands import (
 )
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.state import replies
-from riverbus.core.state.collections.access import changed, for_adding, for_changing, for_reading, note_growth
-from riverbus.core.state.collections.reading import gathered, listing, random_picks, scan_page
+from riverbus.core.state.collections.access import (
+    changed,
+    for_adding,
+    note_growth,
+    table_of,
+)
+from riverbus.core.state.collections.common import listing, scan_page
+from riverbus.core.state.keys.commands import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import HashKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.numbers import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
 from riverbus.messages import OK, ErrorReply, Fields, Reply
 
 _NOT_AN_INTEGER = ErrorReply("ERR hash value is not an integer")
 _NOT_A_FLOAT = ErrorReply("ERR hash value is not a float")
 _INFINITE_INCREMENT = ErrorReply("ERR value is NaN or Infinity")
 _INFINITE_SUM = ErrorReply("ERR increment would produce NaN or Infinity")
-_EMPTY = HashKey.new_items()
-
-
-def _fields(space: Keyspace, name: bytes, now_ms: int) -> Table[bytes] | ErrorReply:
-    """For reading. A missing key is an empty hash."""
-    key = for_reading(space, name, HashKey, now_ms)
-    return key.items if isinstance(key, HashKey) else key or _EMPTY
 
 
 # --- writes -----------------------------------------------------------------------------------------------------------
@@ -65,23 +57,14 @@ def _set(space: Keyspace, name: bytes, field: bytes, value: bytes, event: str) -
 
 
 def hsetnx(space: Keyspace, command: HSetNx) -> Reply:
-    if isinstance(fields := _fields(space, command.key, space.time_ms), ErrorReply):
+    if isinstance(fields := table_of(space, command.key, HashKey, space.time_ms), ErrorReply):
         return fields
     return 0 if command.field in fields else _set(space, *command, "hset") or 1
 
 
-def hdel(space: Keyspace, command: HDel) -> Reply:
-    key = for_changing(space, command.key, HashKey)
-    if not isinstance(key, HashKey):
-        return key or 0
-    if removed := key.items.remove(command.fields):
-        changed(space, key, "hdel")
-    return removed
-
-
 def _number(space: Keyspace, name: bytes, field: bytes) -> bytes | ErrorReply:
     """The text that an increment adds to. A value that is too long for a number is not copied."""
-    if isinstance(fields := _fields(space, name, space.time_ms), ErrorReply):
+    if isinstance(fields := table_of(space, name, HashKey, space.time_ms), ErrorReply):
         return fields
     text = fields.get(field) if fields.value_size(field) <= FLOAT_BYTES_MAX else b""
     return b"0" if text is None else text
@@ -123,45 +106,20 @@ def _growth(estimate: Estimate, command: HSet | HSetNx | HIncrBy | HIncrByFloat)
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def hget(space: Keyspace, command: HGet, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
-    return fields if isinstance(fields, ErrorReply) else fields.get(command.field)
-
-
-def hmget(space: Keyspace, command: HMGet, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
-    return fields if isinstance(fields, ErrorReply) else gathered(map(fields.frozen().get, command.fields))
-
-
 def hgetall(space: Keyspace, command: HGetAll, now_ms: int) -> Reply:
-    if isinstance(fields := _fields(space, command.key, now_ms), ErrorReply):
+    if isinstance(fields := table_of(space, command.key, HashKey, now_ms), ErrorReply):
         return fields
     if command.command == "hgetall":
         return listing(fields, Table.flat, 0, len(fields), Fields)
     return listing(fields, Table.names if command.command == "hkeys" else Table.values, 0, len(fields))
 
 
-def hlen(space: Keyspace, command: HLen, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
-    return fields if isinstance(fields, ErrorReply) else len(fields)
-
-
-def hexists(space: Keyspace, command: HExists, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
-    return fields if isinstance(fields, ErrorReply) else int(command.field in fields)
-
-
 def hstrlen(space: Keyspace, command: HStrLen, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
+    fields = table_of(space, command.key, HashKey, now_ms)
     return fields if isinstance(fields, ErrorReply) else fields.value_size(command.field)
 
 
-def hrandfield(space: Keyspace, command: HRandField, now_ms: int) -> Reply:
-    name, picks, with_values, seed = command
-    return random_picks(for_reading(space, name, HashKey, now_ms), picks, seed, with_values)
-
-
 def hscan(space: Keyspace, command: HScan, now_ms: int) -> Reply:
-    if isinstance(fields := _fields(space, command.key, now_ms), ErrorReply):
+    if isinstance(fields := table_of(space, command.key, HashKey, now_ms), ErrorReply):
         return fields
     return scan_page(command, fields, lambda page: list(chain.from_iterable(page)))

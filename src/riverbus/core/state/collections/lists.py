@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from riverbus import limits
 from riverbus._native import Deque
-from riverbus.commands import LIndex, LInsert, ListMove, ListPop, ListPush, LLen, LPos, LRange, LRem, LSet, LTrim
+from riverbus.commands import LIndex, LInsert, ListMove, ListPop, ListPush, LPos, LRange, LRem, LSet, LTrim
 from riverbus.core.loop.steps import costing
 from riverbus.core.state import replies
 from riverbus.core.state.collections.access import (
@@ -17,7 +17,7 @@ from riverbus.core.state.collections.access import (
     read_work,
     refusal_to_grow,
 )
-from riverbus.core.state.collections.reading import listing
+from riverbus.core.state.collections.common import listing
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import ListKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -140,11 +140,6 @@ def ltrim(space: Keyspace, command: LTrim) -> Reply:
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
-
-
-def llen(space: Keyspace, command: LLen, now_ms: int) -> Reply:
-    key = for_reading(space, command.key, ListKey, now_ms)
-    return len(key.items) if isinstance(key, ListKey) else key or 0
 
 
 def lindex(space: Keyspace, command: LIndex, now_ms: int) -> Reply:

@@ -4,32 +4,23 @@ from __future__ import annotations
 
 from riverbus import limits
 from riverbus._native import Table
-from riverbus.commands import SAdd, SCard, SIsMember, SMembers, SMIsMember, SMove, SPop, SRandMember, SRem, SScan
+from riverbus.commands import SAdd, SMembers, SMIsMember, SMove, SPop, SScan
 from riverbus.core.state import replies
 from riverbus.core.state.collections.access import (
     changed,
     create,
     for_adding,
     for_changing,
-    for_reading,
     note_growth,
     refusal_to_create,
     refusal_to_grow,
+    table_of,
 )
-from riverbus.core.state.collections.reading import gathered, listing, random_picks, random_ranks, scan_page
+from riverbus.core.state.collections.common import gathered, listing, random_ranks, scan_page
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import SetKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Members, Reply
-
-_EMPTY = SetKey.new_items()
-
-
-def _members(space: Keyspace, name: bytes, now_ms: int) -> Table[bytes] | ErrorReply:
-    """For reading. A missing key is an empty set."""
-    key = for_reading(space, name, SetKey, now_ms)
-    return key.items if isinstance(key, SetKey) else key or _EMPTY
-
 
 # --- writes -----------------------------------------------------------------------------------------------------------
 
@@ -41,15 +32,6 @@ def sadd(space: Keyspace, command: SAdd) -> Reply:
     if added := key.items.add(command.members):
         changed(space, key, "sadd")
     return added
-
-
-def srem(space: Keyspace, command: SRem) -> Reply:
-    key = for_changing(space, command.key, SetKey)
-    if not isinstance(key, SetKey):
-        return key or 0
-    if removed := key.items.remove(command.members):
-        changed(space, key, "srem")
-    return removed
 
 
 def spop(space: Keyspace, command: SPop) -> Reply:
@@ -103,33 +85,18 @@ def _growth(estimate: Estimate, command: SAdd) -> None:
 
 
 def smembers(space: Keyspace, command: SMembers, now_ms: int) -> Reply:
-    members = _members(space, command.key, now_ms)
+    members = table_of(space, command.key, SetKey, now_ms)
     return members if isinstance(members, ErrorReply) else listing(members, Table.names, 0, len(members), Members)
 
 
-def scard(space: Keyspace, command: SCard, now_ms: int) -> Reply:
-    members = _members(space, command.key, now_ms)
-    return members if isinstance(members, ErrorReply) else len(members)
-
-
-def sismember(space: Keyspace, command: SIsMember, now_ms: int) -> Reply:
-    members = _members(space, command.key, now_ms)
-    return members if isinstance(members, ErrorReply) else int(command.member in members)
-
-
 def smismember(space: Keyspace, command: SMIsMember, now_ms: int) -> Reply:
-    if isinstance(members := _members(space, command.key, now_ms), ErrorReply):
+    if isinstance(members := table_of(space, command.key, SetKey, now_ms), ErrorReply):
         return members
     frozen = members.frozen()
     return gathered(int(member in frozen) for member in command.members)
 
 
-def srandmember(space: Keyspace, command: SRandMember, now_ms: int) -> Reply:
-    name, picks, seed = command
-    return random_picks(for_reading(space, name, SetKey, now_ms), picks, seed, with_values=False)
-
-
 def sscan(space: Keyspace, command: SScan, now_ms: int) -> Reply:
-    if isinstance(members := _members(space, command.key, now_ms), ErrorReply):
+    if isinstance(members := table_of(space, command.key, SetKey, now_ms), ErrorReply):
         return members
     return scan_page(command, members, lambda page: [member for member, _ in page])

@@ -16,42 +16,31 @@ from riverbus.commands import (
     ZADD_XX,
     RangeEnd,
     ZAdd,
-    ZCard,
     ZCount,
-    ZMScore,
     ZPop,
-    ZRandMember,
     ZRange,
     ZRank,
-    ZRem,
     ZRemRange,
     ZScan,
-    ZScore,
 )
 from riverbus.core.state import replies
 from riverbus.core.state.collections.access import (
+    EMPTY,
     changed,
     expected_length,
     for_adding,
     for_changing,
-    for_reading,
     note_growth,
     read_work,
+    table_of,
 )
-from riverbus.core.state.collections.reading import gathered, listing, random_picks, scan_page
+from riverbus.core.state.collections.common import listing, scan_page
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import NULL_ARRAY, Couples, ErrorReply, Reply
 
 _NOT_A_NUMBER = ErrorReply("ERR resulting score is not a number (NaN)")
-_EMPTY = SortedSetKey.new_items()
-
-
-def _scores(space: Keyspace, name: bytes, now_ms: int) -> Table[float] | ErrorReply:
-    """For reading. A missing key is an empty sorted set."""
-    key = for_reading(space, name, SortedSetKey, now_ms)
-    return key.items if isinstance(key, SortedSetKey) else key or _EMPTY
 
 
 def _rank_at(scores: Table[float], end: RangeEnd, length: int) -> int:
@@ -111,15 +100,6 @@ def _increase(space: Keyspace, key: SortedSetKey, by: float, member: bytes, flag
     return score
 
 
-def zrem(space: Keyspace, command: ZRem) -> Reply:
-    key = for_changing(space, command.key, SortedSetKey)
-    if not isinstance(key, SortedSetKey):
-        return key or 0
-    if removed := key.items.remove(command.members):
-        changed(space, key, "zrem")
-    return removed
-
-
 def zremrange(space: Keyspace, command: ZRemRange) -> Reply:
     key = for_changing(space, command.key, SortedSetKey)
     if not isinstance(key, SortedSetKey):
@@ -157,23 +137,8 @@ def zpop(space: Keyspace, command: ZPop) -> Reply:
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def zcard(space: Keyspace, command: ZCard, now_ms: int) -> Reply:
-    scores = _scores(space, command.key, now_ms)
-    return scores if isinstance(scores, ErrorReply) else len(scores)
-
-
-def zscore(space: Keyspace, command: ZScore, now_ms: int) -> Reply:
-    scores = _scores(space, command.key, now_ms)
-    return scores if isinstance(scores, ErrorReply) else scores.get(command.member)
-
-
-def zmscore(space: Keyspace, command: ZMScore, now_ms: int) -> Reply:
-    scores = _scores(space, command.key, now_ms)
-    return scores if isinstance(scores, ErrorReply) else gathered(map(scores.frozen().get, command.members))
-
-
 def zrank(space: Keyspace, command: ZRank, now_ms: int) -> Reply:
-    if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
+    if isinstance(scores := table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     if (rank := scores.rank(command.member)) is None:
         return NULL_ARRAY if command.with_score else None
@@ -183,7 +148,7 @@ def zrank(space: Keyspace, command: ZRank, now_ms: int) -> Reply:
 
 
 def zcount(space: Keyspace, command: ZCount, now_ms: int) -> Reply:
-    scores = _scores(space, command.key, now_ms)
+    scores = table_of(space, command.key, SortedSetKey, now_ms)
     return scores if isinstance(scores, ErrorReply) else len(_ranks(scores, command))
 
 
@@ -194,7 +159,7 @@ def _limited(command: ZRange, count: int) -> int:
 
 
 def zrange(space: Keyspace, command: ZRange, now_ms: int) -> Reply:
-    if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
+    if isinstance(scores := table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     ranks = _ranks(scores, command)
     if not (count := _limited(command, len(ranks))):
@@ -205,14 +170,9 @@ def zrange(space: Keyspace, command: ZRange, now_ms: int) -> Reply:
     return listing(scores, Table.names, start, start + count, None, command.is_reversed)
 
 
-def zrandmember(space: Keyspace, command: ZRandMember, now_ms: int) -> Reply:
-    name, picks, with_scores, seed = command
-    return random_picks(for_reading(space, name, SortedSetKey, now_ms), picks, seed, with_scores)
-
-
 def zscan(space: Keyspace, command: ZScan, now_ms: int) -> Reply:
     """Its scores are strings in RESP3 too. Redis writes those of a large sorted set with 17 digits."""
-    if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
+    if isinstance(scores := table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     write = format_double if scores.encoding == "listpack" else "{:.17g}".format
     return scan_page(command, scores, lambda page: [it for name, score in page for it in (name, write(score).encode())])
@@ -230,7 +190,7 @@ def _expected(estimate: Estimate, name: bytes) -> tuple[Table[float], int]:
     """What is stored, and how many members earlier commands may add."""
     expected = estimate.expect(name)
     key = estimate.keyspace_of(name).find(expected.name)
-    return key.items if isinstance(key, SortedSetKey) else _EMPTY, expected.coming.entries
+    return key.items if isinstance(key, SortedSetKey) else EMPTY[SortedSetKey], expected.coming.entries
 
 
 @WORK.register

@@ -5,9 +5,14 @@ Writes happen at the time of their entry, `space.time_ms`. Reads are given the t
 
 from __future__ import annotations
 
+import re
+from decimal import Context, Decimal
+from itertools import repeat
+
 from msgspec.structs import replace
 
 from riverbus.commands import (
+    Append,
     DbSize,
     Del,
     Exists,
@@ -18,8 +23,13 @@ from riverbus.commands import (
     GetEx,
     GetRange,
     GetString,
+    Increase,
+    IncreaseFloat,
+    MGet,
     Move,
+    MSet,
     Object,
+    Pairs,
     Persist,
     Rename,
     SetString,
@@ -30,7 +40,7 @@ from riverbus.commands import (
     stored_name,
     touched_by,
 )
-from riverbus.commands.bounds import I64_MAX
+from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import CREATED
@@ -40,11 +50,15 @@ from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
-from riverbus.core.state.keys.numbers import parse_integer
-from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
-from riverbus.messages import OK, Reply, Status
+from riverbus.limits import DATABASES, MESSAGE_BYTES_MAX, WRITE_ITEMS_MAX
+from riverbus.messages import OK, ErrorReply, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
+FLOAT_BYTES_MAX = 512
+_INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+_FLOAT = re.compile(rb"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,4})?")
+_FLOATS = Context(prec=40)  # more than Redis' 80 bits, and the same on every machine
+_FLOAT_MAX = Decimal("1e308")
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
@@ -331,10 +345,8 @@ def set_(space: Keyspace, command: SetString) -> Reply:
 
 def getdel(space: Keyspace, command: GetDel) -> Reply:
     key = space.take(command.key)
-    if key is None:
-        return None
     if not isinstance(key, StringKey):
-        return replies.WRONG_TYPE
+        return None if key is None else replies.WRONG_TYPE
     _delete(space, key)
     return key.value
 
@@ -346,10 +358,8 @@ def getex(space: Keyspace, command: GetEx) -> Reply:
         if at_ms is None or command.expire_ms <= 0:
             return replies.invalid_expire("getex")
     key = space.take(command.key)
-    if key is None:
-        return None
     if not isinstance(key, StringKey):
-        return replies.WRONG_TYPE
+        return None if key is None else replies.WRONG_TYPE
     if at_ms is not None:
         _expire_at(space, key, at_ms)
     elif command.persist:
@@ -364,3 +374,110 @@ def _old_value_work(estimate: Estimate, command: GetDel | GetEx | SetString) -> 
     key = estimate.expect(command.key)
     is_stream = key.channel is not None and key.channel.is_explicit
     return (key.coming.size + (0 if is_stream or key.elements else key.size)) // estimate.unit_bytes
+
+
+# --- several strings at once, and strings as numbers and as texts that grow -------------------------------------------
+
+
+def mget(space: Keyspace, command: MGet, now_ms: int) -> Reply:
+    keys = [space.see(name, now_ms) for name in command.keys]
+    values: list[Reply] = [key.value if isinstance(key, StringKey) else None for key in keys]
+    return Pairs(tuple(zip(command.keys, values, strict=True))) if command.is_part else values
+
+
+def mset(space: Keyspace, command: MSet) -> Reply:
+    if command.command == "msetnx" and any(space.take(name) is not None for name in command.keys):
+        return 0
+    memory = sum(map(len, (*command.keys, *command.values))) + KEY_COST * len(command.keys)
+    only_frees = all(map(space.is_shrunk_by, map(space.see, command.keys, repeat(space.time_ms)), command.values))
+    if not (only_frees and len(set(command.keys)) == len(command.keys)) and not space.admits(memory):
+        return replies.OUT_OF_MEMORY
+    space.work += len(command.keys)
+    for name, value in zip(command.keys, command.values, strict=False):
+        set_(space, SetString(name, value))
+    return 1 if command.command == "msetnx" else OK
+
+
+@GROWTH.register
+def _mset_growth(estimate: Estimate, command: MSet) -> None:
+    for name, value in zip(command.keys, command.values, strict=False):
+        estimate.forecasts[name].size += len(value)
+
+
+def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, event: str) -> ErrorReply | None:
+    """Sets a string, and leaves its expiry."""
+    memory = len(value) + (KEY_COST + len(name) if key is None else -key.size)
+    if not space.admits(memory, key, value):
+        return replies.OUT_OF_MEMORY
+    if key is None:
+        space.new_string(name, value)
+    else:
+        space.replace_value(key, value)
+    space.event("$", event, name)
+    return None
+
+
+def increase(space: Keyspace, command: Increase) -> Reply:
+    key = space.take(command.key)
+    if key is not None and not isinstance(key, StringKey):
+        return replies.WRONG_TYPE
+    if (value := 0 if key is None else integer_of(key)) is None:
+        return replies.NOT_AN_INTEGER
+    value += command.by
+    if not -I64_MAX - 1 <= value <= I64_MAX:
+        return replies.OVERFLOW
+    return _change(space, command.key, key, b"%d" % value, "incrby") or value
+
+
+def increase_float(space: Keyspace, command: IncreaseFloat) -> Reply:
+    key = space.take(command.key)
+    if key is not None and not isinstance(key, StringKey):
+        return replies.WRONG_TYPE
+    terms = (b"0" if key is None else key.part(0, FLOAT_BYTES_MAX + 1), command.by)
+    if not all(map(is_float, terms)) or (value := float_sum(*terms)) is None:
+        return replies.NOT_A_FLOAT
+    return _change(space, command.key, key, value, "incrbyfloat") or value
+
+
+def append(space: Keyspace, command: Append) -> Reply:
+    key = space.take(command.key)
+    if key is not None and not isinstance(key, StringKey):
+        return replies.WRONG_TYPE
+    size = len(command.value) + (0 if key is None else key.size)
+    if size > MESSAGE_BYTES_MAX:
+        return replies.TOO_LONG
+    if key is None:
+        return _change(space, command.key, None, command.value, "append") or size
+    if not space.admits(len(command.value)):
+        return replies.OUT_OF_MEMORY
+    space.changed(key)
+    space.charge(len(command.value))
+    key.append(command.value)
+    space.event("$", "append", command.key)
+    return size
+
+
+@GROWTH.register
+def _value_growth(estimate: Estimate, command: Append | SetString) -> None:
+    estimate.forecasts[command.key].size += len(command.value)
+
+
+# --- numbers that are stored as text, in strings and in the fields of hashes ------------------------------------------
+
+
+def parse_integer(text: bytes) -> int | None:
+    """None unless the text is a signed 64-bit integer in canonical form."""
+    return number if _INTEGER.fullmatch(text) and I64_MIN <= (number := int(text)) <= I64_MAX else None
+
+
+def is_float(text: bytes) -> bool:
+    return len(text) <= FLOAT_BYTES_MAX and _FLOAT.fullmatch(text) is not None
+
+
+def float_sum(left: bytes, right: bytes) -> bytes | None:
+    """None if it is too large."""
+    total = _FLOATS.add(Decimal(left.decode()), Decimal(right.decode()))
+    if abs(total) > _FLOAT_MAX:
+        return None
+    text = f"{total:.17f}".rstrip("0").rstrip(".").encode()
+    return b"0" if text == b"-0" else text

@@ -18,7 +18,7 @@ from riverbus.commands import APART_PREFIX
 from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
-from riverbus.core.state.idempotency.producers import Producers
+from riverbus.core.state.idempotency.keys import Producers
 from riverbus.core.state.keys.expiries import Expiries, Find
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, StreamKey
 from riverbus.messages import MessageId

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Self
 import msgspec
 
 from riverbus._native import Deque, Pending, Table
-from riverbus.core.state.idempotency.producers import Producers
+from riverbus.core.state.idempotency.keys import Producers
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
 KEY_COST = 200  # memory of a key's object, its name, and its slot in the keyspace

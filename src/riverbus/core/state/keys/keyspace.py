@@ -31,16 +31,14 @@ from riverbus.core.ports.results import Event
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.cursors import Cursors
-from riverbus.core.state.hook_queue import HookQueue
-from riverbus.core.state.idempotency.producers import Producers
-from riverbus.core.state.idempotency.publish_keys import PublishKeys
+from riverbus.core.state.idempotency.keys import Producers, PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.disk_keys import DiskKeys
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
-from riverbus.core.state.presence import PresenceState
+from riverbus.core.state.presence import HookQueue, PresenceState
 from riverbus.core.state.web_offsets import WebOffsets
 from riverbus.limits import DATABASES
 from riverbus.messages import MessageId

@@ -1,7 +1,7 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
     KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
-    those of pusher_records.py,
+    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
@@ -12,23 +12,27 @@ is a ValueError.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
+from msgspec.msgpack import Decoder, decode
+from msgspec.structs import astuple
 
 from riverbus._native import Deque, Table
-from riverbus.commands import DurableTarget
+from riverbus.commands import DurableTarget, Hook
 from riverbus.core.access.replicated import encode_users
-from riverbus.core.access.rules import User
 from riverbus.core.model.levels import LEVEL, fault_of
 from riverbus.core.model.membership import Membership
+from riverbus.core.model.presence import Mark
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.store import DatabaseFlush
-from riverbus.core.state.collections.reading import chunks_of
+from riverbus.core.state.collections.common import chunks_of
 from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner, frozen_cursors
 from riverbus.core.state.idempotency import sequences
-from riverbus.core.state.idempotency.producers import Producers, Used
+from riverbus.core.state.idempotency.keys import Producers, Used
 from riverbus.core.state.keys.key import (
     NOBODY,
     CollectionKey,
@@ -44,29 +48,24 @@ from riverbus.core.state.keys.key import (
     new_pending,
 )
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.snapshot import pusher_records
-from riverbus.core.state.snapshot.pusher_records import (
-    COUNTED,
-    HOOKS,
-    ITEMS_PER_RECORD,
-    PRESENCE,
-    SEEN,
-    WEB_OFFSETS,
-    FrozenPusher,
-    Record,
-)
+from riverbus.core.state.presence import FrozenRoom, frozen_rooms
+from riverbus.core.state.web_offsets import FrozenOffset
 from riverbus.messages import MessageId
 
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
 COLLECTION, ELEMENTS = 60, 61
-_OF_PUSHER = (PRESENCE, HOOKS, COUNTED, SEEN, WEB_OFFSETS)
-RECORDS = (*range(KEYSPACE, CLUSTER + 1), SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS, *_OF_PUSHER)
+PRESENCE, HOOKS = 28, 29
+COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they occur only at levels that those refuse
+RECORDS = (*range(KEYSPACE, HOOKS + 1), COUNTED, SEEN, WEB_OFFSETS, SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS)
+ITEMS_PER_RECORD = 512
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
 _KINDS = {kind.type_name: kind for kind in (HashKey, SetKey, SortedSetKey, ListKey)}
 
+Record = tuple[int, bytes]
 _Item = TypeVar("_Item")
 _UsedItem = tuple[bytes, int, int, int]  # key, time, id
+_Consumer = tuple[bytes, int, int, int, int]  # the fields of a `Consumer`
 
 
 class _Keyspace(NamedTuple):
@@ -112,14 +111,6 @@ class _Group(NamedTuple):
     pending: int
 
 
-class _Consumer(NamedTuple):
-    name: bytes
-    number: int
-    seen_ms: int
-    active_ms: int
-    pending: int
-
-
 class _Producer(NamedTuple):
     """A producer with more keys than a record holds comes in several records, one after the other."""
 
@@ -135,83 +126,72 @@ class _Sequences(NamedTuple):
     stretches: list[tuple[int, int, int, int, int, int]]  # the fields of a `Stretch`
 
 
+class _Hooks(NamedTuple):
+    next_number: int
+    hooks: Sequence[tuple[int, Hook]]
+
+
+class _WebOffsets(NamedTuple):
+    opened: int
+    floors: tuple[tuple[int, int, Mark], ...]
+    web_clients: Sequence[FrozenOffset]
+
+
 _encode = msgspec.msgpack.Encoder().encode
-_decode_sequences = msgspec.msgpack.Decoder(_Sequences).decode
-_decode_keyspace = msgspec.msgpack.Decoder(_Keyspace).decode
-_decode_cluster = msgspec.msgpack.Decoder(_Cluster).decode
-_decode_used = msgspec.msgpack.Decoder(tuple[_UsedItem, ...]).decode
-_decode_string = msgspec.msgpack.Decoder(_String).decode
-_decode_stream = msgspec.msgpack.Decoder(_Stream).decode
-_decode_group = msgspec.msgpack.Decoder(_Group).decode
-_decode_consumers = msgspec.msgpack.Decoder(tuple[_Consumer, ...]).decode
-_decode_producer = msgspec.msgpack.Decoder(_Producer).decode
-_decode_settings = msgspec.msgpack.Decoder(dict[bytes, bytes]).decode
-_decode_flushes = msgspec.msgpack.Decoder(dict[int, DatabaseFlush]).decode
-_decode_cursors = msgspec.msgpack.Decoder(tuple[FrozenCursor, ...]).decode
+# Only the records that each key has are worth a decoder of their own.
+_decode_string = Decoder(_String).decode
+_decode_stream = Decoder(_Stream).decode
 
 
 # --- writing ----------------------------------------------------------------------------------------------------------
 
 
-class FrozenKeyspace(NamedTuple):
-    """The parts of the keyspace that are not keys, as they were when the snapshot began."""
-
-    head: bytes
-    used: list[dict[bytes, Used]]
-    users: list[User]  # a user never changes: it is replaced
-    sequences: list[tuple[bytes, sequences.RunProducer]]
-    cursors: list[tuple[Owner, list[tuple[DurableTarget, Cursor]]]]
-    cluster: _Cluster
-    pusher: FrozenPusher
-    settings: dict[bytes, bytes]
-    erased: int
-    flushes: bytes
-
-    @classmethod
-    def of(cls, space: Keyspace) -> FrozenKeyspace:
-        forgotten = tuple((number, index) for number, index in enumerate(space.forgotten) if index)
-        head = _encode(_Keyspace(space.count, space.publish_keys.count, forgotten, space.sequences.count))
-        return cls(
-            head,
-            space.publish_keys.frozen(),
-            list(space.users.users.values()),
-            space.sequences.frozen(),
-            space.cursors.frozen(),
-            _Cluster(space.level, space.membership),
-            FrozenPusher.of(space),
-            space.settings,
-            space.erased,
-            _encode(space.store.database_flushes) if space.store.database_flushes else b"",
-        )
-
-    def records(self) -> Iterator[Record]:
-        yield KEYSPACE, self.head
-        for used in self.used:
-            for some in _parts(list(used.items())):
-                yield PUBLISH_KEYS, _encode([(key, each.time_ms, each.ms, each.seq) for key, each in some])
-        for name, producer in self.sequences:
-            for stretches in _parts(producer.stretches[producer.head :]):
-                fields = [(one.first, one.count, one.ms, one.seq, one.time_ms, one.number) for one in stretches]
-                yield SEQUENCES, _encode(_Sequences(name, producer.below, fields))
-        for owner, held in self.cursors:
-            for at in range(0, len(held), CURSORS_PER_RECORD):
-                yield CURSORS, _encode(frozen_cursors(owner, held[at : at + CURSORS_PER_RECORD]))
-        for some_users in _parts(self.users):
-            yield USERS, encode_users(some_users)
-        if self.cluster != _Cluster(1, None):
-            yield CLUSTER, _encode(self.cluster)
-        if self.settings:
-            yield SETTINGS, _encode(self.settings)
-        if self.erased:
-            yield ERASED, self.erased.to_bytes(8, "big")
-        if self.flushes:
-            yield FLUSHES, self.flushes
-        yield from self.pusher.records()
+def keyspace_records(space: Keyspace) -> Iterator[Record]:
+    """The records of all but the keys, as it is now. What may be long is frozen here, and encoded as it is read."""
+    forgotten = tuple((number, index) for number, index in enumerate(space.forgotten) if index)
+    cluster, flushes = _Cluster(space.level, space.membership), space.store.database_flushes
+    hooks, web_clients = space.hooks, space.web_clients
+    waiting = _parts(tuple(hooks.waiting.items()), at_least_one=True) if hooks.next_number > 1 else ()
+    offsets = _parts(tuple(web_clients.offsets.items()), at_least_one=web_clients.opened > 0)
+    payloads: dict[int, Iterable[bytes]] = {
+        KEYSPACE: [_encode(_Keyspace(space.count, space.publish_keys.count, forgotten, space.sequences.count))],
+        PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, space.publish_keys.frozen()))),
+        SEQUENCES: _sequence_payloads(space.sequences.frozen()),
+        CURSORS: _cursor_payloads(space.cursors.frozen()),
+        USERS: map(encode_users, _parts(list(space.users.users.values()))),  # a user never changes: it is replaced
+        CLUSTER: [_encode(cluster)] if cluster != _Cluster(1, None) else [],
+        SETTINGS: [_encode(space.settings)] if space.settings else [],
+        ERASED: [space.erased.to_bytes(8, "big")] if space.erased else [],
+        FLUSHES: [_encode(flushes)] if flushes else [],
+        PRESENCE: map(_encode, frozen_rooms(space.presence.frozen(), ITEMS_PER_RECORD)),
+        HOOKS: map(_encode, map(partial(_Hooks, hooks.next_number), waiting)),
+        COUNTED: map(_encode, _parts(tuple(space.presence.counted.items()))),
+        SEEN: [_encode(tuple(hooks.sequences.items()))] if hooks.sequences else [],
+        WEB_OFFSETS: map(_encode, map(partial(_WebOffsets, web_clients.opened, web_clients.frozen_floors()), offsets)),
+    }
+    return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
 
 
-def _parts(items: Sequence[_Item]) -> Iterator[Sequence[_Item]]:
-    for at in range(0, len(items), ITEMS_PER_RECORD):
+def _parts(items: Sequence[_Item], at_least_one: bool = False) -> Iterator[Sequence[_Item]]:
+    for at in range(0, len(items) or at_least_one, ITEMS_PER_RECORD):
         yield items[at : at + ITEMS_PER_RECORD]
+
+
+def _used_parts(used: dict[bytes, Used]) -> Iterator[tuple[_UsedItem, ...]]:
+    for some in _parts(list(used.items())):
+        yield tuple([(key, each.time_ms, each.ms, each.seq) for key, each in some])
+
+
+def _sequence_payloads(producers: list[tuple[bytes, sequences.RunProducer]]) -> Iterator[bytes]:
+    for name, producer in producers:
+        for stretches in _parts(producer.stretches[producer.head :]):
+            yield _encode(_Sequences(name, producer.below, list(map(astuple, stretches))))
+
+
+def _cursor_payloads(owners: list[tuple[Owner, list[tuple[DurableTarget, Cursor]]]]) -> Iterator[bytes]:
+    for owner, held in owners:
+        for at in range(0, len(held), CURSORS_PER_RECORD):
+            yield _encode(frozen_cursors(owner, held[at : at + CURSORS_PER_RECORD]))
 
 
 def records_of(key: Key) -> Iterator[Record]:
@@ -236,14 +216,14 @@ def records_of(key: Key) -> Iterator[Record]:
         counts = group.next_number, len(group.numbers), group.pending.length
         yield GROUP, _encode(_Group(group.name, group.last_id, group.entries_read, *counts))
         for some in _parts(list(group.numbers.values())):
-            yield CONSUMERS, _encode([(c.name, c.number, c.seen_ms, c.active_ms, c.pending) for c in some])
+            yield CONSUMERS, _encode(list(map(astuple, some)))
         at = 0
         while (block := group.pending.record(at)) is not None:
             yield PENDING, block
             at += 1
     for name, producer in producers.by_name.items():
-        for used in _parts(list(producer.used.items())):
-            yield PRODUCER, _encode(_Producer(name, tuple((k, u.time_ms, u.ms, u.seq) for k, u in used)))
+        for used in _used_parts(producer.used):
+            yield PRODUCER, _encode(_Producer(name, used))
 
 
 # --- collections ------------------------------------------------------------------------------------------------------
@@ -259,8 +239,8 @@ class _Collection(NamedTuple):
     digest: int
 
 
-_decode_collection = msgspec.msgpack.Decoder(_Collection).decode
-_decode_elements = msgspec.msgpack.Decoder(tuple[bytes | float, ...]).decode
+_decode_collection = Decoder(_Collection).decode
+_decode_elements = Decoder(tuple[bytes | float, ...]).decode
 
 
 def _head_of(key: CollectionKey) -> _Collection:
@@ -328,23 +308,32 @@ class KeyspaceRestore:
         elif kind == PUBLISH_KEYS:
             self._take_publish_keys(payload)
         elif kind == SEQUENCES:
-            self._take_sequences(payload)
+            name, below, stretches = decode(payload, type=_Sequences)
+            self._space.sequences.restore(name, below, [sequences.Stretch(*fields) for fields in stretches])
         elif kind == CURSORS:
-            self._space.cursors.restore(_decode_cursors(payload))
+            self._space.cursors.restore(decode(payload, type=tuple[FrozenCursor, ...]))
         elif kind == USERS:
             self._space.users.restore(payload)
         elif kind == CLUSTER:
-            self._space.level, self._space.membership = _decode_cluster(payload)
+            self._space.level, self._space.membership = decode(payload, type=_Cluster)
             if self._space.level > LEVEL:
                 raise ValueError(fault_of(self._space.level))
         elif kind == SETTINGS:
-            self._space.settings = _decode_settings(payload)
-        elif kind in _OF_PUSHER:
-            pusher_records.restore(self._space, kind, payload)
+            self._space.settings = decode(payload, type=dict[bytes, bytes])
         elif kind == ERASED:
             self._space.erased = int.from_bytes(payload, "big")
         elif kind == FLUSHES:
-            self._flushes = _decode_flushes(payload)
+            self._flushes = decode(payload, type=dict[int, DatabaseFlush])
+        elif kind == PRESENCE:
+            self._space.presence.restore(decode(payload, type=tuple[FrozenRoom, ...]))
+        elif kind == HOOKS:
+            self._space.hooks.restore(*decode(payload, type=_Hooks))
+        elif kind == COUNTED:
+            self._space.presence.restore_counted(decode(payload, type=tuple[tuple[bytes, int], ...]))
+        elif kind == SEEN:
+            self._space.hooks.sequences.update(decode(payload, type=tuple[tuple[int, int], ...]))
+        elif kind == WEB_OFFSETS:
+            self._space.web_clients.restore(*decode(payload, type=_WebOffsets))
         else:
             self._take_of_key(kind, payload)
 
@@ -356,9 +345,13 @@ class KeyspaceRestore:
         elif kind == COLLECTION:
             self._close_stream()
             self._collection = CollectionRestore(payload)
-        elif kind in (STRING, STREAM):
+        elif kind == STRING:
             self._close_stream()
-            self._take_string(payload) if kind == STRING else self._take_stream(payload)
+            name, version, expire_ms, value = _decode_string(payload)
+            self._adopt(StringKey(name, 0, version, value, expire_ms))
+        elif kind == STREAM:
+            self._close_stream()
+            self._take_stream(payload)
         elif self._stream is None:
             raise ValueError("part of a stream without it")
         elif kind == GROUP:
@@ -383,25 +376,17 @@ class KeyspaceRestore:
             raise ValueError("not all keys are there")
 
     def _take_head(self, payload: bytes) -> None:
-        self._announced = _decode_keyspace(payload)
+        self._announced = decode(payload, type=_Keyspace)
         for number, index in self._announced.forgotten:
             if not 0 <= number < PARTITIONS:
                 raise ValueError(f"partition {number}")
             self._space.forgotten[number] = index
 
     def _take_publish_keys(self, payload: bytes) -> None:
-        for digest, time_ms, ms, seq in _decode_used(payload):
+        for digest, time_ms, ms, seq in decode(payload, type=tuple[_UsedItem, ...]):
             if not digest:
                 raise ValueError("an empty digest")
             self._space.publish_keys.restore(digest, Used(time_ms, ms, seq))
-
-    def _take_sequences(self, payload: bytes) -> None:
-        name, below, stretches = _decode_sequences(payload)
-        self._space.sequences.restore(name, below, [sequences.Stretch(*fields) for fields in stretches])
-
-    def _take_string(self, payload: bytes) -> None:
-        name, version, expire_ms, value = _decode_string(payload)
-        self._adopt(StringKey(name, 0, version, value, expire_ms))
 
     def _adopt(self, key: Key) -> None:
         if self._space.find(key.name) is not None:
@@ -446,7 +431,7 @@ class KeyspaceRestore:
 
     def _take_group(self, payload: bytes, stream: StreamKey) -> None:
         self._close_group()
-        name, last_id, entries_read, next_number, consumers, pending = _decode_group(payload)
+        name, last_id, entries_read, next_number, consumers, pending = decode(payload, type=_Group)
         if name in stream.groups or not self._groups_left:
             raise ValueError(f"group {name!r} is there twice")
         self._groups_left -= 1
@@ -463,7 +448,7 @@ class KeyspaceRestore:
             raise ValueError(f"pending entries of {group.name!r} do not add up")
 
     def _take_consumers(self, payload: bytes, group: Group) -> None:
-        for name, number, seen_ms, active_ms, pending in _decode_consumers(payload):
+        for name, number, seen_ms, active_ms, pending in decode(payload, type=tuple[_Consumer, ...]):
             consumer = Consumer(name, number, seen_ms, active_ms, pending)
             group.numbers[number] = consumer
             if number != NOBODY:
@@ -477,7 +462,7 @@ class KeyspaceRestore:
         self._pending_left -= sum(counts.values())
 
     def _take_producer(self, payload: bytes, producers: Producers) -> None:
-        name, used = _decode_producer(payload)
+        name, used = decode(payload, type=_Producer)
         self._close_group()
         for key, time_ms, ms, seq in used:
             producers.restore(name, key, Used(time_ms, ms, seq))

@@ -28,7 +28,7 @@ from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import Key
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.snapshot.archive_records import Totals, archive_records
-from riverbus.core.state.snapshot.records import ELEMENTS, FrozenKeyspace, records_of
+from riverbus.core.state.snapshot.records import ELEMENTS, keyspace_records, records_of
 
 MAGIC = b"RBUS\x02\x00\x00\x00"  # with the version of the format
 MAGIC_WITHOUT_KEYS = b"RBUS\x01\x00\x00\x00"  # version 1 had no keyspace: still read
@@ -112,7 +112,7 @@ class SnapshotWriter:
         self._tombstones = store.tombstones.frozen()
         self._share = store.share
         self._restore_gaps = store.restore_gaps
-        self._keyspace = FrozenKeyspace.of(keyspace)
+        self._keyspace_records = keyspace_records(keyspace)
         self._key_partitions = list(keyspace.partitions)  # FLUSHALL replaces them
         self._saved: Saved[Channel] = {}  # by partition
         self._saved_keys: Saved[Key] = {}
@@ -248,7 +248,7 @@ class SnapshotWriter:
                 yield _record(RECORD_CHUNK, chunk)
 
     def _stream_keyspace(self) -> Iterator[tuple[int, bytes]]:
-        yield from self._keyspace.records()
+        yield from self._keyspace_records
         for key in self._frozen(self._key_partitions, self._saved_keys, self._let_go):
             yield from records_of(key)
 

@@ -1,19 +1,29 @@
-"""The idempotency window of a stream (XADD IDMP, as in Redis 8.6): each key of a producer stands for an id.
+"""Idempotency keys: each stands for the id of its message, for a while by the time of the entries.
 
-The newest `size` keys of a producer are known, each for `duration_s` by the time of the entries. A forgotten key may be
-used again. Producers are in the order of their last new key, so those that have been silent for long are found at once.
-A producer is copied before its first change after a snapshot began, so that a snapshot copies only references.
+A forgotten key may be used again. A producer or a bucket is copied before its first change after a snapshot began, so
+that a snapshot copies only references.
 """
 
 from __future__ import annotations
 
+from hashlib import blake2b
+
 import msgspec
 
-from riverbus.limits import IDMP_DURATION_S_DEFAULT, IDMP_PRODUCERS_MAX, IDMP_SIZE_DEFAULT
+from riverbus.limits import (
+    IDMP_DURATION_S_DEFAULT,
+    IDMP_PRODUCERS_MAX,
+    IDMP_SIZE_DEFAULT,
+    PUBLISH_KEYS_MAX,
+    PUBLISH_KEYS_MS,
+)
 from riverbus.messages import MessageId
 
 PRODUCER_COST = 300
 USED_COST = 250  # memory of a key, its value and their slot in the dict
+BUCKETS = 64
+BUCKET_KEYS_MAX = PUBLISH_KEYS_MAX // BUCKETS
+PUBLISH_KEY_COST = 250
 
 
 class Used(msgspec.Struct, gc=False, frozen=True):
@@ -29,6 +39,12 @@ class Producer(msgspec.Struct, gc=False):
 
 
 class Producers(msgspec.Struct, gc=False):
+    """The window of a stream (XADD IDMP, as in Redis 8.6).
+
+    The newest `size` keys of a producer are known, each for `duration_s`. Producers are in the order of their last new
+    key, so those that have been silent for long are found at once.
+    """
+
     duration_s: int = IDMP_DURATION_S_DEFAULT
     size: int = IDMP_SIZE_DEFAULT
     added: int = 0  # keys that were ever added
@@ -121,3 +137,63 @@ class Producers(msgspec.Struct, gc=False):
             memory += PRODUCER_COST + len(name) + USED_COST * len(producer.used) + producer.bytes
         assert memory == self.memory
         assert len(self.by_name) <= IDMP_PRODUCERS_MAX
+
+
+class Bucket(msgspec.Struct, gc=False):
+    epoch: int
+    used: dict[bytes, Used]  # by digest, the oldest first
+
+
+class PublishKeys:
+    """The keys of publishes (BUS.PUBLISH channel message KEY key). Each is known for the window of the channel's rule.
+
+    There may be about `PUBLISH_KEYS_MAX`; then the oldest are forgotten. Keys are spread over buckets by their digest,
+    and each bucket forgets its own oldest keys. Only a cryptographic digest of channel and key is stored: it is small,
+    and no client can make a key that hides another one.
+    """
+
+    def __init__(self) -> None:
+        self.buckets = [Bucket(0, {}) for _ in range(BUCKETS)]
+        self.count = 0
+
+    @property
+    def memory(self) -> int:
+        return PUBLISH_KEY_COST * self.count
+
+    @staticmethod
+    def digest(channel: bytes, key: bytes) -> bytes:
+        return blake2b(b"%d:%b%b" % (len(channel), channel, key), digest_size=16).digest()
+
+    def find(self, digest: bytes, time_ms: int, window_ms: int = PUBLISH_KEYS_MS) -> MessageId | None:
+        used = self.buckets[digest[0] % BUCKETS].used.get(digest)
+        if used is None or used.time_ms + window_ms <= time_ms:
+            return None
+        return MessageId(used.ms, used.seq)
+
+    def add(
+        self, digest: bytes, id_: MessageId, time_ms: int, epoch: int, window_ms_max: int = PUBLISH_KEYS_MS
+    ) -> None:
+        number = digest[0] % BUCKETS
+        bucket = self.buckets[number]
+        if bucket.epoch != epoch:
+            bucket = self.buckets[number] = Bucket(epoch, dict(bucket.used))
+        before = len(bucket.used)
+        bucket.used.pop(digest, None)
+        bucket.used[digest] = Used(time_ms, *id_)
+        cut_ms = time_ms - window_ms_max
+        while len(bucket.used) > BUCKET_KEYS_MAX or bucket.used[next(iter(bucket.used))].time_ms <= cut_ms:
+            del bucket.used[next(iter(bucket.used))]
+        self.count += len(bucket.used) - before
+
+    def frozen(self) -> list[dict[bytes, Used]]:
+        return [bucket.used for bucket in self.buckets]
+
+    def restore(self, digest: bytes, used: Used) -> None:
+        self.buckets[digest[0] % BUCKETS].used[digest] = used
+        self.count += 1
+
+    def invariants(self) -> None:
+        assert self.count == sum(len(bucket.used) for bucket in self.buckets)
+        for number, bucket in enumerate(self.buckets):
+            assert len(bucket.used) <= BUCKET_KEYS_MAX
+            assert all(digest[0] % BUCKETS == number for digest in bucket.used)

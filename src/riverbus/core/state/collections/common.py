@@ -1,4 +1,7 @@
-"""Reads of many elements: ranges, random picks and scans. A long one is read from a frozen copy while it is encoded."""
+"""Commands that several types of collections have alike, and reads of many elements: ranges, random picks and scans.
+
+A long reply is read from a frozen copy while it is encoded.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +11,22 @@ from typing import Any, TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
+from riverbus import commands
 from riverbus._native import Deque, Table, size_of
 from riverbus.commands import HGetAll, HRandField, HScan, SMembers, SPop, SRandMember, SScan, ZRandMember, ZScan
 from riverbus.core.loop.steps import LazyArray, Wrap, costing, streamed
 from riverbus.core.model.glob import Glob
-from riverbus.core.state.collections.access import expected_length, read_work
+from riverbus.core.state.collections.access import (
+    changed,
+    expected_length,
+    for_changing,
+    for_reading,
+    read_work,
+    table_of,
+)
 from riverbus.core.state.keys.estimate import WORK, Estimate
-from riverbus.core.state.keys.key import CollectionKey
+from riverbus.core.state.keys.key import CollectionKey, HashKey, ListKey, SetKey, SortedSetKey
+from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.limits import CHUNK_ELEMENTS, ELEMENT_CHUNK_BYTES, SCAN_KEYS_MAX, SCAN_MATCH_US_MAX
 from riverbus.messages import Couples, ErrorReply, Reply
 
@@ -25,6 +37,68 @@ Page: TypeAlias = list[tuple[bytes, Any]]
 _PATTERN_TOO_SLOW = ErrorReply("ERR the pattern is too complex for so long an element: shorten it, or use only *")
 _PAGE_US = SCAN_MATCH_US_MAX // 4
 _MATCH_US_PER_WRITE = 32  # more than a write takes: the cost is a worst case, and the size includes the values
+_REMOVAL_EVENTS: dict[type, str] = {HashKey: "hdel", SetKey: "srem", SortedSetKey: "zrem"}
+_KINDS: dict[type, type[CollectionKey]] = {
+    **dict.fromkeys((commands.HDel, commands.HExists, commands.HGet, commands.HLen, commands.HMGet), HashKey),
+    **dict.fromkeys((commands.SCard, commands.SIsMember, commands.SRandMember, commands.SRem), SetKey),
+    **dict.fromkeys((commands.ZCard, commands.ZMScore, commands.ZRem, commands.ZScore), SortedSetKey),
+    commands.HRandField: HashKey,
+    commands.ZRandMember: SortedSetKey,
+    commands.LLen: ListKey,
+}
+
+
+def remove(space: Keyspace, command: commands.HDel | commands.SRem | commands.ZRem) -> Reply:
+    name, names = command
+    key = for_changing(space, name, _KINDS[type(command)])
+    if not isinstance(key, CollectionKey):
+        return key or 0
+    if removed := key.items.remove(names):
+        changed(space, key, _REMOVAL_EVENTS[type(key)])
+    return removed
+
+
+def length_of(
+    space: Keyspace, command: commands.HLen | commands.SCard | commands.ZCard | commands.LLen, now_ms: int
+) -> Reply:
+    key = for_reading(space, command.key, _KINDS[type(command)], now_ms)
+    return len(key.items) if isinstance(key, CollectionKey) else key or 0
+
+
+def contains(space: Keyspace, command: commands.HExists | commands.SIsMember, now_ms: int) -> Reply:
+    table = table_of(space, command.key, _KINDS[type(command)], now_ms)
+    return table if isinstance(table, ErrorReply) else int(command[1] in table)
+
+
+def value_of(space: Keyspace, command: commands.HGet | commands.ZScore, now_ms: int) -> Reply:
+    table = table_of(space, command.key, _KINDS[type(command)], now_ms)
+    return table if isinstance(table, ErrorReply) else table.get(command[1])
+
+
+def values_of(space: Keyspace, command: commands.HMGet | commands.ZMScore, now_ms: int) -> Reply:
+    table = table_of(space, command.key, _KINDS[type(command)], now_ms)
+    return table if isinstance(table, ErrorReply) else gathered(map(table.frozen().get, command[1]))
+
+
+def random_picks(space: Keyspace, command: HRandField | SRandMember | ZRandMember, now_ms: int) -> Reply:
+    """Without `picks` the reply is one name, and no array."""
+    key, picks, seed = for_reading(space, command.key, _KINDS[type(command)], now_ms), command.picks, command.seed
+    with_values = not isinstance(command, SRandMember) and command[2]
+    if not isinstance(key, CollectionKey):
+        return key or (None if picks is None else [])
+    items: Table[Any] = key.items
+    if picks is None:
+        [rank] = random_ranks(len(items), 1, seed)
+        return items.names(rank, rank + 1)[0]
+    read: Read = Table.pairs if with_values else Table.names
+    wrap: Wrap = Couples if with_values else None
+    if picks >= len(items):
+        return listing(items, read, 0, picks, wrap)
+    frozen = items.frozen()
+    return gathered((read(frozen, rank, rank + 1)[0] for rank in random_ranks(len(items), picks, seed)), wrap)
+
+
+# --- reads of many elements -------------------------------------------------------------------------------------------
 
 
 def listing(items: Items, read: Read, start: int, stop: int, wrap: Wrap = None, is_reversed: bool = False) -> Reply:
@@ -86,22 +160,6 @@ def random_ranks(length: int, count: int, seed: int) -> Iterator[int]:
             chosen = at + number % (length - at)
             yield moved.get(chosen, chosen)
             moved[chosen] = moved.pop(at, at)
-
-
-def random_picks(key: CollectionKey | ErrorReply | None, picks: int | None, seed: int, with_values: bool) -> Reply:
-    """The reply of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. Without `picks` it is one name, and no array."""
-    if not isinstance(key, CollectionKey):
-        return key or (None if picks is None else [])
-    items: Table[Any] = key.items
-    if picks is None:
-        [rank] = random_ranks(len(items), 1, seed)
-        return items.names(rank, rank + 1)[0]
-    read: Read = Table.pairs if with_values else Table.names
-    wrap: Wrap = Couples if with_values else None
-    if picks >= len(items):
-        return listing(items, read, 0, picks, wrap)
-    frozen = items.frozen()
-    return gathered((read(frozen, rank, rank + 1)[0] for rank in random_ranks(len(items), picks, seed)), wrap)
 
 
 def scan_page(command: HScan | SScan | ZScan, items: Table[Any], show: Callable[[Page], list[bytes]]) -> Reply:
