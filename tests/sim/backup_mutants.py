@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from riverbus.core.consensus import clocks
 from riverbus.core.ports.history import ReadResult
-from riverbus.core.state.channels.restore_gaps import RestoreGaps
+from riverbus.core.state.channels.windows import RestoreGaps
 from riverbus.messages import MessageId
 from riverbus.sim.swarm import BACKUP, Window
 from tests.sim.mutants import Mutant

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from riverbus.core.consensus.clocks import Clocks, SteadyTime
-from riverbus.core.state.channels.restore_gaps import RestoreGaps
+from riverbus.core.state.channels.windows import RestoreGaps
 from riverbus.limits import CLOCK_APART_MS
 from riverbus.sim.scenario import Story
 

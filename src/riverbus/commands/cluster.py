@@ -31,7 +31,7 @@ class LevelSet(NamedTuple):
 class MarkRestore(NamedTuple):
     """The shard was restored from a backup. What came after the backup is lost, and its ids must not come again.
 
-    This entry's time is above them all (core/state/channels/restore_gaps.py). Reply: 1, or 0 if no gap is due.
+    This entry's time is above them all (core/state/channels/windows.py). Reply: 1, or 0 if no gap is due.
     """
 
 

@@ -19,7 +19,7 @@ from riverbus.messages import XADD
 
 OTHERS = b"__riverbus__:db"  # the names of all keys but those of database 0 begin with this
 _PREFIXES = [b"", *(OTHERS + b"%02d:" % number for number in range(1, DATABASES))]
-APART_PREFIX = OTHERS + b"00:"  # no key has it, only the log of a stream that is apart (core/state/streams/apart.py)
+APART_PREFIX = OTHERS + b"00:"  # no key has it, only the log of a stream that is apart (core/state/streams/stream.py)
 _NUMBERS = {prefix or APART_PREFIX: number for number, prefix in enumerate(_PREFIXES)}
 assert set(map(len, _NUMBERS)) == {STORED_PREFIX_BYTES}
 

@@ -17,7 +17,7 @@ from riverbus.console.facts import Facts
 from riverbus.console.signs import Fields, Warned
 from riverbus.console.trouble_types import Alert, Trouble
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
-from riverbus.core.state.streams.apart import MIXED
+from riverbus.core.state.streams.stream import MIXED
 
 
 def _other_warnings(facts: Facts) -> Iterator[Fields]:

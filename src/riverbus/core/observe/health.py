@@ -24,7 +24,7 @@ from riverbus.core.ports.interfaces import Links
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.streams.apart import MIXED
+from riverbus.core.state.streams.stream import MIXED
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
 _LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready

@@ -9,7 +9,7 @@ from riverbus.core.cluster.interest import CountWatcher
 from riverbus.core.cluster.regrouping import Regrouping
 from riverbus.core.consensus.group_commit import ShardTurns
 from riverbus.core.observe.health import Reporting, snapshot_warnings, unready_reasons
-from riverbus.core.state.streams.apart import mixed_warnings
+from riverbus.core.state.streams.stream import mixed_warnings
 
 
 class Judged(Reporting, Protocol):

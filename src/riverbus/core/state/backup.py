@@ -142,10 +142,7 @@ class BackupReader:
         if self._read(len(MAGIC)) != MAGIC:
             raise BadBackup("this is no backup of Riverbus")
         payload = self._payload()
-        try:
-            known = msgspec.json.decode(payload, type=_Format)
-        except msgspec.MsgspecError as error:
-            raise BadBackup(f"the header is damaged: {error}") from None
+        known = _decode(payload, _Format, "the header is damaged")
         if known.format != FORMAT:
             raise BadBackup(f"this backup has format {known.format}, and this version of Riverbus knows {FORMAT}")
         self.header = _decode(payload, Header)
@@ -208,11 +205,11 @@ class BackupReader:
         return data
 
 
-def _decode(payload: bytes, part: Any) -> Any:
+def _decode(payload: bytes, part: Any, complaint: str = "a part of the backup is not as it should be") -> Any:
     try:
         return msgspec.json.decode(payload, type=part)
     except msgspec.MsgspecError as error:
-        raise BadBackup(f"a part of the backup is not as it should be: {error}") from None
+        raise BadBackup(f"{complaint}: {error}") from None
 
 
 # --- states -----------------------------------------------------------------------------------------------------------

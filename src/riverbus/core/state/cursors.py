@@ -42,14 +42,11 @@ SWEEP_NAMES = 4  # names that each write checks for expired cursors, the longest
 Owner = tuple[bytes, bytes]  # user, name
 
 
-class UserCursors:
+class UserCursors(msgspec.Struct):
     """The memory that all cursors of one user take, and the user's owners. The longest untouched owner comes first."""
 
-    __slots__ = ("memory", "owners")
-
-    def __init__(self) -> None:
-        self.memory = 0
-        self.owners: dict[Owner, None] = {}
+    memory: int = 0
+    owners: dict[Owner, None] = {}
 
 
 class Cursor(msgspec.Struct, gc=False, frozen=True):

@@ -18,7 +18,7 @@ from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction
 from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
-from riverbus.core.state import cluster, legacy, publishing, scanning, subscribers, sweeping
+from riverbus.core.state import cluster, legacy, pubsub, scanning, sweeping
 from riverbus.core.state.collections import common, hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -29,7 +29,7 @@ from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, groups, inspection, stream, trimming)
 _COLLECTIONS = (common, hashes, lists, pops, sets, sorted_sets)
-_MODULES = (*_STREAMS, *_COLLECTIONS, cluster, key_commands, legacy, publishing, scanning, subscribers, sweeping)
+_MODULES = (*_STREAMS, *_COLLECTIONS, cluster, key_commands, legacy, pubsub, scanning, sweeping)
 _ITEM_BYTES = 8  # about the framing of a string in a reply
 
 Write = Callable[[Keyspace, Any], Outcome]
@@ -89,7 +89,7 @@ def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
     room = limits.OUTBOX_REPLIES_BYTES_MAX  # each reply may be a copy of 8 MiB, and every replica makes them
     for command in transaction.commands:
         if type(command) is Publish:
-            outcomes += publishing.publish(space, command)
+            outcomes += pubsub.publish(space, command)
             continue
         if (write := WRITES.get(type(command))) is not None:
             outcome = write(space, command)

@@ -11,7 +11,7 @@ from riverbus import commands
 from riverbus.commands import PublishRun, PublishRuns, Trim, XAdd, XAddCapped, touched_by
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.publishing import id_replies, publish_run
+from riverbus.core.state.pubsub import id_replies, publish_run
 from riverbus.core.state.replies import Deferred, together
 from riverbus.core.state.streams.append import append, xadd
 from riverbus.messages import PUBLISH, XADD, MessageId, Reply

@@ -36,8 +36,8 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.snapshot.writer import SnapshotWriter
-from riverbus.core.state.streams.apart import is_of_xadd
 from riverbus.core.state.streams.append import open_channel
+from riverbus.core.state.streams.stream import is_of_xadd
 from riverbus.messages import Message, MessageId, Reply
 
 _RELEASED_PER_STEP = 2000  # channels and keys, which take about a millisecond

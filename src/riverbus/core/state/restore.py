@@ -15,8 +15,7 @@ from xxhash import xxh3_128
 from riverbus._native import Volume
 from riverbus.core.model.rules import Rules, rules_from_bytes
 from riverbus.core.state.channels.channel import Channel, Head
-from riverbus.core.state.channels.restore_gaps import RestoreGap, RestoreGaps
-from riverbus.core.state.channels.windows import Window
+from riverbus.core.state.channels.windows import RestoreGap, RestoreGaps, Window
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, ArchiveRestore
 from riverbus.core.state.snapshot.records import RECORDS, KeyspaceRestore

@@ -1,7 +1,7 @@
 """Checks a backup by building the state of each shard, and makes the data directory of a new cluster of it.
 
 The new cluster has one node, and an id of its own, so that no node of the old one can join it by mistake. Its first
-leaders record that what came after the backup is lost (core/state/channels/restore_gaps.py).
+leaders record that what came after the backup is lost (core/state/channels/windows.py).
 
 All is made in the folder `restoring` of the directory. The identity is the last thing that leaves it: a directory with
 data and without an identity is refused by every node, so half a restore can't be taken for a whole one.

@@ -5,7 +5,7 @@ of the last entries were committed. The newest snapshot that can be read begins 
 whichever source has the entries. Trees are copied to a temporary folder, one shard at a time.
 
 An entry that no source can read is skipped. A reader is notified of the gap, as it is where a
-backup was restored (core/state/channels/restore_gaps.py). Ids stay what they were: a message gets the time of its
+backup was restored (core/state/channels/windows.py). Ids stay what they were: a message gets the time of its
 entry. Only what came within a millisecond after the lost part could be numbered otherwise, and is left out, too.
 """
 

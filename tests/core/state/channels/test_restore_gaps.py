@@ -7,7 +7,7 @@ import pytest
 from riverbus.commands import DurableOpen, DurableTarget, MarkRestore
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.ports.history import ReadResult
-from riverbus.core.state.channels.restore_gaps import RestoreGap, RestoreGaps
+from riverbus.core.state.channels.windows import RestoreGap, RestoreGaps
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.restore import Restore
 from riverbus.limits import RESTORE_GAPS_MAX

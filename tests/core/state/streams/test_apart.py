@@ -10,8 +10,8 @@ from riverbus.commands import FlushAll, RuleSet
 from riverbus.core.model.rules import APART, ChannelRule, Rules, rules_to_bytes
 from riverbus.core.state.channels.store import MIGRATE_STEPS
 from riverbus.core.state.restore import fed_with
-from riverbus.core.state.streams.apart import MIXED
 from riverbus.core.state.streams.append import append
+from riverbus.core.state.streams.stream import MIXED
 from riverbus.messages import ID_MAX, ID_MIN, PUBLISH
 from tests.core.fakes import FakeNode, ask
 from tests.core.state.shard import Shard

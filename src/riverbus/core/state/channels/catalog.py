@@ -108,10 +108,9 @@ class Catalog:
         self.channels += 1
         store.stored_bytes += channel.stored()
         store.cuttable_bytes += 0 if channel.is_explicit else channel.stored()
-        if channel.length:
-            store.disk_messages += channel.length
-            store.disk_bytes += channel.retained_bytes
-            store.unflushed_bytes += channel.retained_bytes
+        store.disk_messages += channel.length
+        store.disk_bytes += channel.retained_bytes
+        store.unflushed_bytes += channel.retained_bytes
 
     def remove(self, channel: Channel) -> None:
         """The reverse of `add`, for an empty channel that is no stream."""

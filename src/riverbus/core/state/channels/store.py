@@ -30,9 +30,8 @@ from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
 from riverbus.core.state.channels.ranking import Ranking, rank_of
-from riverbus.core.state.channels.restore_gaps import RestoreGaps
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
-from riverbus.core.state.channels.windows import PastCut, PastCuts, Window
+from riverbus.core.state.channels.windows import PastCut, PastCuts, RestoreGaps, Window
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 

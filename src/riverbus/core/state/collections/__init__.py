@@ -1,1 +1,1 @@
-"""Hashes, sets, sorted sets and lists. access.py and common.py have what their commands share."""
+"""Hashes, sets, sorted sets and lists. common.py has what their commands share."""

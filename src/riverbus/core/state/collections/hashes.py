@@ -16,13 +16,14 @@ from riverbus.commands import (
 )
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.state import replies
-from riverbus.core.state.collections.access import (
+from riverbus.core.state.collections.common import (
     changed,
     for_adding,
+    listing,
     note_growth,
+    scan_page,
     table_of,
 )
-from riverbus.core.state.collections.common import listing, scan_page
 from riverbus.core.state.keys.commands import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import HashKey

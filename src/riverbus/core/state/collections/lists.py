@@ -7,17 +7,17 @@ from riverbus._native import Deque
 from riverbus.commands import LIndex, LInsert, ListMove, ListPop, ListPush, LPos, LRange, LRem, LSet, LTrim
 from riverbus.core.loop.steps import costing
 from riverbus.core.state import replies
-from riverbus.core.state.collections.access import (
+from riverbus.core.state.collections.common import (
     changed,
     expected_length,
     for_adding,
     for_changing,
     for_reading,
+    listing,
     note_growth,
     read_work,
     refusal_to_grow,
 )
-from riverbus.core.state.collections.common import listing
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import ListKey
 from riverbus.core.state.keys.keyspace import Keyspace

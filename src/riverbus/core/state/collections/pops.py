@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from riverbus.commands import SCORED_PER_WRITE, PopFirst, PutBack, plain_name
 from riverbus.core.state.collections import lists, sorted_sets
-from riverbus.core.state.collections.access import changed, create, expected_length, for_changing, read_work
+from riverbus.core.state.collections.common import changed, create, expected_length, for_changing, read_work
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.key import ListKey, SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace

@@ -6,17 +6,20 @@ from riverbus import limits
 from riverbus._native import Table
 from riverbus.commands import SAdd, SMembers, SMIsMember, SMove, SPop, SScan
 from riverbus.core.state import replies
-from riverbus.core.state.collections.access import (
+from riverbus.core.state.collections.common import (
     changed,
     create,
     for_adding,
     for_changing,
+    gathered,
+    listing,
     note_growth,
+    random_ranks,
     refusal_to_create,
     refusal_to_grow,
+    scan_page,
     table_of,
 )
-from riverbus.core.state.collections.common import gathered, listing, random_ranks, scan_page
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import SetKey
 from riverbus.core.state.keys.keyspace import Keyspace

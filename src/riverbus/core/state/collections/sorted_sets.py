@@ -24,17 +24,18 @@ from riverbus.commands import (
     ZScan,
 )
 from riverbus.core.state import replies
-from riverbus.core.state.collections.access import (
+from riverbus.core.state.collections.common import (
     EMPTY,
     changed,
     expected_length,
     for_adding,
     for_changing,
+    listing,
     note_growth,
     read_work,
+    scan_page,
     table_of,
 )
-from riverbus.core.state.collections.common import listing, scan_page
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace

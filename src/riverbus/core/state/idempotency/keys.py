@@ -70,17 +70,9 @@ class Producers(msgspec.Struct, gc=False):
 
     def add(self, name: bytes, key: bytes, id_: MessageId, time_ms: int, epoch: int) -> None:
         """Adds a key, and forgets those that the window no longer holds."""
-        producer = self.by_name.pop(name, None)
-        if producer is None:
-            producer = Producer(epoch, {})
-            self.memory += PRODUCER_COST + len(name)
-        elif producer.epoch != epoch:
-            producer = Producer(epoch, dict(producer.used), producer.bytes)
-        self.by_name[name] = producer
-        self._forget_key(producer, key)
-        producer.used[key] = Used(time_ms, *id_)
-        producer.bytes += len(key)
-        self.memory += USED_COST + len(key)
+        if (known := self.by_name.pop(name, None)) is not None:
+            self.by_name[name] = known if known.epoch == epoch else Producer(epoch, dict(known.used), known.bytes)
+        producer = self.put(name, key, Used(time_ms, *id_), epoch)
         self.added += 1
         cut_ms = time_ms - self.duration_s * 1000
         while len(producer.used) > self.size or producer.used[next(iter(producer.used))].time_ms <= cut_ms:
@@ -101,16 +93,17 @@ class Producers(msgspec.Struct, gc=False):
         producer = self.by_name.pop(name)
         self.memory -= PRODUCER_COST + len(name) + USED_COST * len(producer.used) + producer.bytes
 
-    def restore(self, name: bytes, key: bytes, used: Used) -> None:
-        """Takes a key from a snapshot, which has producers and keys in order."""
+    def put(self, name: bytes, key: bytes, used: Used, epoch: int = 0) -> Producer:
+        """Stores a key, and forgets nothing else. A snapshot has producers and keys in the order to put them in."""
         producer = self.by_name.get(name)
         if producer is None:
-            producer = self.by_name[name] = Producer(0, {})
+            producer = self.by_name[name] = Producer(epoch, {})
             self.memory += PRODUCER_COST + len(name)
         self._forget_key(producer, key)
         producer.used[key] = used
         producer.bytes += len(key)
         self.memory += USED_COST + len(key)
+        return producer
 
     def configure(self, duration_s: int, size: int) -> None:
         """A change of the bounds forgets all keys, as in Redis."""

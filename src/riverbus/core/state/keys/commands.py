@@ -124,10 +124,8 @@ def strlen(space: Keyspace, command: StrLen, now_ms: int) -> Reply:
 
 def getrange(space: Keyspace, command: GetRange, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
-    if key is None:
-        return b""
     if not isinstance(key, StringKey):
-        return replies.WRONG_TYPE
+        return b"" if key is None else replies.WRONG_TYPE
     start, end = (max(0, at + key.size) if at < 0 else at for at in (command.start, command.end))
     return key.part(start, end + 1)
 

@@ -83,9 +83,6 @@ class StringKey(msgspec.Struct, gc=False):
     def frozen(self) -> StringKey:
         return copy(self)
 
-    def invariants(self) -> None:
-        assert (self.expire_ms == NO_EXPIRY) or (NO_EXPIRY < self.queued_ms <= self.expire_ms)
-
 
 class Consumer(msgspec.Struct, gc=False):
     name: bytes
@@ -168,7 +165,7 @@ class StreamKey(msgspec.Struct, gc=False):
     floor: MessageId = ID_MIN  # the bus makes only ids above this, as the name had the others before
     is_channel: bool | None = None  # it began with published messages, not with XADD; None: not known yet
     revision: int = 0  # if above `version`: the index of the entry that last changed its groups or settings
-    log_name: bytes = b""  # of the channel that has its entries: `name`, unless it is apart (streams/apart.py)
+    log_name: bytes = b""  # of the channel that has its entries: `name`, unless it is apart (streams/stream.py)
     is_on_disk: bool = False  # as its channel is
     is_cataloged: bool = False  # it is on disk, and has no groups or producers (disk_keys.py)
 
@@ -184,7 +181,6 @@ class StreamKey(msgspec.Struct, gc=False):
         return held + sum(group.memory for group in self.groups.values())
 
     def invariants(self) -> None:
-        assert (self.expire_ms == NO_EXPIRY) or (NO_EXPIRY < self.queued_ms <= self.expire_ms)
         assert self.memory == self.counted()
         for name, group in self.groups.items():
             assert name == group.name
@@ -193,7 +189,7 @@ class StreamKey(msgspec.Struct, gc=False):
 
 
 class CollectionKey(msgspec.Struct, gc=False):
-    """`items` is persistent, so a copy is cheap whatever its size. Commands use collections/access.py."""
+    """`items` is persistent, so a copy is cheap whatever its size. Commands use collections/common.py."""
 
     type_name: ClassVar[str]
     event_class: ClassVar[str]  # its letter in notify-keyspace-events
@@ -219,7 +215,6 @@ class CollectionKey(msgspec.Struct, gc=False):
         return COLLECTION_COST + len(self.name) + self.charged
 
     def invariants(self) -> None:
-        assert (self.expire_ms == NO_EXPIRY) or (NO_EXPIRY < self.queued_ms <= self.expire_ms)
         assert self.items
         assert self.charged == self.items.memory
 

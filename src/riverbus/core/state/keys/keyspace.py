@@ -18,17 +18,14 @@ from array import array
 from collections.abc import Collection, Iterable
 from zlib import crc32
 
-from riverbus.commands import (
-    APART_PREFIX,
-    OTHERS,
-    split_name,
-)
+from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.core.access.replicated import AclState
 from riverbus.core.model.levels import ALL_OR_NOTHING, STAMPS
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import Event
 from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.cursors import Cursors
 from riverbus.core.state.idempotency.keys import Producers, PublishKeys
@@ -37,7 +34,7 @@ from riverbus.core.state.keys.disk_keys import DiskKeys
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
-from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
+from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.core.state.presence import HookQueue, PresenceState
 from riverbus.core.state.web_offsets import WebOffsets
 from riverbus.limits import DATABASES
@@ -162,6 +159,10 @@ class Keyspace:
         key = self.see(name, now_ms)
         return 2 * self.forgotten[crc32(name) % PARTITIONS] if key is None else 2 * key.version + 1
 
+    def length_of(self, channel: Channel) -> int:
+        """Counts the channel's messages that are not too old."""
+        return visible_length(channel, self.store.cut_ms(channel, self.time_ms))
+
     def partition(self, number: int) -> Collection[Key]:
         """Some may be copies: `find` a key to change it."""
         if not self.cataloged:
@@ -271,12 +272,8 @@ class Keyspace:
         self.add(key)
         return key
 
-    def new_stream(self, channel: Channel) -> StreamKey:
-        """Makes a channel a stream. A snapshot has its copy already."""
-        return self.new_stream_key(channel, make_explicit(self.store, channel, self.time_ms))
-
     def new_stream_key(self, channel: Channel, floor: MessageId) -> StreamKey:
-        """Makes the key of a channel that is a stream already."""
+        """Makes the key of a channel that is a stream already. A snapshot has its copy of the channel."""
         name = channel.name.removeprefix(APART_PREFIX)
         store, memory = self.store, KEY_COST + STREAM_COST + len(name)
         key = StreamKey(name, store.epoch, self.index, store.flushes, {}, Producers(), memory, floor=floor)
@@ -455,7 +452,9 @@ class Keyspace:
         in_memory = [key for partition in self.partitions for name, key in partition.items() if name == key.name]
         keys = [*in_memory, *filter(None, map(self.disk_keys.of, logs.values()))]
         for key in keys:
-            key.invariants()
+            assert key.expire_ms == NO_EXPIRY or NO_EXPIRY < key.queued_ms <= key.expire_ms
+            if not isinstance(key, StringKey):
+                key.invariants()
             channel = logs.get(APART_PREFIX + key.name) or logs.get(key.name)
             assert isinstance(key, StreamKey) == (channel is not None and channel.stream is key)
         assert len(keys) == self.count == len(in_memory) + self.cataloged

@@ -465,4 +465,4 @@ class KeyspaceRestore:
         name, used = decode(payload, type=_Producer)
         self._close_group()
         for key, time_ms, ms, seq in used:
-            producers.restore(name, key, Used(time_ms, ms, seq))
+            producers.put(name, key, Used(time_ms, ms, seq))

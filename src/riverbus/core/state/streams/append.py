@@ -13,12 +13,11 @@ from riverbus._native import Channel, Run, most_fields
 from riverbus.commands import Publish, XAdd
 from riverbus.core.model.levels import STREAM_ORIGINS
 from riverbus.core.state import replies
-from riverbus.core.state.channels.history import Id, visible_length
+from riverbus.core.state.channels.history import Id
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.streams.apart import is_of_xadd, note_mixed, separate
-from riverbus.core.state.streams.stream import COST_MAX, create, lack_of_room
+from riverbus.core.state.streams.stream import COST_MAX, create, is_of_xadd, lack_of_room, note_mixed, separate
 from riverbus.core.state.streams.trimming import trim
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, MessageId, Reply
 
@@ -154,7 +153,7 @@ def _top(space: Keyspace, channel: Channel | None) -> Id:
     """The last id of the stream, or of the one that `create` would make."""
     if channel is None:
         return ID_MIN
-    is_kept = channel.is_explicit or visible_length(channel, space.store.cut_ms(channel, space.time_ms))
+    is_kept = channel.is_explicit or space.length_of(channel)
     return (channel.last_ms, channel.last_seq) if is_kept else ID_MIN
 
 

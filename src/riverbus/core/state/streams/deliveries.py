@@ -139,12 +139,8 @@ def _read_history(
     if not consumer.pending:
         return []
     found: list[Reply] = []
-    held: list[PendingEntry] = []
-    entries_max = min(budget.entries, READ_GROUP_PENDING_MAX)
-    for entry in target.group.pending.entries(after.next(), ID_MAX, consumer.number):
-        held.append(entry)
-        if len(held) >= entries_max:
-            break
+    own = target.group.pending.entries(after.next(), ID_MAX, consumer.number)
+    held = list(islice(own, min(budget.entries, READ_GROUP_PENDING_MAX)))
     for entry, message in _with_messages(target, held):
         if budget.bytes <= 0:
             break

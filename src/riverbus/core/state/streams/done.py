@@ -24,8 +24,7 @@ from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.groups import FoundGroup, find_group, touched
 from riverbus.core.state.streams.stream import Found
-from riverbus.core.state.streams.trimming import acknowledge, delete, drop, is_referenced, unreferenced
-from riverbus.limits import ACK_CHUNKS_WITHOUT_IDS, ACK_MORE_CHUNKS
+from riverbus.core.state.streams.trimming import ack_chunks_max, acknowledge, delete, drop, is_referenced, unreferenced
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId, Reply
 
 LEFT_BEHIND_EXAMINED = 256  # a command without ids examines so many messages
@@ -47,12 +46,8 @@ def bus_ack(space: Keyspace, command: BusAck) -> Reply:
     if _has_left_behind(found.channel):
         _drop_left_behind(space, found, command.ids)
     if found.channel.dropped_id != ID_MAX:  # there is no id above it
-        _drop_done(space, found, _chunks_max(command))
+        _drop_done(space, found, ack_chunks_max(command))
     return count
-
-
-def _chunks_max(command: BusAck) -> int:
-    return len(command.ids) + ACK_MORE_CHUNKS if command.ids else ACK_CHUNKS_WITHOUT_IDS
 
 
 def read_done(store: Store, channel: Channel, command: BusAck, time_ms: int) -> None:
@@ -62,7 +57,7 @@ def read_done(store: Store, channel: Channel, command: BusAck, time_ms: int) -> 
         history.read_range(channel, -1, ID_MIN, channel.dropped_id, LEFT_BEHIND_EXAMINED)
     elif not channel.length or not _may_drop(store, window, store.restore_gaps.cut_ms(time_ms, window.age_ms), channel):
         return
-    chunks, (count, size) = _chunks_max(command) + 1, DISK_CHUNK
+    chunks, (count, size) = ack_chunks_max(command) + 1, DISK_CHUNK
     Excerpt(channel, channel.dropped_id, chunks * count, chunks * max(size, channel.retained_bytes // channel.length))
 
 

@@ -23,7 +23,6 @@ from riverbus.commands import (
 from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import Channel
-from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import (
     CONSUMER_COST,
@@ -108,15 +107,13 @@ def xgroup_create(space: Keyspace, command: XGroupCreate | ChannelGroupCreate) -
 def _misses_messages(space: Keyspace, key: StreamKey) -> bool:
     """Has the channel of the stream's name messages that the stream's groups can't get?"""
     channel = None if key.log_name == key.name else space.store.get(key.name)
-    return channel is not None and visible_length(channel, space.store.cut_ms(channel, space.time_ms)) > 0
+    return channel is not None and space.length_of(channel) > 0
 
 
 def _find_for_xgroup(space: Keyspace, name: bytes, group_name: bytes) -> FoundGroup | ErrorReply:
     found = find(space, name)
-    if found is None:
-        return replies.NO_KEY_FOR_GROUP
-    if isinstance(found, ErrorReply):
-        return found
+    if not isinstance(found, Found):
+        return found or replies.NO_KEY_FOR_GROUP
     group = found.key.groups.get(group_name)
     return replies.no_group_in_key(name, group_name) if group is None else FoundGroup(*found, group)
 

@@ -115,8 +115,7 @@ def xrange(space: Keyspace, command: XRange, now_ms: int) -> Reply:
     if not isinstance(channel, Channel):
         return channel or []
     if command.limit == 0:
-        is_there = channel.is_explicit or history.visible_length(channel, _cut_ms(space, channel))
-        return NULL_ARRAY if is_there else []
+        return NULL_ARRAY if channel.is_explicit or space.length_of(channel) else []
     messages = _messages(channel, _cut_ms(space, channel), command.first, command.last, command.limit, command.reverse)
     try:
         return _entries(messages, _Room())
@@ -128,7 +127,7 @@ def xlen(space: Keyspace, command: XLen, now_ms: int) -> Reply:
     channel = _log(space, command.channel, now_ms)
     if not isinstance(channel, Channel):
         return channel or 0
-    return history.visible_length(channel, _cut_ms(space, channel))
+    return space.length_of(channel)
 
 
 def _range_after(name: bytes, after: MessageId | str, limit: int | None) -> XRange:
@@ -199,13 +198,11 @@ def xpending(space: Keyspace, command: XPending, now_ms: int) -> Steps:
         entries = list(entries)
         holders = {entry.consumer: group.numbers[entry.consumer] for entry in entries}
     yield _search_us(pending) + len(holders) // 32
-    room = _Room()
+    room = OUTBOX_REPLIES_BYTES_MAX
     found: list[Reply] = []
     for entry in entries:
         owner = holders[entry.consumer].name
-        try:
-            room.take(ENTRY_BYTES + len(owner))
-        except _TooLarge:
+        if (room := room - ENTRY_BYTES - len(owner)) < 0:
             return REPLY_TOO_LARGE
         idle_ms = max(0, now_ms - entry.time_ms) if entry.consumer != NOBODY else -1
         found.append([entry.id.to_bytes(), owner, idle_ms, entry.deliveries])
@@ -253,8 +250,7 @@ def _described(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorRepl
     channel = _log(space, name, now_ms)
     if not isinstance(channel, Channel):
         return channel or replies.NO_SUCH_KEY
-    is_there = channel.is_explicit or history.visible_length(channel, _cut_ms(space, channel))
-    return channel if is_there else replies.NO_SUCH_KEY
+    return channel if channel.is_explicit or space.length_of(channel) else replies.NO_SUCH_KEY
 
 
 def xinfo_groups(space: Keyspace, command: XInfoGroups, now_ms: int) -> Reply:
@@ -317,7 +313,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
 def _stream_head(space: Keyspace, channel: Channel) -> Map:
     key = channel.stream
     first = next(_messages(channel, _cut_ms(space, channel), ID_MIN, ID_MAX, 1, False), None)
-    length = history.visible_length(channel, _cut_ms(space, channel))
+    length = space.length_of(channel)
     # Nodes of the release before have to find the same in a transaction: its replies are in the running hash.
     nodes = -(-length // node_entries(channel, Trim().node_entries, 0)) if space.level >= AT_HOME else 1
     reply: Map = {

@@ -2,26 +2,35 @@
 
 A stream consists of a key (`StreamKey`: groups, expiry and the like) and the channel of its `log_name` (the messages).
 What would exceed the shard's budget is refused, as only commands take messages out of a stream (trimming.py).
+
+Under the rule `streams = "apart"` a stream has a log of its own, beside the channel of its name (decision 39). The key
+keeps its name, and so does the channel. Only the stream's log is stored under `APART_PREFIX`, which is decided when the
+stream is made (`Store.log_name`). So at most one of a name's two logs belongs to a key.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from riverbus._native import CHUNK_COST, CHUNK_FRAMING_BYTES
-from riverbus.commands import XCfgSet, XSetId
+from riverbus.commands import APART_PREFIX, OTHERS, XCfgSet, XSetId
 from riverbus.core.model.levels import STREAM_ORIGINS, STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
-from riverbus.core.state.channels.history import read_range
+from riverbus.core.state.channels.history import pieces_from, read_range
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.streams.apart import note_mixed
+from riverbus.core.state.keys.lifetime import empty_like, make_explicit, make_implicit, move
 from riverbus.limits import RELOADED_BYTES_MAX
-from riverbus.messages import ID_MIN, OK, ErrorReply, Reply
+from riverbus.messages import ID_MIN, OK, XADD, ErrorReply, Reply
+from riverbus.quoting import redis_word
 
 # Memory that a run may take beyond its own bytes:
 COST_MAX = CHANNEL_COST + CHUNK_COST + CHUNK_FRAMING_BYTES + KEY_COST + STREAM_COST
+MIXED = "stream and channel"  # the subject of the warning
+MIXED_WARNING_MS = 3_600_000  # it lasts so long after the last such write
+_NAME_SHOWN_BYTES = 200
 
 
 class Found(NamedTuple):
@@ -34,10 +43,8 @@ class Found(NamedTuple):
 def find(space: Keyspace, name: bytes) -> Found | ErrorReply | None:
     """The stream of this name; an error if the key has another type."""
     key = space.take(name)
-    if key is None:
-        return None
     if not isinstance(key, StreamKey):
-        return replies.WRONG_TYPE
+        return None if key is None else replies.WRONG_TYPE
     channel = space.store.get(key.log_name)
     assert channel is not None
     return tuple.__new__(Found, (key, channel))
@@ -72,7 +79,7 @@ def create(space: Keyspace, name: bytes, is_for_group: bool = False, is_shared: 
         store.renew(channel)
     if on_disk and not channel.is_on_disk:
         channel = store.to_disk(channel)
-    key = space.new_stream(channel)
+    key = space.new_stream_key(channel, make_explicit(store, channel, space.time_ms))
     if channel.length and store.level >= STREAM_ORIGINS:
         key.is_channel = is_for_group
         if not is_for_group:
@@ -123,3 +130,80 @@ def xcfgset(space: Keyspace, command: XCfgSet) -> Reply:
     producers.configure(duration_s, producers.size if command.idmp_max_size is None else command.idmp_max_size)
     space.charge_stream(found.key, producers.memory - before)
     return OK
+
+
+# --- streams that share the log of their channel ----------------------------------------------------------------------
+
+
+def is_of_xadd(key: StreamKey, channel: Channel) -> bool:
+    """False for a channel that is a stream only because it has consumer groups."""
+    if key.is_channel is not None:
+        return not key.is_channel
+    oldest = next(pieces_from(channel, 0, 0), None)
+    return bool(channel.added and not key.groups) if oldest is None else oldest.kind == XADD
+
+
+def separate(space: Keyspace, key: StreamKey, channel: Channel) -> None:
+    """Gives a stream that is older than the rule a log of its own. Both logs keep the messages, in the same chunks."""
+    store, log_name = space.store, APART_PREFIX + key.name
+    log = empty_like(store, log_name, channel, space.time_ms)
+    space.touch(key)
+    store.preserve(channel)
+    make_explicit(store, log, space.time_ms)
+    if channel.is_on_disk:
+        _separate_on_disk(space, key, channel, log)
+        return
+    empty = log.memory()
+    move(store, channel.frozen(), log)
+    store.charge(log.memory() - empty)
+    store.messages += log.length
+    store.bytes += log.retained_bytes
+    log.stream, key.log_name = key, log_name
+    if not channel.length or channel.last_ms > space.time_ms:  # a history can't have ids of the future
+        make_implicit(store, channel, space.time_ms)
+        return
+    store.drop_messages(channel, channel.count_below(channel.dropped_id.next()))  # those that BUS.ACK left behind
+    store.set_explicit(channel, False)
+    channel.stream = None
+    channel.rule = store.window_for(channel.name)
+    if channel.home is None:
+        store.push(channel, channel.rule)
+    store.requeue(channel)
+
+
+def _separate_on_disk(space: Keyspace, key: StreamKey, channel: Channel, log: Channel) -> None:
+    """Two channels can't share rows. So the stream takes them, and the channel gets copies of the newest messages."""
+    store = space.store
+    move(store, channel, log)
+    log.stream = key
+    space.refile(key, 0, log.name)
+    make_implicit(store, channel, space.time_ms)
+    if not log.length or log.last_ms > space.time_ms:
+        return
+    store.open(channel.name, space.time_ms)
+    store.copy_newest(log, channel, channel.rule.count, min(channel.rule.bytes, RELOADED_BYTES_MAX))
+    store.requeue(channel)
+
+
+def note_mixed(space: Keyspace, key: StreamKey) -> None:
+    """The stream's log has got both XADD and PUBLISH. If its rule has `streams`, the operator has decided."""
+    store = space.store
+    if store.mixed == (key.name, space.time_ms):
+        return
+    if key.log_name == key.name and not key.name.startswith(OTHERS) and not store.window_for(key.name).rule.streams:
+        store.mixed = key.name, space.time_ms
+
+
+def mixed_warnings(spaces: Iterable[tuple[Keyspace, int]]) -> dict[str, str]:
+    """Each keyspace comes with its present time."""
+    for space, now_ms in spaces:
+        if space.store.mixed is None:
+            continue
+        name, at_ms = space.store.mixed
+        if now_ms - at_ms < MIXED_WARNING_MS and not space.store.window_for(name).rule.streams:
+            return {
+                MIXED: f"XADD and PUBLISH write to one log, {redis_word(name[:_NAME_SHOWN_BYTES])}: to separate them "
+                'as in Redis, set streams = "apart" under [history]; if it is intended, add streams = "shared" to the '
+                "channel's rule, and keep its other fields"
+            }
+    return {}

@@ -192,7 +192,7 @@ def _erase_channel(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> 
         count = len(store.delete(channel, ids))
         store.requeue(channel)
     else:
-        count = history.visible_length(channel, store.cut_ms(channel, space.time_ms))
+        count = space.length_of(channel)
         store.discard(channel)
     return count
 
@@ -212,10 +212,13 @@ def _delete_work(estimate: Estimate, command: XAckDel | XDelEx) -> int:
     return 0 if command.references == "keepref" else len(command.ids) * _groups(estimate, command.key) // _ASKS
 
 
+def ack_chunks_max(command: BusAck) -> int:
+    return len(command.ids) + limits.ACK_MORE_CHUNKS if command.ids else limits.ACK_CHUNKS_WITHOUT_IDS
+
+
 @WORK.register
 def _bus_ack_work(estimate: Estimate, command: BusAck) -> int:
-    chunks = len(command.ids) + limits.ACK_MORE_CHUNKS if command.ids else limits.ACK_CHUNKS_WITHOUT_IDS
-    return chunks * (_groups(estimate, command.key) // _ASKS)
+    return ack_chunks_max(command) * (_groups(estimate, command.key) // _ASKS)
 
 
 @WORK.register

@@ -1,0 +1,159 @@
+"""Commands of publishers and subscribers.
+
+A publish is a command, and not a run, if it has an idempotency key or numbers, or is part of a transaction. A shard
+also knows the durable cursors, presence, hooks, and offsets of web clients. Their tables are in modules of their own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from riverbus.commands import (
+    CountSubscribers,
+    Dismiss,
+    DurableOffset,
+    DurableOpen,
+    DurableSave,
+    DurableTarget,
+    Hook,
+    HooksSeen,
+    HooksSent,
+    PresenceUpdate,
+    Publish,
+    PublishOnce,
+    PublishRun,
+    QueueHooks,
+    Receivers,
+    WebClientLeft,
+    WebClientOpen,
+    WebClientsAt,
+    WebClientsLost,
+    whole_ms,
+)
+from riverbus.core.model.levels import AT_HOME, DISTINCT_SOCKETS
+from riverbus.core.state import replies
+from riverbus.core.state.idempotency.keys import PublishKeys
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.presence import count_of, member_hooks
+from riverbus.core.state.replies import Deferred
+from riverbus.core.state.streams.append import append
+from riverbus.messages import PUBLISH, ErrorReply, MessageId, Reply
+
+# --- publishes --------------------------------------------------------------------------------------------------------
+
+
+def publish(space: Keyspace, command: Publish) -> list[Reply]:
+    """Returns a reply for each payload."""
+    channel, kind, payloads, style = command
+    first = append(space, channel, kind, payloads)
+    if style == "id" or type(first) is ErrorReply:
+        return id_replies([(len(payloads), first)])
+    return [tuple.__new__(Receivers, (channel, kind))] * len(payloads)
+
+
+def publish_once(space: Keyspace, command: PublishOnce) -> Reply:
+    digest = PublishKeys.digest(command.channel, command.idempotency_key)
+    window_ms = space.store.window_for(command.channel).rule.window_ms
+    if (known := space.publish_keys.find(digest, space.time_ms, window_ms)) is not None:
+        return known.to_bytes()
+    first = append(space, command.channel, command.kind, (command.payload,))
+    if isinstance(first, ErrorReply):
+        return ErrorReply(first.text)  # a copy: here the running hash covers the present text (see `effect_of`)
+    space.remember_publish(digest, first)
+    return first.to_bytes()
+
+
+def publish_run(space: Keyspace, command: PublishRun) -> Deferred:
+    channel, producer, sequence, payloads = command
+    parts: list[tuple[int, MessageId | ErrorReply]] = []
+    effect: list[int] = []
+    for offset, count, known in space.sequences.split(producer, sequence, len(payloads)):
+        if known is None:
+            first = append(space, channel, PUBLISH, payloads[offset : offset + count])
+            if type(first) is MessageId:
+                space.remember_run(producer, sequence + offset, count, first)
+        else:
+            first = known if isinstance(known, MessageId) else replies.FORGOTTEN
+        parts.append((count, first))
+        effect += (count, first.ms, first.seq) if type(first) is MessageId else (count, 0)
+    return Deferred(partial(id_replies, parts), tuple(effect))
+
+
+def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:
+    """Each part is a count, and the first of so many ids or their refusal."""
+    ids: list[Reply] = []
+    for count, first in parts:
+        if isinstance(first, MessageId):
+            ms, seq = first
+            ids += [b"%d-%d" % (ms, at) for at in range(seq, seq + count)] if count > 1 else [b"%d-%d" % first]
+        else:
+            ids += [first] * count
+    return ids
+
+
+# --- subscribers ------------------------------------------------------------------------------------------------------
+
+
+def open_cursors(space: Keyspace, command: DurableOpen) -> Reply:
+    return _charged(space, space.cursors.open(command, space.time_ms, partial(_offset_now, space)))
+
+
+def save_cursors(space: Keyspace, command: DurableSave) -> Reply:
+    return _charged(space, space.cursors.save(command, space.time_ms, space.level >= AT_HOME))
+
+
+def update_presence(space: Keyspace, command: PresenceUpdate) -> Reply:
+    changes = space.presence.change(command, space.store.epoch)
+    space.hooks.add(hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member))
+    return _charged(space, changes)
+
+
+def queue_hooks(space: Keyspace, command: QueueHooks) -> Reply:
+    space.hooks.add(command.hooks)
+    return _charged(space, len(space.hooks.waiting))
+
+
+def see_hooks(space: Keyspace, command: HooksSeen) -> Reply:
+    return _charged(space, space.hooks.add_seen(command))
+
+
+def count_subscribers(space: Keyspace, command: CountSubscribers) -> Reply:
+    new = space.presence.recount(command)
+    space.hooks.add(Hook("subscription_count", channel, count_of(count)) for channel, count in new)
+    return _charged(space, len(new))
+
+
+def hooks_sent(space: Keyspace, command: HooksSent) -> Reply:
+    return _charged(space, space.hooks.remove(command.numbers))
+
+
+def dismiss(space: Keyspace, command: Dismiss) -> Reply:
+    """Changes nothing, as connections are not replicated. Each node that applies this checks its own clients."""
+    return 1
+
+
+def open_web_client(space: Keyspace, command: WebClientOpen) -> Reply:
+    return _charged(space, space.web_clients.open(command, space.time_ms, space.level >= DISTINCT_SOCKETS))
+
+
+def change_web_offsets(space: Keyspace, command: WebClientLeft | WebClientsLost) -> Reply:
+    if isinstance(command, WebClientLeft):
+        return _charged(space, space.web_clients.leave(command, space.time_ms))
+    return _charged(space, space.web_clients.lose(command, space.time_ms))
+
+
+def advance_web_offsets(space: Keyspace, command: WebClientsAt) -> Reply:
+    return space.web_clients.advance(command)
+
+
+def _charged(space: Keyspace, reply: Reply) -> Reply:
+    """Ends a change of a table: it charges the shard for the table's memory."""
+    space.recount()
+    return reply
+
+
+def _offset_now(space: Keyspace, target: DurableTarget) -> DurableOffset:
+    """The offset of a subscriber that has everything. For a pattern, messages of this millisecond may still come."""
+    last_id = max(space.store.last_id(target.name, space.time_ms), space.store.restore_gaps.last)
+    return DurableOffset(whole_ms(space.time_ms - 1) if target.space == "pattern" else last_id)
