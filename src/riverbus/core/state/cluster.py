@@ -8,21 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from riverbus.commands import (
-    AclDelUser,
-    AclSetUser,
-    LevelSet,
-    MarkRestore,
-    MembershipSet,
-    MemoryShare,
-    RuleDel,
-    RulesCopy,
-    RuleSet,
-    RuleSetStorage,
-    RuleSetStreams,
-    SettingsChange,
-    Unreadable,
-)
+from riverbus import commands
 from riverbus.core.model import membership
 from riverbus.core.model.levels import USER_VERSIONS
 from riverbus.core.model.rules import ChannelRule, commanded_from_bytes
@@ -33,7 +19,7 @@ from riverbus.messages import OK, ErrorReply, Reply, unreadable
 _TOO_MANY_RULES = ErrorReply(f"ERR there are {RULES_MAX} rules already: delete some with BUS.RULE DEL")
 
 
-def membership_set(space: Keyspace, command: MembershipSet) -> Reply:
+def membership_set(space: Keyspace, command: commands.MembershipSet) -> Reply:
     """A compare-and-swap: of two commands based on one version, the first wins. The other must be proposed anew.
 
     The first membership in a log may succeed the one that the founders stored on disk (runtime/disk/identity.py).
@@ -45,16 +31,16 @@ def membership_set(space: Keyspace, command: MembershipSet) -> Reply:
     return 1
 
 
-def level_set(space: Keyspace, command: LevelSet) -> Reply:
+def level_set(space: Keyspace, command: commands.LevelSet) -> Reply:
     space.level = max(space.level, command.level)
     return space.level
 
 
-def unreadable_operation(space: Keyspace, command: Unreadable) -> Reply:
+def unreadable_operation(space: Keyspace, command: commands.Unreadable) -> Reply:
     return ErrorReply(f"ERR {unreadable(command.damage)}")
 
 
-def mark_restore(space: Keyspace, command: MarkRestore) -> Reply:
+def mark_restore(space: Keyspace, command: commands.MarkRestore) -> Reply:
     """The first entry of a shard that was restored from a backup. A second leader may propose it again."""
     store = space.store
     if not store.restore_gaps.is_due:
@@ -64,13 +50,13 @@ def mark_restore(space: Keyspace, command: MarkRestore) -> Reply:
     return 1
 
 
-def change_users(space: Keyspace, command: AclSetUser | AclDelUser) -> Reply:
+def change_users(space: Keyspace, command: commands.AclSetUser | commands.AclDelUser) -> Reply:
     reply = space.users.apply(command, space.index, space.level >= USER_VERSIONS)
     space.recount()
     return reply
 
 
-def change_settings(space: Keyspace, command: SettingsChange) -> Reply:
+def change_settings(space: Keyspace, command: commands.SettingsChange) -> Reply:
     space.settings = {**space.settings, **dict(command.settings)}
     space.wants_events = True  # for the rest of this entry: they may have been turned on
     return OK
@@ -79,13 +65,13 @@ def change_settings(space: Keyspace, command: SettingsChange) -> Reply:
 # --- rules and memory -------------------------------------------------------------------------------------------------
 
 
-def rule_set(space: Keyspace, command: RuleSet | RuleSetStreams | RuleSetStorage) -> Reply:
+def rule_set(space: Keyspace, command: commands.RuleSet | commands.RuleSetStreams | commands.RuleSetStorage) -> Reply:
     """Replaces the rule with the same pattern in its place. A new rule comes after the other commanded ones."""
     rules = space.store.latest_rules
     streams = storage = ""
-    if isinstance(command, RuleSetStorage):
+    if isinstance(command, commands.RuleSetStorage):
         command, streams, storage = command
-    elif isinstance(command, RuleSetStreams):
+    elif isinstance(command, commands.RuleSetStreams):
         command, streams = command
     given = {
         "count": command.messages,
@@ -118,7 +104,7 @@ def rule_set(space: Keyspace, command: RuleSet | RuleSetStreams | RuleSetStorage
     return OK
 
 
-def rule_del(space: Keyspace, command: RuleDel) -> Reply:
+def rule_del(space: Keyspace, command: commands.RuleDel) -> Reply:
     commanded = space.store.latest_rules.commanded
     kept = tuple(each for each in commanded if each.match.encode() != command.pattern)
     if len(kept) == len(commanded):
@@ -127,13 +113,13 @@ def rule_del(space: Keyspace, command: RuleDel) -> Reply:
     return 1
 
 
-def rules_copy(space: Keyspace, command: RulesCopy) -> Reply:
+def rules_copy(space: Keyspace, command: commands.RulesCopy) -> Reply:
     if command.version > space.store.latest_rules.version:
         _change_rules(space, commanded_from_bytes(command.commanded), command.version)
     return OK
 
 
-def memory_share(space: Keyspace, command: MemoryShare) -> Reply:
+def memory_share(space: Keyspace, command: commands.MemoryShare) -> Reply:
     space.store.take_share(command.size)
     return OK
 

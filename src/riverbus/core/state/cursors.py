@@ -19,15 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from riverbus.commands import (
-    DurableCursor,
-    DurableOffset,
-    DurableOpen,
-    DurableSave,
-    DurableTarget,
-    earlier,
-    further,
-)
+from riverbus.commands import DurableCursor, DurableOffset, DurableOpen, DurableSave, DurableTarget, earlier, further
 from riverbus.limits import (
     DURABLE_BYTES_MAX,
     DURABLE_CONNECTIONS_MAX,

@@ -9,28 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from riverbus.commands import (
-    CountSubscribers,
-    Dismiss,
-    DurableOffset,
-    DurableOpen,
-    DurableSave,
-    DurableTarget,
-    Hook,
-    HooksSeen,
-    HooksSent,
-    PresenceUpdate,
-    Publish,
-    PublishOnce,
-    PublishRun,
-    QueueHooks,
-    Receivers,
-    WebClientLeft,
-    WebClientOpen,
-    WebClientsAt,
-    WebClientsLost,
-    whole_ms,
-)
+from riverbus import commands
+from riverbus.commands import whole_ms
 from riverbus.core.model.levels import AT_HOME, DISTINCT_SOCKETS
 from riverbus.core.state import replies
 from riverbus.core.state.idempotency.keys import PublishKeys
@@ -43,16 +23,16 @@ from riverbus.messages import PUBLISH, ErrorReply, MessageId, Reply
 # --- publishes --------------------------------------------------------------------------------------------------------
 
 
-def publish(space: Keyspace, command: Publish) -> list[Reply]:
+def publish(space: Keyspace, command: commands.Publish) -> list[Reply]:
     """Returns a reply for each payload."""
     channel, kind, payloads, style = command
     first = append(space, channel, kind, payloads)
     if style == "id" or type(first) is ErrorReply:
         return id_replies([(len(payloads), first)])
-    return [tuple.__new__(Receivers, (channel, kind))] * len(payloads)
+    return [tuple.__new__(commands.Receivers, (channel, kind))] * len(payloads)
 
 
-def publish_once(space: Keyspace, command: PublishOnce) -> Reply:
+def publish_once(space: Keyspace, command: commands.PublishOnce) -> Reply:
     digest = PublishKeys.digest(command.channel, command.idempotency_key)
     window_ms = space.store.window_for(command.channel).rule.window_ms
     if (known := space.publish_keys.find(digest, space.time_ms, window_ms)) is not None:
@@ -64,7 +44,7 @@ def publish_once(space: Keyspace, command: PublishOnce) -> Reply:
     return first.to_bytes()
 
 
-def publish_run(space: Keyspace, command: PublishRun) -> Deferred:
+def publish_run(space: Keyspace, command: commands.PublishRun) -> Deferred:
     channel, producer, sequence, payloads = command
     parts: list[tuple[int, MessageId | ErrorReply]] = []
     effect: list[int] = []
@@ -95,55 +75,55 @@ def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Repl
 # --- subscribers ------------------------------------------------------------------------------------------------------
 
 
-def open_cursors(space: Keyspace, command: DurableOpen) -> Reply:
+def open_cursors(space: Keyspace, command: commands.DurableOpen) -> Reply:
     return _charged(space, space.cursors.open(command, space.time_ms, partial(_offset_now, space)))
 
 
-def save_cursors(space: Keyspace, command: DurableSave) -> Reply:
+def save_cursors(space: Keyspace, command: commands.DurableSave) -> Reply:
     return _charged(space, space.cursors.save(command, space.time_ms, space.level >= AT_HOME))
 
 
-def update_presence(space: Keyspace, command: PresenceUpdate) -> Reply:
+def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
     changes = space.presence.change(command, space.store.epoch)
     space.hooks.add(hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member))
     return _charged(space, changes)
 
 
-def queue_hooks(space: Keyspace, command: QueueHooks) -> Reply:
+def queue_hooks(space: Keyspace, command: commands.QueueHooks) -> Reply:
     space.hooks.add(command.hooks)
     return _charged(space, len(space.hooks.waiting))
 
 
-def see_hooks(space: Keyspace, command: HooksSeen) -> Reply:
+def see_hooks(space: Keyspace, command: commands.HooksSeen) -> Reply:
     return _charged(space, space.hooks.add_seen(command))
 
 
-def count_subscribers(space: Keyspace, command: CountSubscribers) -> Reply:
+def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Reply:
     new = space.presence.recount(command)
-    space.hooks.add(Hook("subscription_count", channel, count_of(count)) for channel, count in new)
+    space.hooks.add(commands.Hook("subscription_count", channel, count_of(count)) for channel, count in new)
     return _charged(space, len(new))
 
 
-def hooks_sent(space: Keyspace, command: HooksSent) -> Reply:
+def hooks_sent(space: Keyspace, command: commands.HooksSent) -> Reply:
     return _charged(space, space.hooks.remove(command.numbers))
 
 
-def dismiss(space: Keyspace, command: Dismiss) -> Reply:
+def dismiss(space: Keyspace, command: commands.Dismiss) -> Reply:
     """Changes nothing, as connections are not replicated. Each node that applies this checks its own clients."""
     return 1
 
 
-def open_web_client(space: Keyspace, command: WebClientOpen) -> Reply:
+def open_web_client(space: Keyspace, command: commands.WebClientOpen) -> Reply:
     return _charged(space, space.web_clients.open(command, space.time_ms, space.level >= DISTINCT_SOCKETS))
 
 
-def change_web_offsets(space: Keyspace, command: WebClientLeft | WebClientsLost) -> Reply:
-    if isinstance(command, WebClientLeft):
+def change_web_offsets(space: Keyspace, command: commands.WebClientLeft | commands.WebClientsLost) -> Reply:
+    if isinstance(command, commands.WebClientLeft):
         return _charged(space, space.web_clients.leave(command, space.time_ms))
     return _charged(space, space.web_clients.lose(command, space.time_ms))
 
 
-def advance_web_offsets(space: Keyspace, command: WebClientsAt) -> Reply:
+def advance_web_offsets(space: Keyspace, command: commands.WebClientsAt) -> Reply:
     return space.web_clients.advance(command)
 
 
@@ -153,7 +133,7 @@ def _charged(space: Keyspace, reply: Reply) -> Reply:
     return reply
 
 
-def _offset_now(space: Keyspace, target: DurableTarget) -> DurableOffset:
+def _offset_now(space: Keyspace, target: commands.DurableTarget) -> commands.DurableOffset:
     """The offset of a subscriber that has everything. For a pattern, messages of this millisecond may still come."""
     last_id = max(space.store.last_id(target.name, space.time_ms), space.store.restore_gaps.last)
-    return DurableOffset(whole_ms(space.time_ms - 1) if target.space == "pattern" else last_id)
+    return commands.DurableOffset(whole_ms(space.time_ms - 1) if target.space == "pattern" else last_id)

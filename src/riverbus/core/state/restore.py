@@ -17,34 +17,10 @@ from riverbus.core.model.rules import Rules, rules_from_bytes
 from riverbus.core.state.channels.channel import Channel, Head
 from riverbus.core.state.channels.windows import RestoreGap, RestoreGaps, Window
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.snapshot import writer
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, ArchiveRestore
 from riverbus.core.state.snapshot.records import RECORDS, KeyspaceRestore
-from riverbus.core.state.snapshot.writer import (
-    CHANNEL,
-    END,
-    FLAG_EXPLICIT,
-    FLAG_QUEUED,
-    FLAG_RETIRED,
-    FRAME,
-    HEAD,
-    MAGIC,
-    MAGIC_WITHOUT_KEYS,
-    NOT_RETIRED,
-    RECORD,
-    RECORD_CHANNEL,
-    RECORD_CHUNK,
-    RECORD_END,
-    RECORD_HEAD,
-    RECORD_RESTORE_GAPS,
-    RECORD_SHARE,
-    RECORD_TOMBSTONES,
-    RESTORE_GAP,
-    RESTORE_GAPS,
-    SHARE,
-    TOMBSTONE,
-    DamagedSnapshot,
-    is_intact,
-)
+from riverbus.core.state.snapshot.writer import FRAME, RECORD, DamagedSnapshot, is_intact
 from riverbus.messages import MessageId
 
 
@@ -124,34 +100,36 @@ class Restore:
 
     def _take_record(self, view: memoryview) -> None:
         kind = view[0]
-        if self._is_ended or self._is_begun == (kind == RECORD_HEAD):
+        if self._is_ended or self._is_begun == (kind == writer.RECORD_HEAD):
             raise ValueError(f"record of type {kind} out of place")
-        if kind == RECORD_END:
+        if kind == writer.RECORD_END:
             self._take_end(bytes(view))
             return
         self._digest.update(view)
-        if kind == RECORD_CHUNK:
+        if kind == writer.RECORD_CHUNK:
             self._take_chunk(bytes(view[RECORD.size :]))
             return
         if self._chunks_left:
             raise ValueError("chunks are missing")
         record = bytes(view)
-        if kind == RECORD_CHANNEL:
+        if kind == writer.RECORD_CHANNEL:
             self._take_channel(record)
-        elif kind == RECORD_HEAD:
+        elif kind == writer.RECORD_HEAD:
             self._take_head(record)
         elif kind == ARCHIVE:
             self.archive = ArchiveRestore(self._keyspace, record[RECORD.size :])
         elif kind == PINNED and self.archive is not None:
             self._explicit.append(self.archive.take_pinned(record[RECORD.size :]))
-        elif kind == RECORD_SHARE:
-            (self._store.share,) = SHARE.unpack_from(record, RECORD.size)
+        elif kind == writer.RECORD_SHARE:
+            (self._store.share,) = writer.SHARE.unpack_from(record, RECORD.size)
             self._store.memory_max = self._store.share
-        elif kind == RECORD_RESTORE_GAPS:
-            (since,) = RESTORE_GAPS.unpack_from(record, RECORD.size)
-            gaps = map(RestoreGap._make, RESTORE_GAP.iter_unpack(record[RECORD.size + RESTORE_GAPS.size :]))
+        elif kind == writer.RECORD_RESTORE_GAPS:
+            (since,) = writer.RESTORE_GAPS.unpack_from(record, RECORD.size)
+            gaps = map(
+                RestoreGap._make, writer.RESTORE_GAP.iter_unpack(record[RECORD.size + writer.RESTORE_GAPS.size :])
+            )
             self._store.restore_gaps = RestoreGaps(list(gaps), None if since < 0 else since)
-        elif kind == RECORD_TOMBSTONES:
+        elif kind == writer.RECORD_TOMBSTONES:
             self._take_tombstones(record)
         elif kind in RECORDS and self._has_keys:
             self._keys.take(kind, record[RECORD.size :])
@@ -159,12 +137,14 @@ class Restore:
             raise ValueError(f"record of type {kind}")
 
     def _take_head(self, record: bytes) -> None:
-        magic, index, time_ms, running_hash, ms, seq, *counters, dropped, size = HEAD.unpack_from(record, RECORD.size)
-        self._has_keys = magic != MAGIC_WITHOUT_KEYS
-        if magic not in (MAGIC, MAGIC_WITHOUT_KEYS):
-            raise DamagedSnapshot(f"snapshot of format {magic!r}; this node knows {MAGIC!r}")
+        magic, index, time_ms, running_hash, ms, seq, *counters, dropped, size = writer.HEAD.unpack_from(
+            record, RECORD.size
+        )
+        self._has_keys = magic != writer.MAGIC_WITHOUT_KEYS
+        if magic not in (writer.MAGIC, writer.MAGIC_WITHOUT_KEYS):
+            raise DamagedSnapshot(f"snapshot of format {magic!r}; this node knows {writer.MAGIC!r}")
         store = self._store
-        rules_at = RECORD.size + HEAD.size
+        rules_at = RECORD.size + writer.HEAD.size
         store.change_rules(rules_from_bytes(record[rules_at : rules_at + size]), time_ms)
         if rules_at + size < len(record):
             store.next_rules = rules_from_bytes(record[rules_at + size :])
@@ -181,25 +161,25 @@ class Restore:
     def _take_tombstones(self, record: bytes) -> None:
         at = RECORD.size
         while at < len(record):
-            ms, seq, name_bytes = TOMBSTONE.unpack_from(record, at)
-            at += TOMBSTONE.size
+            ms, seq, name_bytes = writer.TOMBSTONE.unpack_from(record, at)
+            at += writer.TOMBSTONE.size
             self._store.tombstones.add(record[at : at + name_bytes], ms << 64 | seq)
             at += name_bytes
 
     def _take_channel(self, record: bytes) -> None:
         store = self._store
-        values = CHANNEL.unpack_from(record, RECORD.size)
+        values = writer.CHANNEL.unpack_from(record, RECORD.size)
         queued, last_ms, last_seq, dropped_ms, dropped_seq, length, size, added, chunks = values[:9]
         tail_count, tail_bytes, *head, cut_ms, name_bytes, flags = values[9:]
-        name_at = RECORD.size + CHANNEL.size
+        name_at = RECORD.size + writer.CHANNEL.size
         name = record[name_at : name_at + name_bytes]
-        rule = store.window_for(name) if cut_ms == NOT_RETIRED else self._retired_window(cut_ms)
+        rule = store.window_for(name) if cut_ms == writer.NOT_RETIRED else self._retired_window(cut_ms)
         home: Window | None = None
-        if flags & FLAG_RETIRED:
+        if flags & writer.FLAG_RETIRED:
             home = rule if rule.is_retired else self._retired_window(-1)
             if home not in store.retired:
                 store.retired.append(home)
-        elif flags & FLAG_QUEUED:
+        elif flags & writer.FLAG_QUEUED:
             home = store.window_for(name)
         channel = Channel(queued, name, rule, home, 0, (last_ms, last_seq))
         channel.dropped_ms, channel.dropped_seq = dropped_ms, dropped_seq
@@ -207,7 +187,7 @@ class Restore:
         channel.tail = record[name_at + name_bytes :]
         channel.tail_count = tail_count
         channel.tail_bytes = tail_bytes
-        channel.is_explicit = bool(flags & FLAG_EXPLICIT)
+        channel.is_explicit = bool(flags & writer.FLAG_EXPLICIT)
         if any(head):
             channel.head = Head(*head)
         store.adopt(channel)
@@ -225,7 +205,7 @@ class Restore:
         self._store.adopt_chunk(channel, chunk)
 
     def _take_end(self, record: bytes) -> None:
-        tombstones, chunks, digest = END.unpack_from(record, RECORD.size)
+        tombstones, chunks, digest = writer.END.unpack_from(record, RECORD.size)
         if digest != self._digest.digest() or self._chunks_left:
             raise DamagedSnapshot("digest does not hold: slices are lost, doubled or out of order")
         if (tombstones, chunks) != (len(self._store.tombstones), self._chunks):

@@ -14,7 +14,6 @@ from xxhash import xxh3_64_intdigest
 
 from riverbus import commands, limits
 from riverbus._native import Deque, Table, size_of
-from riverbus.commands import HGetAll, HRandField, HScan, SMembers, SPop, SRandMember, SScan, ZRandMember, ZScan
 from riverbus.core.loop.steps import LazyArray, Wrap, costing, streamed
 from riverbus.core.model.glob import Glob
 from riverbus.core.ports.results import CREATED
@@ -155,10 +154,12 @@ def values_of(space: Keyspace, command: commands.HMGet | commands.ZMScore, now_m
     return table if isinstance(table, ErrorReply) else gathered(map(table.frozen().get, command[1]))
 
 
-def random_picks(space: Keyspace, command: HRandField | SRandMember | ZRandMember, now_ms: int) -> Reply:
+def random_picks(
+    space: Keyspace, command: commands.HRandField | commands.SRandMember | commands.ZRandMember, now_ms: int
+) -> Reply:
     """Without `picks` the reply is one name, and no array."""
     key, picks, seed = for_reading(space, command.key, _KINDS[type(command)], now_ms), command.picks, command.seed
-    with_values = not isinstance(command, SRandMember) and command[2]
+    with_values = not isinstance(command, commands.SRandMember) and command[2]
     if not isinstance(key, CollectionKey):
         return key or (None if picks is None else [])
     items: Table[Any] = key.items
@@ -237,7 +238,9 @@ def random_ranks(length: int, count: int, seed: int) -> Iterator[int]:
             moved[chosen] = moved.pop(at, at)
 
 
-def scan_page(command: HScan | SScan | ZScan, items: Table[Any], show: Callable[[Page], list[bytes]]) -> Reply:
+def scan_page(
+    command: commands.HScan | commands.SScan | commands.ZScan, items: Table[Any], show: Callable[[Page], list[bytes]]
+) -> Reply:
     """The next cursor, and what `show` makes of the matching names with their values."""
     glob = None if command.pattern is None else Glob(command.pattern)
     cursor, page = items.scan(command.cursor, min(command.limit, SCAN_KEYS_MAX), _page_bytes(glob))
@@ -278,12 +281,14 @@ def read_work(estimate: Estimate, name: bytes, count: int | None = None) -> int:
 
 
 @WORK.register
-def _listing_work(estimate: Estimate, command: HGetAll | SMembers) -> int:
+def _listing_work(estimate: Estimate, command: commands.HGetAll | commands.SMembers) -> int:
     return read_work(estimate, command.key)
 
 
 @WORK.register
-def _picks_work(estimate: Estimate, command: HRandField | SPop | SRandMember | ZRandMember) -> int:
+def _picks_work(
+    estimate: Estimate, command: commands.HRandField | commands.SPop | commands.SRandMember | commands.ZRandMember
+) -> int:
     """To pick one element takes as long as a small write. A negative count may exceed the length."""
     name, count = command.key, command.picks
     if count is not None and count < 0:
@@ -293,7 +298,7 @@ def _picks_work(estimate: Estimate, command: HRandField | SPop | SRandMember | Z
 
 
 @WORK.register
-def _scan_work(estimate: Estimate, command: HScan | SScan | ZScan) -> int:
+def _scan_work(estimate: Estimate, command: commands.HScan | commands.SScan | commands.ZScan) -> int:
     count = min(command.limit, SCAN_KEYS_MAX)
     work = read_work(estimate, command.key, count)
     if command.pattern is None:

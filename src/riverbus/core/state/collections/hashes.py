@@ -4,16 +4,8 @@ from __future__ import annotations
 
 from itertools import chain
 
+from riverbus import commands
 from riverbus._native import Table
-from riverbus.commands import (
-    HGetAll,
-    HIncrBy,
-    HIncrByFloat,
-    HScan,
-    HSet,
-    HSetNx,
-    HStrLen,
-)
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.state import replies
 from riverbus.core.state.collections.common import (
@@ -39,7 +31,7 @@ _INFINITE_SUM = ErrorReply("ERR increment would produce NaN or Infinity")
 # --- writes -----------------------------------------------------------------------------------------------------------
 
 
-def hset(space: Keyspace, command: HSet) -> Reply:
+def hset(space: Keyspace, command: commands.HSet) -> Reply:
     key = for_adding(space, command.key, HashKey, command.pairs)
     if not isinstance(key, HashKey):
         return key
@@ -57,7 +49,7 @@ def _set(space: Keyspace, name: bytes, field: bytes, value: bytes, event: str) -
     return None
 
 
-def hsetnx(space: Keyspace, command: HSetNx) -> Reply:
+def hsetnx(space: Keyspace, command: commands.HSetNx) -> Reply:
     if isinstance(fields := table_of(space, command.key, HashKey, space.time_ms), ErrorReply):
         return fields
     return 0 if command.field in fields else _set(space, *command, "hset") or 1
@@ -71,7 +63,7 @@ def _number(space: Keyspace, name: bytes, field: bytes) -> bytes | ErrorReply:
     return b"0" if text is None else text
 
 
-def hincrby(space: Keyspace, command: HIncrBy) -> Reply:
+def hincrby(space: Keyspace, command: commands.HIncrBy) -> Reply:
     name, field, increment = command
     if isinstance(text := _number(space, name, field), ErrorReply):
         return text
@@ -86,7 +78,7 @@ def _is_infinity(text: bytes) -> bool:
     return text.lower() in (b"inf", b"+inf", b"-inf", b"infinity", b"+infinity", b"-infinity")
 
 
-def hincrbyfloat(space: Keyspace, command: HIncrByFloat) -> Reply:
+def hincrbyfloat(space: Keyspace, command: commands.HIncrByFloat) -> Reply:
     name, field, increment = command
     if not is_float(increment):
         return _INFINITE_INCREMENT if _is_infinity(increment) else replies.NOT_A_FLOAT
@@ -100,14 +92,16 @@ def hincrbyfloat(space: Keyspace, command: HIncrByFloat) -> Reply:
 
 
 @GROWTH.register
-def _growth(estimate: Estimate, command: HSet | HSetNx | HIncrBy | HIncrByFloat) -> None:
-    note_growth(estimate, command.key, command.pairs if isinstance(command, HSet) else command[1:])
+def _growth(
+    estimate: Estimate, command: commands.HSet | commands.HSetNx | commands.HIncrBy | commands.HIncrByFloat
+) -> None:
+    note_growth(estimate, command.key, command.pairs if isinstance(command, commands.HSet) else command[1:])
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def hgetall(space: Keyspace, command: HGetAll, now_ms: int) -> Reply:
+def hgetall(space: Keyspace, command: commands.HGetAll, now_ms: int) -> Reply:
     if isinstance(fields := table_of(space, command.key, HashKey, now_ms), ErrorReply):
         return fields
     if command.command == "hgetall":
@@ -115,12 +109,12 @@ def hgetall(space: Keyspace, command: HGetAll, now_ms: int) -> Reply:
     return listing(fields, Table.names if command.command == "hkeys" else Table.values, 0, len(fields))
 
 
-def hstrlen(space: Keyspace, command: HStrLen, now_ms: int) -> Reply:
+def hstrlen(space: Keyspace, command: commands.HStrLen, now_ms: int) -> Reply:
     fields = table_of(space, command.key, HashKey, now_ms)
     return fields if isinstance(fields, ErrorReply) else fields.value_size(command.field)
 
 
-def hscan(space: Keyspace, command: HScan, now_ms: int) -> Reply:
+def hscan(space: Keyspace, command: commands.HScan, now_ms: int) -> Reply:
     if isinstance(fields := table_of(space, command.key, HashKey, now_ms), ErrorReply):
         return fields
     return scan_page(command, fields, lambda page: list(chain.from_iterable(page)))

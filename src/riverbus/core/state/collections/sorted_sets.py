@@ -4,25 +4,9 @@ from __future__ import annotations
 
 from math import isnan
 
-from riverbus import limits
+from riverbus import commands, limits
 from riverbus._native import Table, format_double
-from riverbus.commands import (
-    SCORED_PER_WRITE,
-    ZADD_CH,
-    ZADD_GT,
-    ZADD_INCR,
-    ZADD_LT,
-    ZADD_NX,
-    ZADD_XX,
-    RangeEnd,
-    ZAdd,
-    ZCount,
-    ZPop,
-    ZRange,
-    ZRank,
-    ZRemRange,
-    ZScan,
-)
+from riverbus.commands import SCORED_PER_WRITE, ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX
 from riverbus.core.state import replies
 from riverbus.core.state.collections.common import (
     EMPTY,
@@ -44,14 +28,16 @@ from riverbus.messages import NULL_ARRAY, Couples, ErrorReply, Reply
 _NOT_A_NUMBER = ErrorReply("ERR resulting score is not a number (NaN)")
 
 
-def _rank_at(scores: Table[float], end: RangeEnd, length: int) -> int:
+def _rank_at(scores: Table[float], end: commands.RangeEnd, length: int) -> int:
     at, is_after = end
     if isinstance(at, int):
         return min(max(at + is_after + (length if at < 0 else 0), 0), length)
     return scores.rank_of_name(at, is_after) if isinstance(at, bytes) else scores.rank_of_score(at, is_after)
 
 
-def _ranks(scores: Table[float], command: ZRange | ZCount | ZRemRange, coming: int = 0) -> range:
+def _ranks(
+    scores: Table[float], command: commands.ZRange | commands.ZCount | commands.ZRemRange, coming: int = 0
+) -> range:
     """The ranks between the command's ends. For an estimate, `coming` members count towards the length."""
     length = len(scores) + coming
     start = _rank_at(scores, command.low, length)
@@ -61,7 +47,7 @@ def _ranks(scores: Table[float], command: ZRange | ZCount | ZRemRange, coming: i
 # --- writes -----------------------------------------------------------------------------------------------------------
 
 
-def zadd(space: Keyspace, command: ZAdd) -> Reply:
+def zadd(space: Keyspace, command: commands.ZAdd) -> Reply:
     name, scored, flags, _ = command
     key = for_changing(space, name, SortedSetKey) if flags & ZADD_XX else for_adding(space, name, SortedSetKey, scored)
     if not isinstance(key, SortedSetKey):
@@ -101,7 +87,7 @@ def _increase(space: Keyspace, key: SortedSetKey, by: float, member: bytes, flag
     return score
 
 
-def zremrange(space: Keyspace, command: ZRemRange) -> Reply:
+def zremrange(space: Keyspace, command: commands.ZRemRange) -> Reply:
     key = for_changing(space, command.key, SortedSetKey)
     if not isinstance(key, SortedSetKey):
         return key or 0
@@ -128,7 +114,7 @@ def pop(space: Keyspace, name: bytes, count: int, is_max: bool) -> list[tuple[by
     return popped[::-1] if is_max else popped
 
 
-def zpop(space: Keyspace, command: ZPop) -> Reply:
+def zpop(space: Keyspace, command: commands.ZPop) -> Reply:
     popped = pop(space, command.key, 1 if command.limit is None else command.limit, command.command == "zpopmax")
     if isinstance(popped, ErrorReply) or not popped:
         return popped
@@ -138,7 +124,7 @@ def zpop(space: Keyspace, command: ZPop) -> Reply:
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def zrank(space: Keyspace, command: ZRank, now_ms: int) -> Reply:
+def zrank(space: Keyspace, command: commands.ZRank, now_ms: int) -> Reply:
     if isinstance(scores := table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     if (rank := scores.rank(command.member)) is None:
@@ -148,18 +134,18 @@ def zrank(space: Keyspace, command: ZRank, now_ms: int) -> Reply:
     return [rank, scores.get(command.member)] if command.with_score else rank
 
 
-def zcount(space: Keyspace, command: ZCount, now_ms: int) -> Reply:
+def zcount(space: Keyspace, command: commands.ZCount, now_ms: int) -> Reply:
     scores = table_of(space, command.key, SortedSetKey, now_ms)
     return scores if isinstance(scores, ErrorReply) else len(_ranks(scores, command))
 
 
-def _limited(command: ZRange, count: int) -> int:
+def _limited(command: commands.ZRange, count: int) -> int:
     """How many of so many members LIMIT leaves."""
     count = count - command.offset if 0 <= command.offset <= count else 0
     return count if command.limit < 0 else min(count, command.limit)
 
 
-def zrange(space: Keyspace, command: ZRange, now_ms: int) -> Reply:
+def zrange(space: Keyspace, command: commands.ZRange, now_ms: int) -> Reply:
     if isinstance(scores := table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     ranks = _ranks(scores, command)
@@ -171,7 +157,7 @@ def zrange(space: Keyspace, command: ZRange, now_ms: int) -> Reply:
     return listing(scores, Table.names, start, start + count, None, command.is_reversed)
 
 
-def zscan(space: Keyspace, command: ZScan, now_ms: int) -> Reply:
+def zscan(space: Keyspace, command: commands.ZScan, now_ms: int) -> Reply:
     """Its scores are strings in RESP3 too. Redis writes those of a large sorted set with 17 digits."""
     if isinstance(scores := table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
@@ -183,7 +169,7 @@ def zscan(space: Keyspace, command: ZScan, now_ms: int) -> Reply:
 
 
 @GROWTH.register
-def _growth(estimate: Estimate, command: ZAdd) -> None:
+def _growth(estimate: Estimate, command: commands.ZAdd) -> None:
     note_growth(estimate, command.key, command.scored)
 
 
@@ -195,14 +181,14 @@ def _expected(estimate: Estimate, name: bytes) -> tuple[Table[float], int]:
 
 
 @WORK.register
-def _range_work(estimate: Estimate, command: ZRange) -> int:
+def _range_work(estimate: Estimate, command: commands.ZRange) -> int:
     scores, coming = _expected(estimate, command.key)
     count = len(_ranks(scores, command, coming)) + (0 if isinstance(command.low.at, int) else coming)
     return read_work(estimate, command.key, _limited(command, count))
 
 
 @WORK.register
-def _removal_work(estimate: Estimate, command: ZRemRange) -> int:
+def _removal_work(estimate: Estimate, command: commands.ZRemRange) -> int:
     """Coming members were counted when they were added. If fewer stay than go, the container copies those that stay."""
     scores, _ = _expected(estimate, command.key)
     count = len(_ranks(scores, command)[: command.limit])
@@ -210,6 +196,6 @@ def _removal_work(estimate: Estimate, command: ZRemRange) -> int:
 
 
 @WORK.register
-def _pop_work(estimate: Estimate, command: ZPop) -> int:
+def _pop_work(estimate: Estimate, command: commands.ZPop) -> int:
     count = min(command.limit or 1, expected_length(estimate, command.key))
     return count // SCORED_PER_WRITE + read_work(estimate, command.key, count)

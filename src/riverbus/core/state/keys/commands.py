@@ -11,35 +11,8 @@ from itertools import repeat
 
 from msgspec.structs import replace
 
-from riverbus.commands import (
-    Append,
-    DbSize,
-    Del,
-    Exists,
-    Expire,
-    FlushAll,
-    FlushDatabase,
-    GetDel,
-    GetEx,
-    GetRange,
-    GetString,
-    Increase,
-    IncreaseFloat,
-    MGet,
-    Move,
-    MSet,
-    Object,
-    Pairs,
-    Persist,
-    Rename,
-    SetString,
-    StrLen,
-    Ttl,
-    Type,
-    split_name,
-    stored_name,
-    touched_by,
-)
+from riverbus import commands
+from riverbus.commands import split_name, stored_name, touched_by
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
 from riverbus.core.model.slots import PARTITIONS
@@ -64,20 +37,20 @@ _FLOAT_MAX = Decimal("1e308")
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def exists(space: Keyspace, command: Exists, now_ms: int) -> Reply:
+def exists(space: Keyspace, command: commands.Exists, now_ms: int) -> Reply:
     return sum(space.see(name, now_ms) is not None for name in command.keys)
 
 
-def type_(space: Keyspace, command: Type, now_ms: int) -> Reply:
+def type_(space: Keyspace, command: commands.Type, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     return Status("none" if key is None else key.type_name)
 
 
-def dbsize(space: Keyspace, command: DbSize, now_ms: int) -> Reply:
+def dbsize(space: Keyspace, command: commands.DbSize, now_ms: int) -> Reply:
     return space.sizes(command.database)[0]
 
 
-def object_(space: Keyspace, command: Object, now_ms: int) -> Reply:
+def object_(space: Keyspace, command: commands.Object, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     if key is None:
         return None
@@ -98,7 +71,7 @@ def integer_of(key: StringKey) -> int | None:
     return None if key.appended else parse_integer(key.first)
 
 
-def ttl(space: Keyspace, command: Ttl, now_ms: int) -> Reply:
+def ttl(space: Keyspace, command: commands.Ttl, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     if key is None:
         return -2
@@ -108,21 +81,21 @@ def ttl(space: Keyspace, command: Ttl, now_ms: int) -> Reply:
     return (left_ms + 500) // 1000 if command.in_seconds else left_ms
 
 
-def get(space: Keyspace, command: GetString, now_ms: int) -> Reply:
+def get(space: Keyspace, command: commands.GetString, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     if key is None:
         return None
     return key.value if isinstance(key, StringKey) else replies.WRONG_TYPE
 
 
-def strlen(space: Keyspace, command: StrLen, now_ms: int) -> Reply:
+def strlen(space: Keyspace, command: commands.StrLen, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     if key is None:
         return 0
     return key.size if isinstance(key, StringKey) else replies.WRONG_TYPE
 
 
-def getrange(space: Keyspace, command: GetRange, now_ms: int) -> Reply:
+def getrange(space: Keyspace, command: commands.GetRange, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     if not isinstance(key, StringKey):
         return b"" if key is None else replies.WRONG_TYPE
@@ -138,7 +111,7 @@ def _delete(space: Keyspace, key: Key) -> None:
     space.event("g", "del", key.name)
 
 
-def del_(space: Keyspace, command: Del) -> Reply:
+def del_(space: Keyspace, command: commands.Del) -> Reply:
     space.work += len(command.keys)
     count = 0
     for name in command.keys:
@@ -149,14 +122,14 @@ def del_(space: Keyspace, command: Del) -> Reply:
     return count
 
 
-def flushall(space: Keyspace, command: FlushAll) -> Reply:
+def flushall(space: Keyspace, command: commands.FlushAll) -> Reply:
     space.flush()
     if command.command == "flushall" and space.level >= AT_HOME:
         space.store.forget_messages()
     return OK
 
 
-def flush_database(space: Keyspace, command: FlushDatabase) -> Reply:
+def flush_database(space: Keyspace, command: commands.FlushDatabase) -> Reply:
     """If the shard has keys of this database alone, all go at once."""
     size, cursor = space.sizes(command.database)[0], 0
     if size and size == space.count:
@@ -168,7 +141,7 @@ def flush_database(space: Keyspace, command: FlushDatabase) -> Reply:
     return OK if command.is_whole else cursor
 
 
-def _remove_keys(space: Keyspace, command: FlushDatabase) -> int:
+def _remove_keys(space: Keyspace, command: commands.FlushDatabase) -> int:
     """Goes through whole partitions, as SCAN does. Returns the next cursor."""
     number, examined = command.cursor, 0
     while number < PARTITIONS and (command.is_whole or examined < WRITE_ITEMS_MAX):
@@ -182,7 +155,7 @@ def _remove_keys(space: Keyspace, command: FlushDatabase) -> int:
     return number if number < PARTITIONS else 0
 
 
-def rename(space: Keyspace, command: Rename) -> Reply:
+def rename(space: Keyspace, command: commands.Rename) -> Reply:
     key = space.take(command.key)
     if key is None:
         return replies.NO_SUCH_KEY
@@ -198,7 +171,7 @@ def rename(space: Keyspace, command: Rename) -> Reply:
     return 1 if command.nx else OK
 
 
-def to_database(space: Keyspace, command: Move) -> Reply:
+def to_database(space: Keyspace, command: commands.Move) -> Reply:
     """MOVE"""
     number, name = split_name(command.key)
     if command.to == number or command.to >= DATABASES:
@@ -214,11 +187,11 @@ def to_database(space: Keyspace, command: Move) -> Reply:
 
 
 @GROWTH.register
-def _rename_growth(estimate: Estimate, command: Rename | Move) -> None:
+def _rename_growth(estimate: Estimate, command: commands.Rename | commands.Move) -> None:
     """If the new key may stay as it is, the larger of the two counts."""
     old, new = map(estimate.expect, touched_by(command))
     new.coming.merge(old.coming)
-    replaces = not new.size or (isinstance(command, Rename) and not command.nx)
+    replaces = not new.size or (isinstance(command, commands.Rename) and not command.nx)
     if old.size > new.size or (replaces and (old.size or old.groups)):
         new.coming.source = old.name
 
@@ -260,7 +233,7 @@ def _absolute(space: Keyspace, ms: int, is_absolute: bool) -> int | None:
     return at_ms if at_ms <= I64_MAX else None
 
 
-def expire(space: Keyspace, command: Expire) -> Reply:
+def expire(space: Keyspace, command: commands.Expire) -> Reply:
     at_ms = _absolute(space, command.ms, command.is_absolute)
     if at_ms is None:
         return replies.invalid_expire(command.command)
@@ -294,7 +267,7 @@ def _expire_at(space: Keyspace, key: Key, at_ms: int) -> None:
             space.event("g", "expire", key.name)
 
 
-def persist(space: Keyspace, command: Persist) -> Reply:
+def persist(space: Keyspace, command: commands.Persist) -> Reply:
     key = space.take(command.key)
     if key is None or key.expire_ms == NO_EXPIRY:
         return 0
@@ -307,7 +280,7 @@ def persist(space: Keyspace, command: Persist) -> Reply:
 # --- strings ----------------------------------------------------------------------------------------------------------
 
 
-def set_(space: Keyspace, command: SetString) -> Reply:
+def set_(space: Keyspace, command: commands.SetString) -> Reply:
     name, value, ms, is_absolute, keep_ttl, nx, xx, wants_old, verb = command
     expire_ms = NO_EXPIRY
     if ms is not None:
@@ -341,7 +314,7 @@ def set_(space: Keyspace, command: SetString) -> Reply:
     return 1 if verb == "setnx" else old if wants_old else OK
 
 
-def getdel(space: Keyspace, command: GetDel) -> Reply:
+def getdel(space: Keyspace, command: commands.GetDel) -> Reply:
     key = space.take(command.key)
     if not isinstance(key, StringKey):
         return None if key is None else replies.WRONG_TYPE
@@ -349,7 +322,7 @@ def getdel(space: Keyspace, command: GetDel) -> Reply:
     return key.value
 
 
-def getex(space: Keyspace, command: GetEx) -> Reply:
+def getex(space: Keyspace, command: commands.GetEx) -> Reply:
     at_ms = None
     if command.expire_ms is not None:
         at_ms = _absolute(space, command.expire_ms, command.is_absolute)
@@ -361,13 +334,13 @@ def getex(space: Keyspace, command: GetEx) -> Reply:
     if at_ms is not None:
         _expire_at(space, key, at_ms)
     elif command.persist:
-        persist(space, Persist(command.key))
+        persist(space, commands.Persist(command.key))
     return key.value
 
 
 @WORK.register
-def _old_value_work(estimate: Estimate, command: GetDel | GetEx | SetString) -> int:
-    if isinstance(command, SetString) and not command.get:
+def _old_value_work(estimate: Estimate, command: commands.GetDel | commands.GetEx | commands.SetString) -> int:
+    if isinstance(command, commands.SetString) and not command.get:
         return 0
     key = estimate.expect(command.key)
     is_stream = key.channel is not None and key.channel.is_explicit
@@ -377,13 +350,13 @@ def _old_value_work(estimate: Estimate, command: GetDel | GetEx | SetString) -> 
 # --- several strings at once, and strings as numbers and as texts that grow -------------------------------------------
 
 
-def mget(space: Keyspace, command: MGet, now_ms: int) -> Reply:
+def mget(space: Keyspace, command: commands.MGet, now_ms: int) -> Reply:
     keys = [space.see(name, now_ms) for name in command.keys]
     values: list[Reply] = [key.value if isinstance(key, StringKey) else None for key in keys]
-    return Pairs(tuple(zip(command.keys, values, strict=True))) if command.is_part else values
+    return commands.Pairs(tuple(zip(command.keys, values, strict=True))) if command.is_part else values
 
 
-def mset(space: Keyspace, command: MSet) -> Reply:
+def mset(space: Keyspace, command: commands.MSet) -> Reply:
     if command.command == "msetnx" and any(space.take(name) is not None for name in command.keys):
         return 0
     memory = sum(map(len, (*command.keys, *command.values))) + KEY_COST * len(command.keys)
@@ -392,12 +365,12 @@ def mset(space: Keyspace, command: MSet) -> Reply:
         return replies.OUT_OF_MEMORY
     space.work += len(command.keys)
     for name, value in zip(command.keys, command.values, strict=False):
-        set_(space, SetString(name, value))
+        set_(space, commands.SetString(name, value))
     return 1 if command.command == "msetnx" else OK
 
 
 @GROWTH.register
-def _mset_growth(estimate: Estimate, command: MSet) -> None:
+def _mset_growth(estimate: Estimate, command: commands.MSet) -> None:
     for name, value in zip(command.keys, command.values, strict=False):
         estimate.forecasts[name].size += len(value)
 
@@ -415,7 +388,7 @@ def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, e
     return None
 
 
-def increase(space: Keyspace, command: Increase) -> Reply:
+def increase(space: Keyspace, command: commands.Increase) -> Reply:
     key = space.take(command.key)
     if key is not None and not isinstance(key, StringKey):
         return replies.WRONG_TYPE
@@ -427,7 +400,7 @@ def increase(space: Keyspace, command: Increase) -> Reply:
     return _change(space, command.key, key, b"%d" % value, "incrby") or value
 
 
-def increase_float(space: Keyspace, command: IncreaseFloat) -> Reply:
+def increase_float(space: Keyspace, command: commands.IncreaseFloat) -> Reply:
     key = space.take(command.key)
     if key is not None and not isinstance(key, StringKey):
         return replies.WRONG_TYPE
@@ -437,7 +410,7 @@ def increase_float(space: Keyspace, command: IncreaseFloat) -> Reply:
     return _change(space, command.key, key, value, "incrbyfloat") or value
 
 
-def append(space: Keyspace, command: Append) -> Reply:
+def append(space: Keyspace, command: commands.Append) -> Reply:
     key = space.take(command.key)
     if key is not None and not isinstance(key, StringKey):
         return replies.WRONG_TYPE
@@ -456,7 +429,7 @@ def append(space: Keyspace, command: Append) -> Reply:
 
 
 @GROWTH.register
-def _value_growth(estimate: Estimate, command: Append | SetString) -> None:
+def _value_growth(estimate: Estimate, command: commands.Append | commands.SetString) -> None:
     estimate.forecasts[command.key].size += len(command.value)
 
 

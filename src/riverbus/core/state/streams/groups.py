@@ -11,15 +11,8 @@ from typing import TypeVar
 
 import msgspec
 
+from riverbus import commands
 from riverbus._native import Excerpt
-from riverbus.commands import (
-    ChannelGroupCreate,
-    XGroupCreate,
-    XGroupCreateConsumer,
-    XGroupDelConsumer,
-    XGroupDestroy,
-    XGroupSetId,
-)
 from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.core.state import replies
 from riverbus.core.state.channels.channel import Channel
@@ -72,7 +65,7 @@ def touched(space: Keyspace, target: FoundGroup) -> FoundGroup:
 # --- XGROUP -----------------------------------------------------------------------------------------------------------
 
 
-def xgroup_create(space: Keyspace, command: XGroupCreate | ChannelGroupCreate) -> Reply:
+def xgroup_create(space: Keyspace, command: commands.XGroupCreate | commands.ChannelGroupCreate) -> Reply:
     found = find(space, command.key)
     if isinstance(found, ErrorReply):
         return found
@@ -80,20 +73,20 @@ def xgroup_create(space: Keyspace, command: XGroupCreate | ChannelGroupCreate) -
         return replies.NO_KEY_FOR_GROUP
     if found is not None and command.group in found.key.groups:
         return replies.BUSY_GROUP
-    if found is not None and type(command) is ChannelGroupCreate and _misses_messages(space, found.key):
+    if found is not None and type(command) is commands.ChannelGroupCreate and _misses_messages(space, found.key):
         return _STREAM_IS_APART
     if found is not None and len(found.key.groups) >= GROUPS_PER_STREAM_MAX:
         return replies.TOO_MANY_GROUPS
     if not space.admits(GROUP_COST + len(command.group)):
         return replies.OUT_OF_MEMORY
     if found is None:
-        created = create(space, command.key, is_for_group=True, is_shared=type(command) is ChannelGroupCreate)
+        created = create(space, command.key, is_for_group=True, is_shared=type(command) is commands.ChannelGroupCreate)
         if isinstance(created, ErrorReply):
             return created
         found = created
         space.changed(found.key)
     space.touch(found.key)
-    if type(command) is ChannelGroupCreate and space.store.keeps_apart(command.key):
+    if type(command) is commands.ChannelGroupCreate and space.store.keeps_apart(command.key):
         found.key.is_channel = True  # so that no publish separates it from its channel
     last_id = found.channel.last_id if command.after is None else command.after
     read = _stated_read(space, found.channel, command.entries_read)
@@ -118,7 +111,7 @@ def _find_for_xgroup(space: Keyspace, name: bytes, group_name: bytes) -> FoundGr
     return replies.no_group_in_key(name, group_name) if group is None else FoundGroup(*found, group)
 
 
-def xgroup_setid(space: Keyspace, command: XGroupSetId) -> Reply:
+def xgroup_setid(space: Keyspace, command: commands.XGroupSetId) -> Reply:
     target = _find_for_xgroup(space, command.key, command.group)
     if isinstance(target, ErrorReply):
         return target
@@ -130,7 +123,9 @@ def xgroup_setid(space: Keyspace, command: XGroupSetId) -> Reply:
 
 
 @GROWTH.register
-def _group_growth(estimate: Estimate, command: XGroupCreate | ChannelGroupCreate | XGroupSetId) -> None:
+def _group_growth(
+    estimate: Estimate, command: commands.XGroupCreate | commands.ChannelGroupCreate | commands.XGroupSetId
+) -> None:
     estimate.forecasts[command.key].groups += 1
 
 
@@ -139,7 +134,7 @@ def _shrunk(table: dict[Name, Item]) -> dict[Name, Item]:
     return dict(table) if getsizeof(table) > CONSUMER_COST * (len(table) + 1) else table
 
 
-def xgroup_destroy(space: Keyspace, command: XGroupDestroy) -> Reply:
+def xgroup_destroy(space: Keyspace, command: commands.XGroupDestroy) -> Reply:
     found = find(space, command.key)
     if not isinstance(found, Found):
         return found or replies.NO_KEY_FOR_GROUP
@@ -152,7 +147,7 @@ def xgroup_destroy(space: Keyspace, command: XGroupDestroy) -> Reply:
     return 1
 
 
-def xgroup_createconsumer(space: Keyspace, command: XGroupCreateConsumer) -> Reply:
+def xgroup_createconsumer(space: Keyspace, command: commands.XGroupCreateConsumer) -> Reply:
     target = _find_for_xgroup(space, command.key, command.group)
     if isinstance(target, ErrorReply):
         return target
@@ -164,7 +159,7 @@ def xgroup_createconsumer(space: Keyspace, command: XGroupCreateConsumer) -> Rep
     return consumer if isinstance(consumer, ErrorReply) else 1
 
 
-def xgroup_delconsumer(space: Keyspace, command: XGroupDelConsumer) -> Reply:
+def xgroup_delconsumer(space: Keyspace, command: commands.XGroupDelConsumer) -> Reply:
     target = _find_for_xgroup(space, command.key, command.group)
     if isinstance(target, ErrorReply):
         return target
@@ -184,7 +179,7 @@ def xgroup_delconsumer(space: Keyspace, command: XGroupDelConsumer) -> Reply:
 
 
 @WORK.register
-def _delconsumer_work(estimate: Estimate, command: XGroupDelConsumer) -> int:
+def _delconsumer_work(estimate: Estimate, command: commands.XGroupDelConsumer) -> int:
     """All pending entries of the group may be searched."""
     group = estimate.expect(command.key).groups.get(command.group)
     return 0 if group is None else group.pending.length // _SEARCHED_PER_WRITE
