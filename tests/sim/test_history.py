@@ -28,7 +28,7 @@ from tests.sim.test_retention import engines
 
 def machine_on(trees):
     machine = StateMachine(Rules(), volume=trees.volume(0))
-    machine.keyspace.level = LEVEL
+    machine.store.level = LEVEL
     machine.apply(1, entry_of(1, StoredShare(limits.GIB), XAdd(b"s", body(b"secret"))))
     return machine
 

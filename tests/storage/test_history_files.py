@@ -29,7 +29,7 @@ class Stream:
         self.path = path
         self.volume = Volume.open(path, 0, 0, OPEN_FILES)
         self.machine = StateMachine(FOREVER, volume=self.volume)
-        self.machine.keyspace.level = LEVEL
+        self.machine.store.level = LEVEL
         self.machine.apply(1, entry_of(1, StoredShare(PLENTY)))
         self.archive = self.machine.catalog.archive
         self.bodies = []

@@ -27,7 +27,7 @@ class Replicas:
     def __init__(self, volume=None):
         self.volume = volume or Volume.in_memory(0)
         self.machine, self.warm = StateMachine(RULES, volume=self.volume), machine_at(LEVEL, RULES)
-        self.machine.keyspace.level = LEVEL
+        self.machine.store.level = LEVEL
         self.log, self.jobs = [], []
         self.prefetcher = Prefetcher(0, self, self.jobs.append, lambda: False, {}, self.machine)
         self.do(1, c.StoredShare(PLENTY))

@@ -478,7 +478,7 @@ def test_a_write_with_a_grace_period_outlasts_the_others_of_its_batch(fate):
 
 def test_after_a_lost_link_the_same_leader_gets_the_same_batches_before_newer_ones():
     route = new_route()
-    route._replica.machine.keyspace.level = RESENDS
+    route._replica.machine.store.level = RESENDS
     sent = [(submit(route), take(route))[1] for _ in range(3)]
     Log(route).apply(sent[0][1])
     submit(route)
@@ -491,7 +491,7 @@ def test_after_a_lost_link_the_same_leader_gets_the_same_batches_before_newer_on
 @pytest.mark.parametrize(("level", "target"), [(RESENDS - 1, LEADER), (RESENDS, NEXT_LEADER)])
 def test_a_leader_that_would_not_recognise_a_batch_does_not_get_it_again(level, target):
     route = new_route()
-    route._replica.machine.keyspace.level = level
+    route._replica.machine.store.level = level
     submit(route)
     take(route)
     route.send_again()

@@ -57,7 +57,7 @@ def plain(reply: object) -> object:
 def machine_at(level: int, rules: Rules) -> StateMachine:
     """An empty one, whose log is still to begin."""
     machine = StateMachine(rules)
-    machine.keyspace.level = level
+    machine.store.level = level
     return machine
 
 

@@ -37,7 +37,7 @@ def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
         shard.do(MemoryShare(shard.machine.store.memory_bytes + dice.choice([0, 1000, 2500, 6000])))
         noun, before = some_transaction(dice, shard.machine), visible(shard.machine)
         twin, old = restored(shard), restored(shard)
-        old.machine.keyspace.level = ALL_OR_NOTHING - 1
+        old.machine.store.level = ALL_OR_NOTHING - 1
         reply, one_by_one = shard.do(noun), old.do(noun)
         assert twin.do(noun) == reply
         assert twin.machine.running_hash == shard.machine.running_hash
@@ -54,7 +54,7 @@ def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
 @pytest.mark.parametrize(("level", "is_refused"), [(6, False), (7, True)])
 def test_the_share_of_memory_holds_after_flushall_from_level_7_on(level, is_refused):
     shard = Shard()
-    shard.machine.keyspace.level = level
+    shard.machine.store.level = level
     shard.do(MemoryShare(1000))
     reply = shard.do(Transaction((), (FlushAll(), SetString(b"k", bytes(2000)))))
     assert (reply == OUT_OF_MEMORY.text) == is_refused

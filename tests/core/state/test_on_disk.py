@@ -57,7 +57,7 @@ class Restless:
     def __init__(self, dice, volume, rules=RULES):
         self.dice, self.volume = dice, volume
         self.machine = StateMachine(rules, volume=volume)
-        self.machine.keyspace.level = LEVEL
+        self.machine.store.level = LEVEL
         self.log, self.jobs = [], []
         self.writer = self.snapshot = self.compaction = None
         self.restarts = 0

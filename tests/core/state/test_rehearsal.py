@@ -69,7 +69,7 @@ def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
 @pytest.mark.parametrize("seed", seeds(4))
 def test_a_stream_never_changes_without_its_stamp(seed):
     dice, machine, seen = random.Random(seed), StateMachine(RULES), {}
-    machine.keyspace.level = LEVEL
+    machine.store.level = LEVEL
     for index in range(1, 400):
         machine.apply(index, some_entry(dice, machine, START_MS + index))
         for name in traffic.NAMES:

@@ -32,7 +32,7 @@ def membership_set(space: Keyspace, command: commands.MembershipSet) -> Reply:
 
 
 def level_set(space: Keyspace, command: commands.LevelSet) -> Reply:
-    space.level = max(space.level, command.level)
+    space.store.level = max(space.level, command.level)
     return space.level
 
 

@@ -213,7 +213,3 @@ class Cursors:
             assert list(user.owners) == [owner for owner in self.names if owner[0] == name]
         assert self.count == sum(map(len, self.names.values())) <= DURABLE_CURSORS_MAX
         assert not self._is_too_much()
-
-
-def frozen_cursors(owner: Owner, held: Sequence[tuple[DurableTarget, Cursor]]) -> list[FrozenCursor]:
-    return [FrozenCursor(*owner, target, each.expire_ms, tuple(each.offsets.items())) for target, each in held]

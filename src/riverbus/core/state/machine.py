@@ -16,7 +16,7 @@ from typing import Any
 
 from xxhash import xxh3_128_digest
 
-from riverbus._native import Job, Volume, apply_batch
+from riverbus._native import Channel, Job, Volume, apply_batch
 from riverbus.commands import OTHERS, Transaction, plain_name
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.model.rules import Rules
@@ -24,7 +24,6 @@ from riverbus.core.ports.history import ReadResult
 from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.state.admission import execute_whole
 from riverbus.core.state.channels import history
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
@@ -308,7 +307,7 @@ class StateMachine:
         Like any new cluster, it begins at the highest level that its only node knows.
         """
         self.store.restore_gaps.due_since = self.time_ms
-        self.keyspace.level, self.keyspace.membership, self.keyspace.erased = LEVEL, None, 0
+        self.store.level, self.keyspace.membership, self.keyspace.erased = LEVEL, None, 0
 
     def release_some(self) -> bool:
         """Frees a bounded part of a state that another one has replaced. False once nothing is left.

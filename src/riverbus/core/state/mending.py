@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from zlib import crc32
 
 from riverbus._native import Channel, Flush, Import, Job, Mending, Volume
-from riverbus.commands import APART_PREFIX, split_name
+from riverbus.commands import APART_PREFIX
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.keys.key import NO_EXPIRY, Key
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -152,9 +152,7 @@ class _Recount:
         if flush := self._store.flush_of(key):
             flush.keys += 1
             flush.expiring += key.expire_ms != NO_EXPIRY
-        if database := split_name(key.name)[0]:
-            keys, expiring = self._space.stored_sizes(database)
-            self._space.others[database] = keys + 1, expiring + (key.expire_ms != NO_EXPIRY)
+        self._space.count_in_database(key.name, 1, key.expire_ms != NO_EXPIRY)
 
     def _finish_totals(self) -> None:
         self._add_totals(1)

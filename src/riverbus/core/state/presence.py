@@ -12,6 +12,7 @@ A channel's members are copied before their first change after a snapshot began.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
 import msgspec
@@ -264,12 +265,7 @@ class HookQueue:
 
     def after(self, number: int) -> list[tuple[int, Hook]]:
         """The hooks that were queued after the one with this number."""
-        newest = []
-        for each in reversed(self.waiting.items()):
-            if each[0] <= number:
-                break
-            newest.append(each)
-        return newest[::-1]
+        return list(takewhile(lambda each: each[0] > number, reversed(self.waiting.items())))[::-1]
 
     def restore(self, next_number: int, hooks: Sequence[tuple[int, Hook]]) -> None:
         """Takes a part from a snapshot, in order. Raises ValueError."""

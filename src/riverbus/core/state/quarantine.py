@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 from zlib import crc32
@@ -32,18 +33,17 @@ Failures = dict[int, dict[int, str]]
 _IS_LOGGED = "; the command is in the log, and takes effect once the file is repaired"
 
 
+@dataclass(eq=False)
 class _FailingJob:
-    bytes_done = 0
-
-    def __init__(self, damage: str) -> None:
-        self._damage = damage
+    damage: str
+    bytes_done: int = 0
 
     def run(self) -> None: ...
 
     def cancel(self) -> None: ...
 
     def finish(self) -> None:
-        raise HistoryDamaged(self._damage)
+        raise HistoryDamaged(self.damage)
 
 
 class Quarantine:

@@ -16,6 +16,7 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
+from riverbus._native import Channel
 from riverbus.commands import (
     APART_PREFIX,
     XAck,
@@ -32,7 +33,6 @@ from riverbus.commands import (
 )
 from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack

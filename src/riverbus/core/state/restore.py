@@ -12,9 +12,8 @@ from collections.abc import Iterable
 
 from xxhash import xxh3_128
 
-from riverbus._native import Volume
+from riverbus._native import Channel, Head, Volume
 from riverbus.core.model.rules import Rules, rules_from_bytes
-from riverbus.core.state.channels.channel import Channel, Head
 from riverbus.core.state.channels.windows import RestoreGap, RestoreGaps, Window
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot import writer

@@ -8,8 +8,8 @@ Streams are never cut. The other channels share what the streams leave of `store
 
 from __future__ import annotations
 
+from riverbus._native import Channel
 from riverbus.commands import StoredShare, Sweep
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit

@@ -123,9 +123,6 @@ class WebOffsets:
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
-    def frozen_floors(self) -> tuple[tuple[int, int, Mark], ...]:
-        return tuple([(origin, *floor) for origin, floor in self.floors.items()])
-
     def restore(
         self, opened: int, floors: Iterable[tuple[int, int, Mark]], web_clients: Iterable[FrozenOffset]
     ) -> None:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 
 from riverbus import limits
+from riverbus._native import Channel
 from riverbus.commands import Sweep
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.shard import Shard
@@ -22,7 +23,6 @@ from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.loop.steps import Task
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.rules import DISK, MEMORY, UNLIMITED
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.quarantine import Quarantine
 from riverbus.core.state.scanning import Page, Scanner
 from riverbus.core.state.sweeping import belongs_on_disk, excess_bytes, is_short

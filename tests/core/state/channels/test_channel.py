@@ -9,9 +9,9 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus._native import Run, summarize
+from riverbus._native import Channel, Run, summarize
 from riverbus.core.model.rules import ChannelRule
-from riverbus.core.state.channels.channel import Channel, check_invariants
+from riverbus.core.state.channels.channel import check_invariants
 from riverbus.core.state.channels.history import pieces_from, read_range
 from riverbus.core.state.channels.windows import Window
 from riverbus.messages import ID_MAX, SEQ_MAX, MessageId
@@ -135,7 +135,7 @@ def test_a_read_finds_all_retained_messages_from_its_id_on(
         channel.append(first, 0, count, run.body_bytes, packed(run.payloads()))
     channel.drop_messages(dropped, [])
     retained = [(first[0], first[1] + at) for first in sorted(firsts) for at in range(count)][dropped:]
-    found = [id_ for each in pieces_from(channel, ms, seq) for id_ in each.ids()]
+    found = [MessageId(each.ms, each.seq + at) for each in pieces_from(channel, ms, seq) for at in range(each.length)]
     assert found == [id_ for id_ in retained if id_ >= (ms, seq)]
     assert channel.first_id == min(retained, default=(0, 0))
 

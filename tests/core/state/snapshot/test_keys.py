@@ -175,7 +175,7 @@ def as_version_1(framed: bytes, machine: StateMachine) -> bytes:
 
 def test_a_snapshot_of_a_newer_level_is_refused_and_says_so() -> None:
     machine = StateMachine(Rules())
-    machine.keyspace.level = LEVEL + 1
+    machine.store.level = LEVEL + 1
     with pytest.raises(
         DamagedSnapshot, match=f"level {LEVEL + 1} is in force, and this release knows levels up to {LEVEL}: install"
     ):

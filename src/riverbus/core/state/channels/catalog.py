@@ -14,9 +14,8 @@ from dataclasses import dataclass, field
 from itertools import chain, compress, count, islice
 from typing import TYPE_CHECKING, Any, Protocol
 
-from riverbus._native import Archive, Channel, Flush, Job, NotYet, catalog_partition, channel_of_record
+from riverbus._native import CHANNEL_COST, Archive, Channel, Flush, Job, NotYet, catalog_partition, channel_of_record
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.channels.channel import CHANNEL_COST
 
 if TYPE_CHECKING:
     from riverbus.core.state.channels.store import Store

@@ -13,11 +13,9 @@ The class is native (native/src/channel.rs, decision 32), and _native_channels.p
 
 from __future__ import annotations
 
-from riverbus._native import CHANNEL_COST, Channel, Head
+from riverbus._native import Channel as Channel  # for the console, which may not import the crate
 from riverbus.core.state.channels.history import pieces_from
 from riverbus.messages import MessageId
-
-__all__ = ["CHANNEL_COST", "Channel", "Head", "check_invariants", "last_id_without_key"]
 
 
 def last_id_without_key(channel: Channel, time_ms: int) -> MessageId:

@@ -42,9 +42,6 @@ class Piece(NamedTuple):
     def last_id(self) -> MessageId:
         return MessageId(self.ms, self.seq + self.length - 1)
 
-    def ids(self) -> Iterator[MessageId]:
-        return (MessageId(self.ms, seq) for seq in range(self.seq, self.seq + self.length))
-
 
 class Stored(NamedTuple):
     """A message whose body is still in its chunk, so only a caller that needs the body pays for a copy."""

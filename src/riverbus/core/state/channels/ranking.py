@@ -14,7 +14,7 @@ from heapq import heappop, heappush
 from struct import Struct
 from zlib import crc32
 
-from riverbus.core.state.channels.channel import Channel
+from riverbus._native import Channel
 
 _ORDER = Struct(">QQ")
 _SIZE_MAX = 2**64 - 1

@@ -19,7 +19,7 @@ from zlib import crc32
 
 import msgspec
 
-from riverbus._native import CHUNK_COST, Archive, ChannelStore, Volume
+from riverbus._native import CHANNEL_COST, CHUNK_COST, Archive, Channel, ChannelStore, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, Sweep, split_name
 from riverbus.commands.bounds import Count
 from riverbus.core.model.glob_index import GlobIndex
@@ -28,7 +28,7 @@ from riverbus.core.model.long_names import weight_of
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED, Rules
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
-from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
+from riverbus.core.state.channels.channel import check_invariants, last_id_without_key
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import PastCut, PastCuts, RestoreGaps, Window

@@ -5,18 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from heapq import heappop
 from itertools import pairwise
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from riverbus._native import Retention
+from riverbus._native import Channel, Retention
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.glob_index import GlobIndex
 from riverbus.core.model.rules import NONE, ChannelRule
 from riverbus.core.ports.history import ReadResult
 from riverbus.limits import RESTORE_GAPS_MAX
 from riverbus.messages import ID_MIN, MessageId
-
-if TYPE_CHECKING:
-    from riverbus.core.state.channels.channel import Channel
 
 _SCAN_ITEMS = 32  # each removal checks so many items of the heap, so removed channels stay a small part of it
 CHANGES_MAX = 64  # after more changes of the patterns within one sweep, the oldest change is forgotten

@@ -8,14 +8,7 @@ from riverbus import commands
 from riverbus._native import Table
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.state import replies
-from riverbus.core.state.collections.common import (
-    changed,
-    for_adding,
-    listing,
-    note_growth,
-    scan_page,
-    table_of,
-)
+from riverbus.core.state.collections import common
 from riverbus.core.state.keys.commands import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import HashKey
@@ -32,32 +25,32 @@ _INFINITE_SUM = ErrorReply("ERR increment would produce NaN or Infinity")
 
 
 def hset(space: Keyspace, command: commands.HSet) -> Reply:
-    key = for_adding(space, command.key, HashKey, command.pairs)
+    key = common.for_adding(space, command.key, HashKey, command.pairs)
     if not isinstance(key, HashKey):
         return key
     added = key.items.update(command.pairs)
-    changed(space, key, "hset")
+    common.changed(space, key, "hset")
     return added if command.command == "hset" else OK
 
 
 def _set(space: Keyspace, name: bytes, field: bytes, value: bytes, event: str) -> ErrorReply | None:
-    key = for_adding(space, name, HashKey, (field, value))
+    key = common.for_adding(space, name, HashKey, (field, value))
     if not isinstance(key, HashKey):
         return key
     key.items.set(field, value)
-    changed(space, key, event)
+    common.changed(space, key, event)
     return None
 
 
 def hsetnx(space: Keyspace, command: commands.HSetNx) -> Reply:
-    if isinstance(fields := table_of(space, command.key, HashKey, space.time_ms), ErrorReply):
+    if isinstance(fields := common.table_of(space, command.key, HashKey, space.time_ms), ErrorReply):
         return fields
     return 0 if command.field in fields else _set(space, *command, "hset") or 1
 
 
 def _number(space: Keyspace, name: bytes, field: bytes) -> bytes | ErrorReply:
     """The text that an increment adds to. A value that is too long for a number is not copied."""
-    if isinstance(fields := table_of(space, name, HashKey, space.time_ms), ErrorReply):
+    if isinstance(fields := common.table_of(space, name, HashKey, space.time_ms), ErrorReply):
         return fields
     text = fields.get(field) if fields.value_size(field) <= FLOAT_BYTES_MAX else b""
     return b"0" if text is None else text
@@ -95,26 +88,26 @@ def hincrbyfloat(space: Keyspace, command: commands.HIncrByFloat) -> Reply:
 def _growth(
     estimate: Estimate, command: commands.HSet | commands.HSetNx | commands.HIncrBy | commands.HIncrByFloat
 ) -> None:
-    note_growth(estimate, command.key, command.pairs if isinstance(command, commands.HSet) else command[1:])
+    common.note_growth(estimate, command.key, command.pairs if isinstance(command, commands.HSet) else command[1:])
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
 def hgetall(space: Keyspace, command: commands.HGetAll, now_ms: int) -> Reply:
-    if isinstance(fields := table_of(space, command.key, HashKey, now_ms), ErrorReply):
+    if isinstance(fields := common.table_of(space, command.key, HashKey, now_ms), ErrorReply):
         return fields
     if command.command == "hgetall":
-        return listing(fields, Table.flat, 0, len(fields), Fields)
-    return listing(fields, Table.names if command.command == "hkeys" else Table.values, 0, len(fields))
+        return common.listing(fields, Table.flat, 0, len(fields), Fields)
+    return common.listing(fields, Table.names if command.command == "hkeys" else Table.values, 0, len(fields))
 
 
 def hstrlen(space: Keyspace, command: commands.HStrLen, now_ms: int) -> Reply:
-    fields = table_of(space, command.key, HashKey, now_ms)
+    fields = common.table_of(space, command.key, HashKey, now_ms)
     return fields if isinstance(fields, ErrorReply) else fields.value_size(command.field)
 
 
 def hscan(space: Keyspace, command: commands.HScan, now_ms: int) -> Reply:
-    if isinstance(fields := table_of(space, command.key, HashKey, now_ms), ErrorReply):
+    if isinstance(fields := common.table_of(space, command.key, HashKey, now_ms), ErrorReply):
         return fields
-    return scan_page(command, fields, lambda page: list(chain.from_iterable(page)))
+    return common.scan_page(command, fields, lambda page: list(chain.from_iterable(page)))

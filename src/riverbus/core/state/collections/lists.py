@@ -7,17 +7,7 @@ from riverbus._native import Deque
 from riverbus.commands import LIndex, LInsert, ListMove, ListPop, ListPush, LPos, LRange, LRem, LSet, LTrim
 from riverbus.core.loop.steps import costing
 from riverbus.core.state import replies
-from riverbus.core.state.collections.common import (
-    changed,
-    expected_length,
-    for_adding,
-    for_changing,
-    for_reading,
-    listing,
-    note_growth,
-    read_work,
-    refusal_to_grow,
-)
+from riverbus.core.state.collections import common
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import ListKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -45,11 +35,11 @@ def push(space: Keyspace, command: ListPush) -> Reply:
         if space.take(name) is None:
             return 0
         event = event[:-1]
-    key = for_adding(space, name, ListKey, elements)
+    key = common.for_adding(space, name, ListKey, elements)
     if not isinstance(key, ListKey):
         return key
     length = key.items.push(elements, event == "lpush")
-    changed(space, key, event)
+    common.changed(space, key, event)
     return length
 
 
@@ -60,13 +50,13 @@ def take(space: Keyspace, key: ListKey, count: int, is_left: bool) -> list[bytes
     if count > limits.POPPED_ELEMENTS_MAX or items.measure(first, first + count, limits.POPPED_BYTES_MAX)[0] < count:
         return replies.POP_TOO_LARGE
     if popped := items.pop(count, is_left):
-        changed(space, key, "lpop" if is_left else "rpop")
+        common.changed(space, key, "lpop" if is_left else "rpop")
     return popped
 
 
 def pop(space: Keyspace, command: ListPop) -> Reply:
     name, limit, word = command
-    key = for_changing(space, name, ListKey)
+    key = common.for_changing(space, name, ListKey)
     if not isinstance(key, ListKey):
         return key or (None if limit is None else NULL_ARRAY)
     popped = take(space, key, 1 if limit is None else limit, word == "lpop")
@@ -74,36 +64,36 @@ def pop(space: Keyspace, command: ListPop) -> Reply:
 
 
 def move(space: Keyspace, command: ListMove) -> Reply:
-    source = for_changing(space, command.key, ListKey)
+    source = common.for_changing(space, command.key, ListKey)
     if not isinstance(source, ListKey):
         return source
-    target = for_adding(space, command.new_key, ListKey, ())  # the element's memory is counted already
+    target = common.for_adding(space, command.new_key, ListKey, ())  # the element's memory is counted already
     if not isinstance(target, ListKey):
         return target
     from_left, to_left = command.from_end == "left", command.to_end == "left"
     [element] = source.items.pop(1, from_left)
     target.items.push((element,), to_left)
-    changed(space, target, "lpush" if to_left else "rpush")
-    changed(space, source, "lpop" if from_left else "rpop")
+    common.changed(space, target, "lpush" if to_left else "rpush")
+    common.changed(space, source, "lpop" if from_left else "rpop")
     return element
 
 
 def linsert(space: Keyspace, command: LInsert) -> Reply:
-    key = for_changing(space, command.key, ListKey)
+    key = common.for_changing(space, command.key, ListKey)
     if not isinstance(key, ListKey):
         return key or 0
     space.work += len(key.items) // _COMPARED_PER_WRITE
     if not (found := key.items.find(command.pivot, False, 0, 1, 0)):
         return -1
-    if refusal := refusal_to_grow(space, key, (command.element,)):
+    if refusal := common.refusal_to_grow(space, key, (command.element,)):
         return refusal
     key.items.insert(found[0] + command.is_after, command.element)
-    changed(space, key, "linsert")
+    common.changed(space, key, "linsert")
     return len(key.items)
 
 
 def lset(space: Keyspace, command: LSet) -> Reply:
-    key = for_changing(space, command.key, ListKey)
+    key = common.for_changing(space, command.key, ListKey)
     if not isinstance(key, ListKey):
         return key or replies.NO_SUCH_KEY
     if (at := _index(key.items, command.position)) is None:
@@ -112,30 +102,30 @@ def lset(space: Keyspace, command: LSet) -> Reply:
     if growth > 0 and not space.admits(growth):
         return replies.OUT_OF_MEMORY
     key.items.set(at, command.element)
-    changed(space, key, "lset")
+    common.changed(space, key, "lset")
     return OK
 
 
 def lrem(space: Keyspace, command: LRem) -> Reply:
-    key = for_changing(space, command.key, ListKey)
+    key = common.for_changing(space, command.key, ListKey)
     if not isinstance(key, ListKey):
         return key or 0
     space.work += len(key.items) // _COMPARED_PER_WRITE
     if removed := key.items.remove(command.element, command.limit):
-        changed(space, key, "lrem")
+        common.changed(space, key, "lrem")
     return removed
 
 
 def ltrim(space: Keyspace, command: LTrim) -> Reply:
     """As in Redis, it counts as a change even if it removes nothing."""
-    key = for_changing(space, command.key, ListKey)
+    key = common.for_changing(space, command.key, ListKey)
     if not isinstance(key, ListKey):
         return key or OK
     kept = _span(len(key.items), command.start, command.stop)
     space.work += _cut_work(len(key.items), kept)
     key.items.remove_slice(kept.stop, len(key.items))
     key.items.remove_slice(0, kept.start)
-    changed(space, key, "ltrim")
+    common.changed(space, key, "ltrim")
     return OK
 
 
@@ -143,23 +133,23 @@ def ltrim(space: Keyspace, command: LTrim) -> Reply:
 
 
 def lindex(space: Keyspace, command: LIndex, now_ms: int) -> Reply:
-    key = for_reading(space, command.key, ListKey, now_ms)
+    key = common.for_reading(space, command.key, ListKey, now_ms)
     if not isinstance(key, ListKey):
         return key
     return None if (at := _index(key.items, command.position)) is None else key.items.get(at)
 
 
 def lrange(space: Keyspace, command: LRange, now_ms: int) -> Reply:
-    key = for_reading(space, command.key, ListKey, now_ms)
+    key = common.for_reading(space, command.key, ListKey, now_ms)
     if not isinstance(key, ListKey):
         return key or []
     span = _span(len(key.items), command.start, command.stop)
-    return listing(key.items, Deque.values, span.start, span.stop)
+    return common.listing(key.items, Deque.values, span.start, span.stop)
 
 
 def lpos(space: Keyspace, command: LPos, now_ms: int) -> Reply:
     name, element, rank, limit, compared_max = command
-    key = for_reading(space, name, ListKey, now_ms)
+    key = common.for_reading(space, name, ListKey, now_ms)
     if not isinstance(key, ListKey):
         return key or (None if limit is None else [])
     found = key.items.find(element, rank < 0, max(0, abs(rank) - 1), 1 if limit is None else limit, compared_max)
@@ -172,7 +162,7 @@ def lpos(space: Keyspace, command: LPos, now_ms: int) -> Reply:
 
 @GROWTH.register
 def _growth(estimate: Estimate, command: ListPush | LInsert | LSet) -> None:
-    note_growth(estimate, command.key, command.elements if isinstance(command, ListPush) else (command.element,))
+    common.note_growth(estimate, command.key, command.elements if isinstance(command, ListPush) else (command.element,))
 
 
 @GROWTH.register
@@ -185,18 +175,18 @@ def _move_growth(estimate: Estimate, command: ListMove) -> None:
 
 @WORK.register
 def _element_work(estimate: Estimate, command: ListPop | ListMove | LIndex) -> int:
-    return read_work(estimate, command.key, (command.limit or 1) if isinstance(command, ListPop) else 1)
+    return common.read_work(estimate, command.key, (command.limit or 1) if isinstance(command, ListPop) else 1)
 
 
 @WORK.register
 def _range_work(estimate: Estimate, command: LRange) -> int:
     name, start, stop = command
-    return read_work(estimate, name, len(_span(expected_length(estimate, name), start, stop)))
+    return common.read_work(estimate, name, len(_span(common.expected_length(estimate, name), start, stop)))
 
 
 @WORK.register
 def _trim_work(estimate: Estimate, command: LTrim) -> int:
-    length = expected_length(estimate, command.key)
+    length = common.expected_length(estimate, command.key)
     return _cut_work(length, _span(length, command.start, command.stop))
 
 
@@ -207,7 +197,7 @@ def _cut_work(length: int, kept: range) -> int:
 
 @WORK.register
 def _search_work(estimate: Estimate, command: LInsert | LRem | LPos) -> int:
-    length = expected_length(estimate, command.key)
+    length = common.expected_length(estimate, command.key)
     if isinstance(command, LPos) and command.compared_max:
         length = min(length, command.compared_max)
     return length // _COMPARED_PER_WRITE

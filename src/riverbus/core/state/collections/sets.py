@@ -6,20 +6,7 @@ from riverbus import limits
 from riverbus._native import Table
 from riverbus.commands import SAdd, SMembers, SMIsMember, SMove, SPop, SScan
 from riverbus.core.state import replies
-from riverbus.core.state.collections.common import (
-    changed,
-    create,
-    for_adding,
-    for_changing,
-    gathered,
-    listing,
-    note_growth,
-    random_ranks,
-    refusal_to_create,
-    refusal_to_grow,
-    scan_page,
-    table_of,
-)
+from riverbus.core.state.collections import common
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import SetKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -29,17 +16,17 @@ from riverbus.messages import ErrorReply, Members, Reply
 
 
 def sadd(space: Keyspace, command: SAdd) -> Reply:
-    key = for_adding(space, command.key, SetKey, command.members)
+    key = common.for_adding(space, command.key, SetKey, command.members)
     if not isinstance(key, SetKey):
         return key
     if added := key.items.add(command.members):
-        changed(space, key, "sadd")
+        common.changed(space, key, "sadd")
     return added
 
 
 def spop(space: Keyspace, command: SPop) -> Reply:
     name, picks, seed = command
-    key = for_changing(space, name, SetKey)
+    key = common.for_changing(space, name, SetKey)
     if not isinstance(key, SetKey):
         return key or (None if picks is None else Members(()))
     count = 1 if picks is None else min(picks, len(key.items))
@@ -48,58 +35,64 @@ def spop(space: Keyspace, command: SPop) -> Reply:
     popped, size = [], 0
     if count == len(key.items) and key.items.size <= limits.POPPED_BYTES_MAX:
         popped, count = key.items.names(0, count), 0
-    for rank in random_ranks(len(key.items), count, seed):
+    for rank in common.random_ranks(len(key.items), count, seed):
         popped += key.items.names(rank, rank + 1)
         if (size := size + len(popped[-1])) > limits.POPPED_BYTES_MAX:
             return replies.POP_TOO_LARGE
     if key.items.remove(tuple(popped)):
-        changed(space, key, "spop")
+        common.changed(space, key, "spop")
     return popped[0] if picks is None else Members(popped)
 
 
 def smove(space: Keyspace, command: SMove) -> Reply:
     name, new_name, member = command
-    source = for_changing(space, name, SetKey)
+    source = common.for_changing(space, name, SetKey)
     if not isinstance(source, SetKey):
         return source or 0
-    if isinstance(target := for_changing(space, new_name, SetKey), ErrorReply):
+    if isinstance(target := common.for_changing(space, new_name, SetKey), ErrorReply):
         return target
     if target is source or member not in source.items:
         return int(member in source.items)
     strings = (member,)
-    refusal = refusal_to_create(space, new_name, strings) if target is None else refusal_to_grow(space, target, strings)
+    refusal = (
+        common.refusal_to_create(space, new_name, strings)
+        if target is None
+        else common.refusal_to_grow(space, target, strings)
+    )
     if refusal is not None:
         return refusal
     source.items.remove(strings)
-    changed(space, source, "srem")
+    common.changed(space, source, "srem")
     if target is None:
-        target = create(space, new_name, SetKey)  # only now, for the order of Redis' events
+        target = common.create(space, new_name, SetKey)  # only now, for the order of Redis' events
     if target.items.add(strings):
-        changed(space, target, "sadd")
+        common.changed(space, target, "sadd")
     return 1
 
 
 @GROWTH.register
 def _growth(estimate: Estimate, command: SAdd) -> None:
-    note_growth(estimate, *command)
+    common.note_growth(estimate, *command)
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
 def smembers(space: Keyspace, command: SMembers, now_ms: int) -> Reply:
-    members = table_of(space, command.key, SetKey, now_ms)
-    return members if isinstance(members, ErrorReply) else listing(members, Table.names, 0, len(members), Members)
+    members = common.table_of(space, command.key, SetKey, now_ms)
+    return (
+        members if isinstance(members, ErrorReply) else common.listing(members, Table.names, 0, len(members), Members)
+    )
 
 
 def smismember(space: Keyspace, command: SMIsMember, now_ms: int) -> Reply:
-    if isinstance(members := table_of(space, command.key, SetKey, now_ms), ErrorReply):
+    if isinstance(members := common.table_of(space, command.key, SetKey, now_ms), ErrorReply):
         return members
     frozen = members.frozen()
-    return gathered(int(member in frozen) for member in command.members)
+    return common.gathered(int(member in frozen) for member in command.members)
 
 
 def sscan(space: Keyspace, command: SScan, now_ms: int) -> Reply:
-    if isinstance(members := table_of(space, command.key, SetKey, now_ms), ErrorReply):
+    if isinstance(members := common.table_of(space, command.key, SetKey, now_ms), ErrorReply):
         return members
-    return scan_page(command, members, lambda page: [member for member, _ in page])
+    return common.scan_page(command, members, lambda page: [member for member, _ in page])

@@ -8,18 +8,7 @@ from riverbus import commands, limits
 from riverbus._native import Table, format_double
 from riverbus.commands import SCORED_PER_WRITE, ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX
 from riverbus.core.state import replies
-from riverbus.core.state.collections.common import (
-    EMPTY,
-    changed,
-    expected_length,
-    for_adding,
-    for_changing,
-    listing,
-    note_growth,
-    read_work,
-    scan_page,
-    table_of,
-)
+from riverbus.core.state.collections import common
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -49,7 +38,11 @@ def _ranks(
 
 def zadd(space: Keyspace, command: commands.ZAdd) -> Reply:
     name, scored, flags, _ = command
-    key = for_changing(space, name, SortedSetKey) if flags & ZADD_XX else for_adding(space, name, SortedSetKey, scored)
+    key = (
+        common.for_changing(space, name, SortedSetKey)
+        if flags & ZADD_XX
+        else common.for_adding(space, name, SortedSetKey, scored)
+    )
     if not isinstance(key, SortedSetKey):
         return key or (None if flags & ZADD_INCR else 0)
     if flags & ZADD_INCR:
@@ -64,7 +57,7 @@ def zadd(space: Keyspace, command: commands.ZAdd) -> Reply:
         elif old != score:
             updated += 1
     if added or updated:
-        changed(space, key, "zadd")
+        common.changed(space, key, "zadd")
     return added + updated if flags & ZADD_CH else added
 
 
@@ -83,24 +76,24 @@ def _increase(space: Keyspace, key: SortedSetKey, by: float, member: bytes, flag
         return _NOT_A_NUMBER
     if score != old:
         key.items.set(member, score or 0.0)
-        changed(space, key, "zincr")
+        common.changed(space, key, "zincr")
     return score
 
 
 def zremrange(space: Keyspace, command: commands.ZRemRange) -> Reply:
-    key = for_changing(space, command.key, SortedSetKey)
+    key = common.for_changing(space, command.key, SortedSetKey)
     if not isinstance(key, SortedSetKey):
         return key or 0
     if ranks := _ranks(key.items, command)[: command.limit]:
         space.work += min(len(ranks), len(key.items) - len(ranks)) // SCORED_PER_WRITE
         key.items.remove_slice(ranks.start, ranks.stop)
-        changed(space, key, command.command)
+        common.changed(space, key, command.command)
     return len(ranks)
 
 
 def pop(space: Keyspace, name: bytes, count: int, is_max: bool) -> list[tuple[bytes, float]] | ErrorReply:
     """Removes up to `count` members from one end, and returns them with their scores, the outermost first."""
-    key = for_changing(space, name, SortedSetKey)
+    key = common.for_changing(space, name, SortedSetKey)
     if not isinstance(key, SortedSetKey):
         return key or []
     scores = key.items
@@ -110,7 +103,7 @@ def pop(space: Keyspace, name: bytes, count: int, is_max: bool) -> list[tuple[by
         return replies.POP_TOO_LARGE
     if popped := scores.pairs(start, stop):
         scores.remove_slice(start, stop)
-        changed(space, key, "zpopmax" if is_max else "zpopmin")
+        common.changed(space, key, "zpopmax" if is_max else "zpopmin")
     return popped[::-1] if is_max else popped
 
 
@@ -125,7 +118,7 @@ def zpop(space: Keyspace, command: commands.ZPop) -> Reply:
 
 
 def zrank(space: Keyspace, command: commands.ZRank, now_ms: int) -> Reply:
-    if isinstance(scores := table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
+    if isinstance(scores := common.table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     if (rank := scores.rank(command.member)) is None:
         return NULL_ARRAY if command.with_score else None
@@ -135,7 +128,7 @@ def zrank(space: Keyspace, command: commands.ZRank, now_ms: int) -> Reply:
 
 
 def zcount(space: Keyspace, command: commands.ZCount, now_ms: int) -> Reply:
-    scores = table_of(space, command.key, SortedSetKey, now_ms)
+    scores = common.table_of(space, command.key, SortedSetKey, now_ms)
     return scores if isinstance(scores, ErrorReply) else len(_ranks(scores, command))
 
 
@@ -146,23 +139,25 @@ def _limited(command: commands.ZRange, count: int) -> int:
 
 
 def zrange(space: Keyspace, command: commands.ZRange, now_ms: int) -> Reply:
-    if isinstance(scores := table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
+    if isinstance(scores := common.table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     ranks = _ranks(scores, command)
     if not (count := _limited(command, len(ranks))):
         return []
     start = ranks.stop - command.offset - count if command.is_reversed else ranks.start + command.offset
     if command.with_scores:
-        return listing(scores, Table.pairs, start, start + count, Couples, command.is_reversed)
-    return listing(scores, Table.names, start, start + count, None, command.is_reversed)
+        return common.listing(scores, Table.pairs, start, start + count, Couples, command.is_reversed)
+    return common.listing(scores, Table.names, start, start + count, None, command.is_reversed)
 
 
 def zscan(space: Keyspace, command: commands.ZScan, now_ms: int) -> Reply:
     """Its scores are strings in RESP3 too. Redis writes those of a large sorted set with 17 digits."""
-    if isinstance(scores := table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
+    if isinstance(scores := common.table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     write = format_double if scores.encoding == "listpack" else "{:.17g}".format
-    return scan_page(command, scores, lambda page: [it for name, score in page for it in (name, write(score).encode())])
+    return common.scan_page(
+        command, scores, lambda page: [it for name, score in page for it in (name, write(score).encode())]
+    )
 
 
 # --- estimates --------------------------------------------------------------------------------------------------------
@@ -170,21 +165,21 @@ def zscan(space: Keyspace, command: commands.ZScan, now_ms: int) -> Reply:
 
 @GROWTH.register
 def _growth(estimate: Estimate, command: commands.ZAdd) -> None:
-    note_growth(estimate, command.key, command.scored)
+    common.note_growth(estimate, command.key, command.scored)
 
 
 def _expected(estimate: Estimate, name: bytes) -> tuple[Table[float], int]:
     """What is stored, and how many members earlier commands may add."""
     expected = estimate.expect(name)
     key = estimate.keyspace_of(name).find(expected.name)
-    return key.items if isinstance(key, SortedSetKey) else EMPTY[SortedSetKey], expected.coming.entries
+    return key.items if isinstance(key, SortedSetKey) else common.EMPTY[SortedSetKey], expected.coming.entries
 
 
 @WORK.register
 def _range_work(estimate: Estimate, command: commands.ZRange) -> int:
     scores, coming = _expected(estimate, command.key)
     count = len(_ranks(scores, command, coming)) + (0 if isinstance(command.low.at, int) else coming)
-    return read_work(estimate, command.key, _limited(command, count))
+    return common.read_work(estimate, command.key, _limited(command, count))
 
 
 @WORK.register
@@ -197,5 +192,5 @@ def _removal_work(estimate: Estimate, command: commands.ZRemRange) -> int:
 
 @WORK.register
 def _pop_work(estimate: Estimate, command: commands.ZPop) -> int:
-    count = min(command.limit or 1, expected_length(estimate, command.key))
-    return count // SCORED_PER_WRITE + read_work(estimate, command.key, count)
+    count = min(command.limit or 1, common.expected_length(estimate, command.key))
+    return count // SCORED_PER_WRITE + common.read_work(estimate, command.key, count)

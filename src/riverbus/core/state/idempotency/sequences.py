@@ -162,9 +162,6 @@ class Sequences:
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
-    def frozen(self) -> list[tuple[bytes, RunProducer]]:
-        return list(self.producers.items())
-
     def restore(self, name: bytes, below: int, stretches: list[Stretch]) -> None:
         """Takes a part of a producer from a snapshot. After the last part, call `finish`. Raises ValueError."""
         producer = self.producers.get(name)

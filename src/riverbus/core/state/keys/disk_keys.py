@@ -13,10 +13,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from riverbus._native import NotYet
+from riverbus._native import Channel, NotYet
 from riverbus.commands import APART_PREFIX
 from riverbus.core.model.rules import UNLIMITED
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.idempotency.keys import Producers
 from riverbus.core.state.keys.expiries import Expiries, Find

@@ -16,8 +16,8 @@ from typing import Any, TypeAlias, TypeVar, get_args, get_type_hints
 import msgspec
 
 from riverbus import limits
+from riverbus._native import Channel
 from riverbus.commands import FACTS, Command, Transaction
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.key import CollectionKey, Group, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 

@@ -18,13 +18,13 @@ from array import array
 from collections.abc import Collection, Iterable
 from zlib import crc32
 
+from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.core.access.replicated import AclState
 from riverbus.core.model.levels import ALL_OR_NOTHING, STAMPS
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import Event
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.cursors import Cursors
@@ -90,10 +90,6 @@ class Keyspace:
     def level(self) -> int:
         return self.store.level
 
-    @level.setter
-    def level(self, level: int) -> None:
-        self.store.level = level
-
     @property
     def expiring_count(self) -> int:
         """The number of keys that expire."""
@@ -110,7 +106,7 @@ class Keyspace:
         others = self.others.values()
         return self.count - sum([each[0] for each in others]), self.expiring_count - sum([each[1] for each in others])
 
-    def _count(self, name: bytes, keys: int, expiring: int) -> None:
+    def count_in_database(self, name: bytes, keys: int, expiring: int) -> None:
         """Adds to the counts of the key's database. The numbers may be negative."""
         if database := split_name(name)[0]:
             before = self.stored_sizes(database)
@@ -292,7 +288,7 @@ class Keyspace:
         if self.store.database_flushes and (flush := self.store.flush_of(key)):
             flush.spared[key.name] = None
         if key.name.startswith(OTHERS):
-            self._count(key.name, 1, key.expire_ms != NO_EXPIRY)
+            self.count_in_database(key.name, 1, key.expire_ms != NO_EXPIRY)
 
     def adopt(self, key: Key) -> None:
         """Like `add`, without the event: the key is from a snapshot, is renamed, or replaces one of another type."""
@@ -323,7 +319,7 @@ class Keyspace:
             if isinstance(key, StreamKey):
                 self.changes.append(("g", "del", key.name))
         if self.others:
-            self._count(key.name, -1, -(key.expire_ms != NO_EXPIRY))
+            self.count_in_database(key.name, -1, -(key.expire_ms != NO_EXPIRY))
         if key.expire_ms != NO_EXPIRY:
             self._expiries.leave(key, self._find_resident)
 
@@ -390,7 +386,7 @@ class Keyspace:
             key.expire_ms = expire_ms  # its time in the heap may be too early
             return
         if self.others:
-            self._count(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
+            self.count_in_database(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
         self._expiries.change(key, expire_ms, self._find_resident)
 
     def _free(self, key: Key) -> None:

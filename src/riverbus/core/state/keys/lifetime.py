@@ -7,7 +7,8 @@ makes for a name never go back, and nothing is taken out of the middle of a heap
 
 from __future__ import annotations
 
-from riverbus.core.state.channels.channel import Channel, last_id_without_key
+from riverbus._native import Channel
+from riverbus.core.state.channels.channel import last_id_without_key
 from riverbus.core.state.channels.store import Store
 from riverbus.messages import MessageId
 

@@ -11,8 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from riverbus._native import Tree
-from riverbus.core.state.channels.channel import Channel
+from riverbus._native import Channel, Tree
 from riverbus.core.state.channels.windows import PastCut, PastCuts
 from riverbus.core.state.keys.keyspace import Keyspace
 

@@ -30,7 +30,7 @@ from riverbus.core.model.presence import Mark
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.store import DatabaseFlush
 from riverbus.core.state.collections.common import chunks_of
-from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner, frozen_cursors
+from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner
 from riverbus.core.state.idempotency import sequences
 from riverbus.core.state.idempotency.keys import Producers, Used
 from riverbus.core.state.keys.key import (
@@ -87,6 +87,16 @@ class _String(NamedTuple):
     value: bytes
 
 
+class _Collection(NamedTuple):
+    name: bytes
+    version: int
+    expire_ms: int
+    type_name: str
+    encoding: str
+    length: int
+    digest: int
+
+
 class _Stream(NamedTuple):
     name: bytes
     version: int
@@ -141,6 +151,8 @@ _encode = msgspec.msgpack.Encoder().encode
 # Only the records that each key has are worth a decoder of their own.
 _decode_string = Decoder(_String).decode
 _decode_stream = Decoder(_Stream).decode
+_decode_collection = Decoder(_Collection).decode
+_decode_elements = Decoder(tuple[bytes | float, ...]).decode
 
 
 # --- writing ----------------------------------------------------------------------------------------------------------
@@ -152,11 +164,12 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
     cluster, flushes = _Cluster(space.level, space.membership), space.store.database_flushes
     hooks, web_clients = space.hooks, space.web_clients
     waiting = _parts(tuple(hooks.waiting.items()), at_least_one=True) if hooks.next_number > 1 else ()
+    floors = tuple([(origin, *floor) for origin, floor in web_clients.floors.items()])
     offsets = _parts(tuple(web_clients.offsets.items()), at_least_one=web_clients.opened > 0)
     payloads: dict[int, Iterable[bytes]] = {
         KEYSPACE: [_encode(_Keyspace(space.count, space.publish_keys.count, forgotten, space.sequences.count))],
         PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, space.publish_keys.frozen()))),
-        SEQUENCES: _sequence_payloads(space.sequences.frozen()),
+        SEQUENCES: _sequence_payloads(list(space.sequences.producers.items())),
         CURSORS: _cursor_payloads(space.cursors.frozen()),
         USERS: map(encode_users, _parts(list(space.users.users.values()))),  # a user never changes: it is replaced
         CLUSTER: [_encode(cluster)] if cluster != _Cluster(1, None) else [],
@@ -167,7 +180,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         HOOKS: map(_encode, map(partial(_Hooks, hooks.next_number), waiting)),
         COUNTED: map(_encode, _parts(tuple(space.presence.counted.items()))),
         SEEN: [_encode(tuple(hooks.sequences.items()))] if hooks.sequences else [],
-        WEB_OFFSETS: map(_encode, map(partial(_WebOffsets, web_clients.opened, web_clients.frozen_floors()), offsets)),
+        WEB_OFFSETS: map(_encode, map(partial(_WebOffsets, web_clients.opened, floors), offsets)),
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
 
@@ -191,7 +204,8 @@ def _sequence_payloads(producers: list[tuple[bytes, sequences.RunProducer]]) -> 
 def _cursor_payloads(owners: list[tuple[Owner, list[tuple[DurableTarget, Cursor]]]]) -> Iterator[bytes]:
     for owner, held in owners:
         for at in range(0, len(held), CURSORS_PER_RECORD):
-            yield _encode(frozen_cursors(owner, held[at : at + CURSORS_PER_RECORD]))
+            some = held[at : at + CURSORS_PER_RECORD]
+            yield _encode([(*owner, target, each.expire_ms, tuple(each.offsets.items())) for target, each in some])
 
 
 def records_of(key: Key) -> Iterator[Record]:
@@ -200,7 +214,9 @@ def records_of(key: Key) -> Iterator[Record]:
         yield STRING, _encode(_String(key.name, key.version, key.expire_ms, key.value))
         return
     if isinstance(key, CollectionKey):
-        yield from _records_of_collection(key)
+        yield COLLECTION, _encode(_head_of(key))
+        for chunk in chunks_of(key.items, Deque.values if isinstance(key, ListKey) else Table.flat, 0, len(key.items)):
+            yield ELEMENTS, _encode(chunk)
         return
     producers = key.producers
     idmp = (producers.duration_s, producers.size, producers.added, producers.duplicates)
@@ -226,60 +242,9 @@ def records_of(key: Key) -> Iterator[Record]:
             yield PRODUCER, _encode(_Producer(name, used))
 
 
-# --- collections ------------------------------------------------------------------------------------------------------
-
-
-class _Collection(NamedTuple):
-    name: bytes
-    version: int
-    expire_ms: int
-    type_name: str
-    encoding: str
-    length: int
-    digest: int
-
-
-_decode_collection = Decoder(_Collection).decode
-_decode_elements = Decoder(tuple[bytes | float, ...]).decode
-
-
 def _head_of(key: CollectionKey) -> _Collection:
     items = key.items
     return _Collection(key.name, key.version, key.expire_ms, key.type_name, items.encoding, len(items), items.digest)
-
-
-def _records_of_collection(key: CollectionKey) -> Iterator[Record]:
-    yield COLLECTION, _encode(_head_of(key))
-    for chunk in chunks_of(key.items, Deque.values if isinstance(key, ListKey) else Table.flat, 0, len(key.items)):
-        yield ELEMENTS, _encode(chunk)
-
-
-class CollectionRestore:
-    """Reads one collection. Raises ValueError for what does not add up."""
-
-    def __init__(self, payload: bytes) -> None:
-        self._head = head = _decode_collection(payload)
-        if (kind := _KINDS.get(head.type_name)) is None or head.length < 1:
-            raise ValueError(f"a {head.type_name!r} of {head.length} elements")
-        self._key = kind(head.name, 0, head.version, kind.new_items(head.encoding), expire_ms=head.expire_ms)
-
-    def take(self, payload: bytes) -> CollectionKey | None:
-        """Returns the key once it is complete."""
-        key = self._key
-        elements: tuple[Any, ...] = _decode_elements(payload)
-        try:
-            if isinstance(key.items, Deque):
-                key.items.push(elements, False)
-            else:
-                key.items.update(elements)
-        except TypeError as error:
-            raise ValueError(f"an element of {key.name!r} has the wrong type") from error
-        if len(key.items) < self._head.length:
-            return None
-        if _head_of(key) != self._head:
-            raise ValueError(f"{key.name!r} does not hold what was announced")
-        key.charged = key.items.memory
-        return key
 
 
 # --- reading ----------------------------------------------------------------------------------------------------------
@@ -293,7 +258,7 @@ class KeyspaceRestore:
         self._announced: _Keyspace | None = None
         self._flushes: dict[int, DatabaseFlush] = {}  # set at the end: no key that is read is a new one
         self._stream: StreamKey | None = None
-        self._collection: CollectionRestore | None = None
+        self._collection: tuple[CollectionKey, _Collection] | None = None  # with what was announced
         self._groups_left = 0
         self._producers_left = 0
         self._group: Group | None = None
@@ -315,7 +280,7 @@ class KeyspaceRestore:
         elif kind == USERS:
             self._space.users.restore(payload)
         elif kind == CLUSTER:
-            self._space.level, self._space.membership = decode(payload, type=_Cluster)
+            self._space.store.level, self._space.membership = decode(payload, type=_Cluster)
             if self._space.level > LEVEL:
                 raise ValueError(fault_of(self._space.level))
         elif kind == SETTINGS:
@@ -339,12 +304,10 @@ class KeyspaceRestore:
 
     def _take_of_key(self, kind: int, payload: bytes) -> None:
         if self._collection is not None:
-            if (key := self._collection.take(payload)) is not None:
-                self._collection = None
-                self._adopt(key)
+            self._take_elements(payload, *self._collection)
         elif kind == COLLECTION:
             self._close_stream()
-            self._collection = CollectionRestore(payload)
+            self._take_collection(_decode_collection(payload))
         elif kind == STRING:
             self._close_stream()
             name, version, expire_ms, value = _decode_string(payload)
@@ -392,6 +355,28 @@ class KeyspaceRestore:
         if self._space.find(key.name) is not None:
             raise ValueError(f"key {key.name!r} is there twice")
         self._space.adopt(key)
+
+    def _take_collection(self, head: _Collection) -> None:
+        if (kind := _KINDS.get(head.type_name)) is None or head.length < 1:
+            raise ValueError(f"a {head.type_name!r} of {head.length} elements")
+        key = kind(head.name, 0, head.version, kind.new_items(head.encoding), expire_ms=head.expire_ms)
+        self._collection = key, head
+
+    def _take_elements(self, payload: bytes, key: CollectionKey, head: _Collection) -> None:
+        elements: tuple[Any, ...] = _decode_elements(payload)
+        try:
+            if isinstance(key.items, Deque):
+                key.items.push(elements, False)
+            else:
+                key.items.update(elements)
+        except TypeError as error:
+            raise ValueError(f"an element of {key.name!r} has the wrong type") from error
+        if len(key.items) < head.length:
+            return
+        if _head_of(key) != head:
+            raise ValueError(f"{key.name!r} does not hold what was announced")
+        key.charged, self._collection = key.items.memory, None
+        self._adopt(key)
 
     def _take_stream(self, payload: bytes) -> None:
         record = _decode_stream(payload)

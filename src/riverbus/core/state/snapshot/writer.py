@@ -20,10 +20,9 @@ from zlib import crc32
 
 from xxhash import xxh3_64_intdigest, xxh3_128
 
-from riverbus._native import Archive, Job
+from riverbus._native import Archive, Channel, Job
 from riverbus.core.model.rules import rules_to_bytes
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import Key
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -213,7 +212,8 @@ class SnapshotWriter:
         self._is_flushing = False
         if self._totals.stored_max:
             self.archive = self._store.catalog.archive.frozen()
-        keyspace = starmap(_record, self._stream_keyspace())
+        keys = chain.from_iterable(map(records_of, self._frozen(self._key_partitions, self._saved_keys, self._let_go)))
+        keyspace = starmap(_record, chain(self._keyspace_records, keys))
         for record in chain(self._stream_start(pinned), self._stream_channels(), keyspace):
             digest.update(record)
             chunks += record[0] == RECORD_CHUNK
@@ -246,11 +246,6 @@ class SnapshotWriter:
                 chunk = self._chunks.pop()
                 assert chunk is not None
                 yield _record(RECORD_CHUNK, chunk)
-
-    def _stream_keyspace(self) -> Iterator[tuple[int, bytes]]:
-        yield from self._keyspace_records
-        for key in self._frozen(self._key_partitions, self._saved_keys, self._let_go):
-            yield from records_of(key)
 
     def _let_go(self, number: int) -> None:
         """A partition of keys is written. If FLUSHALL replaced it meanwhile, its keys are garbage now."""

@@ -15,13 +15,12 @@ from math import inf
 from typing import Any, NamedTuple
 
 from riverbus import limits
-from riverbus._native import Excerpt, PendingEntry
+from riverbus._native import Channel, Excerpt, PendingEntry
 from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup, keys_of
 from riverbus.commands.fields import field_count
 from riverbus.core.model.levels import ALL_OR_NOTHING, STREAMS_OF_8_8, UNREAD_ATTEMPTS
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.entries import message_fields
 from riverbus.core.state.keys.estimate import BOUND, GROWTH, IDS_MAX, WORK, Clock, Estimate, Expected, KeyspaceOf
 from riverbus.core.state.keys.key import DELIVERIES_MAX, NOBODY, PENDING_COST, UNKNOWN, Consumer, Group

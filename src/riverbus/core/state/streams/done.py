@@ -15,10 +15,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from riverbus._native import Excerpt
+from riverbus._native import Channel, Excerpt
 from riverbus.commands import BusAck
 from riverbus.core.state.channels import history
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace

@@ -12,10 +12,9 @@ from typing import TypeVar
 import msgspec
 
 from riverbus import commands
-from riverbus._native import Excerpt
+from riverbus._native import Channel, Excerpt
 from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.core.state import replies
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import (
     CONSUMER_COST,

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import attrgetter
 
-from riverbus._native import Pending, PendingEntry, node_entries
+from riverbus._native import Channel, Pending, PendingEntry, node_entries
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
 from riverbus.commands.fields import field_count
 from riverbus.core.loop.steps import Steps, costing, slices, whole
@@ -20,7 +20,6 @@ from riverbus.core.model.levels import AT_HOME, STREAMS_OF_8_8
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.key import BLOCK_ENTRIES, NOBODY, UNKNOWN, Group, StreamKey
@@ -70,35 +69,17 @@ def _log(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | No
     return channel
 
 
-def _cut_ms(space: Keyspace, channel: Channel) -> int:
-    return space.store.cut_ms(channel, space.time_ms)
-
-
-def _messages(
-    channel: Channel,
-    cut_ms: int,
-    first: MessageId,
-    last: MessageId,
-    limit: int | None,
-    is_reverse: bool,
-    step: int = _PAGE,
-) -> Iterator[Message]:
+def _messages(space: Keyspace, channel: Channel, wanted: XRange, step: int = _PAGE) -> Iterator[Message]:
     """Reads a page at a time."""
-    left = limit
-    while first <= last and (left is None or left > 0):
-        wanted = step if left is None else min(step, left)
-        page = history.read_range(channel, cut_ms, first, last, wanted, is_reverse)
+    _, first, last, limit, is_reverse = wanted
+    left, cut_ms = SEQ_MAX if limit is None else limit, space.store.cut_ms(channel, space.time_ms)
+    while first <= last and left > 0:
+        page = history.read_range(channel, cut_ms, first, last, min(step, left), is_reverse)
         yield from page
-        if len(page) < wanted:
+        if len(page) < min(step, left) or (end := page[-1].id) in (ID_MIN, ID_MAX):
             return
-        left = None if left is None else left - len(page)
-        end = page[-1].id
-        if end in (ID_MIN, ID_MAX):
-            return
-        if is_reverse:
-            last = end.previous()
-        else:
-            first = end.next()
+        left -= len(page)
+        first, last = (first, end.previous()) if is_reverse else (end.next(), last)
 
 
 def _entries(messages: Iterator[Message], room: _Room) -> list[Reply]:
@@ -116,9 +97,8 @@ def xrange(space: Keyspace, command: XRange, now_ms: int) -> Reply:
         return channel or []
     if command.limit == 0:
         return NULL_ARRAY if channel.is_explicit or space.length_of(channel) else []
-    messages = _messages(channel, _cut_ms(space, channel), command.first, command.last, command.limit, command.reverse)
     try:
-        return _entries(messages, _Room())
+        return _entries(_messages(space, channel, command), _Room())
     except _TooLarge:
         return REPLY_TOO_LARGE
 
@@ -148,9 +128,8 @@ def xread(space: Keyspace, command: XRead, now_ms: int) -> Reply:
     for name, channel, after in zip(command.channels, channels, command.after, strict=True):
         if not isinstance(channel, Channel) or after is None or after == ID_MAX:
             continue
-        messages = _messages(channel, _cut_ms(space, channel), *_range_after(name, after, command.limit)[1:])
         try:
-            found = _entries(messages, room)
+            found = _entries(_messages(space, channel, _range_after(name, after, command.limit)), room)
         except _TooLarge:
             return REPLY_TOO_LARGE
         if found:
@@ -301,7 +280,8 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
     channel = _described(space, command.key, now_ms)
     if not isinstance(channel, Channel):
         return channel
-    reply, key, view = _stream_head(space, channel), channel.stream, View(channel, _cut_ms(space, channel))
+    reply, key = _stream_head(space, channel), channel.stream
+    view = View(channel, space.store.cut_ms(channel, space.time_ms))
     if not command.full:
         reply[b"groups"] = len(key.groups) if key is not None else 0
         return _stream_plain(reply, [view.range(ID_MIN, ID_MAX, 1, is_reverse) for is_reverse in (False, True)])
@@ -312,7 +292,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
 
 def _stream_head(space: Keyspace, channel: Channel) -> Map:
     key = channel.stream
-    first = next(_messages(channel, _cut_ms(space, channel), ID_MIN, ID_MAX, 1, False), None)
+    first = next(_messages(space, channel, XRange(channel.name, ID_MIN, ID_MAX, 1, False)), None)
     length = space.length_of(channel)
     # Nodes of the release before have to find the same in a transaction: its replies are in the running hash.
     nodes = -(-length // node_entries(channel, Trim().node_entries, 0)) if space.level >= AT_HOME else 1
@@ -467,8 +447,8 @@ def _ranges_work(estimate: Estimate, ranges: list[XRange]) -> int:
         work += count + max(count * (stream.coming.widest // FIELDS_OF_WRITE), size // unit)
         if stream.channel is None:
             continue
-        cut_ms = _cut_ms(estimate.keyspace_of(name), stream.channel)
-        for _, kind, body in _messages(stream.channel, cut_ms, first, last, most, reverse, step=16):  # all may be large
+        wanted = XRange(name, first, last, most, reverse)
+        for _, kind, body in _messages(estimate.keyspace_of(name), stream.channel, wanted, step=16):  # all may be large
             work += 1 + max(field_count(body) // FIELDS_OF_WRITE if kind == XADD else 0, len(body) // unit)
             if estimate.work + work > estimate.work_max:
                 return work

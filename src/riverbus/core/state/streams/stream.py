@@ -13,11 +13,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from riverbus._native import CHUNK_COST, CHUNK_FRAMING_BYTES
+from riverbus._native import CHANNEL_COST, CHUNK_COST, CHUNK_FRAMING_BYTES, Channel
 from riverbus.commands import APART_PREFIX, OTHERS, XCfgSet, XSetId
 from riverbus.core.model.levels import STREAM_ORIGINS, STREAMS_OF_8_8
 from riverbus.core.state import replies
-from riverbus.core.state.channels.channel import CHANNEL_COST, Channel
 from riverbus.core.state.channels.history import pieces_from, read_range
 from riverbus.core.state.keys.key import KEY_COST, STREAM_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace

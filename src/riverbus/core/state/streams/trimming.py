@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from itertools import islice
 
 from riverbus import limits
+from riverbus._native import Channel
 from riverbus.commands import BusAck, Erase, Trim, XAckDel, XAdd, XDel, XDelEx, XTrim
 from riverbus.core.model.levels import DERIVED_NODES, STREAMS_OF_8_8
 from riverbus.core.ports.results import ERASED
 from riverbus.core.state.channels import history
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.keys.estimate import BOUND, IDS_MAX, WORK, Clock, Estimate, KeyspaceOf
 from riverbus.core.state.keys.key import PENDING_COST, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace

@@ -123,8 +123,10 @@ class Cache:
         """True if it has freed something."""
         catalogs, before = [each.catalog for each in self.flushers], self.resident_bytes
         if (excess := before - int(_EVICT_TO * self._resident_bytes_max)) > 0:
-            fullest = max((each for each in catalogs if each.store.resident_bytes), key=lambda each: each.evictable_bytes)
-            fullest.evict(max(0, fullest.resident_bytes - excess), steps)
+            fullest = max(
+                (each for each in catalogs if each.store.resident_bytes), key=lambda each: each.evictable_bytes
+            )
+            fullest.evict(max(0, fullest.store.resident_bytes - excess), steps)
         growth = _CHECK_EVERY * self._resident_bytes_max
         self._check_at = [each.store.resident_bytes + growth for each in catalogs]
         return self.resident_bytes < before
