@@ -67,9 +67,9 @@ def test_every_command_has_a_code_of_its_own() -> None:
 
 
 def test_every_command_of_the_log_is_carried_out_as_its_code_says() -> None:
-    assert execute.WRITES.keys() | execute._READS.keys() == CODES.keys()
-    assert not execute.WRITES.keys() & execute._READS.keys()
-    assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute._READS} == {True}
+    assert execute.WRITES.keys() | execute.READS.keys() == CODES.keys()
+    assert not execute.WRITES.keys() & execute.READS.keys()
+    assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute.READS} == {True}
     assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute.WRITES.keys() - {Publish}} == {False}
 
 

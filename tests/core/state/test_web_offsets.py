@@ -135,7 +135,7 @@ def seen(shard: Shard) -> object:
     state = (
         list(pages.offsets.items()),
         list(pages.away),
-        pages.frozen_floors(),
+        [(origin, *floor) for origin, floor in pages.floors.items()],
         pages.opened,
         list(hooks.sequences.items()),
     )

@@ -24,7 +24,7 @@ def says(shard: Shard, line: str) -> object:
     if isinstance(noun, Publish):
         [payload] = noun.payloads
         return str(shard.publish(noun.channel, payload, kind=noun.kind))
-    return shard.ask(noun) if type(noun) in execute._READS else shard.do(noun)
+    return shard.ask(noun) if type(noun) in execute.READS else shard.do(noun)
 
 
 @pytest.fixture
