@@ -108,7 +108,7 @@ async def test_a_node_tells_of_its_machine(tmp_path: Path) -> None:
         await node.close()
     machine = facts.machines["1"]
     assert machine.certificates["tls.cert"] == pytest.approx(20 * 86_400, abs=3600)
-    assert 0 < machine.store.memory_bytes < machine.memory_bytes_max
+    assert 0 < machine.memory_bytes < machine.memory_bytes_max
     assert 0 < machine.files < machine.files_max
     assert 0 < machine.disk_free_bytes < machine.disk_bytes
     assert (machine.unready, machine.open_users, machine.leads, machine.behind_s) == ([], 0, 1, {})
