@@ -16,7 +16,7 @@ from riverbus.console import signs
 from riverbus.console.facts import Facts
 from riverbus.console.signs import Alert, Fields, Trouble, Warned
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
-from riverbus.core.state.streams.apart import MIXED
+from riverbus.core.state.streams.stream import MIXED
 
 
 def _other_warnings(facts: Facts) -> Iterator[Fields]:

@@ -41,6 +41,7 @@ from riverbus.runtime.disk.storage import fitting_bytes
 from riverbus.runtime.feeds.port import FeedPort
 from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.operated import OperatedNode
+from riverbus.runtime.peers.connection import spawn
 from riverbus.runtime.peers.joining import Removed
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.pusher.server import PusherServer
@@ -224,7 +225,7 @@ class Node(OperatedNode):
         if self.engine is None or not self._takes_clients or self._draining is not None:
             self.stop()
         else:
-            self._draining = self._spawn(self._drain(self.engine), "draining")
+            self._draining = spawn(self.loop, self._drain(self.engine), "draining")
 
     async def _drain(self, engine: Engine) -> None:
         has_handed_over = asyncio.Event()
@@ -341,7 +342,7 @@ class Node(OperatedNode):
         if self.member is not None:
             self.member.poll(engine)
         if engine.regrouping.is_removed and self._retiring is None:
-            self._retiring = self._spawn(self._retire(engine), "retiring")
+            self._retiring = spawn(self.loop, self._retire(engine), "retiring")
         self._note_guards()
         self._poll_watches(engine)
 

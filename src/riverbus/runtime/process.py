@@ -14,8 +14,7 @@ import os
 import socket
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
-from functools import partial
+from collections.abc import Callable
 
 import structlog
 
@@ -25,7 +24,6 @@ from riverbus.core.turn.base import CoreBase
 from riverbus.runtime.admin import logs
 from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.peers.connection import report_failure
 from riverbus.runtime.security.tls import NodeCertificates
 from riverbus.runtime.stalls import StallWatch
 from riverbus.runtime.turn import Turn
@@ -164,12 +162,6 @@ class Service(Process):
     @abstractmethod
     def warnings(self) -> dict[str, str]:
         """Problems about which an operator should know, though it can take writes, by subject."""
-
-    def _spawn(self, work: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
-        """An exception in the task stops the process."""
-        task = self.loop.create_task(work, name=name)
-        task.add_done_callback(partial(report_failure, self.loop))
-        return task
 
     def _on_listening(self) -> None:
         self._takes_clients = True

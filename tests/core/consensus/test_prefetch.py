@@ -27,7 +27,7 @@ class Replicas:
     def __init__(self, volume=None):
         self.volume = volume or Volume.in_memory(0)
         self.machine, self.warm = StateMachine(RULES, volume=self.volume), machine_at(LEVEL, RULES)
-        self.machine.keyspace.level = LEVEL
+        self.machine.store.level = LEVEL
         self.log, self.jobs = [], []
         self.prefetcher = Prefetcher(0, self, self.jobs.append, lambda: False, {}, self.machine)
         self.do(1, c.StoredShare(PLENTY))
@@ -156,7 +156,7 @@ def test_probes_change_nothing(seed):
     for at_ms in range(10**6, 10**6 + 4000, 20):
         settings = [some_setting(dice, at_ms)] * (dice.random() < 0.15)
         both.do(at_ms, *settings, *(some_write(dice, both.warm) for _ in range(4)))
-        if dice.random() < 0.2 and not both.machine.is_flushing:
+        if dice.random() < 0.2 and not both.machine.keyspace.flushed:
             make_cold(both.machine)
     both.machine.invariants()
 

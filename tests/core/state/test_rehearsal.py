@@ -13,9 +13,8 @@ from riverbus.core.state.execute import query
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.rehearsal import Rehearsal
+from riverbus.core.state.rehearsal import Rehearsal, stamp_of
 from riverbus.core.state.replies import Deferred
-from riverbus.core.state.stamps import stamp_of
 from tests.core.seeds import seeds
 from tests.core.state import traffic
 from tests.core.state.batches import BatchBuilder, results_in
@@ -70,7 +69,7 @@ def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
 @pytest.mark.parametrize("seed", seeds(4))
 def test_a_stream_never_changes_without_its_stamp(seed):
     dice, machine, seen = random.Random(seed), StateMachine(RULES), {}
-    machine.keyspace.level = LEVEL
+    machine.store.level = LEVEL
     for index in range(1, 400):
         machine.apply(index, some_entry(dice, machine, START_MS + index))
         for name in traffic.NAMES:

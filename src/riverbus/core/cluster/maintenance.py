@@ -157,7 +157,7 @@ class Maintenance:
         self.disk_budget.maybe_begin(shard)
 
     def _maybe_mark_restore(self, shard: Shard) -> None:
-        if shard.replica.machine.awaits_restore_gap:
+        if shard.replica.machine.store.restore_gaps.is_due:
             shard.propose(MarkRestore())
 
     def on_rules(self, shard: Shard) -> None:

@@ -28,7 +28,7 @@ from riverbus.core.ports.interfaces import Links
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.streams.apart import MIXED, mixed_warnings
+from riverbus.core.state.streams.stream import MIXED, mixed_warnings
 
 _ROLES = {0: "follower", 1: "candidate", 2: "leader", 3: "pre-candidate"}
 assert LEADER == 2, "the names of roles are in the order of raft-rs' StateRole"
@@ -169,7 +169,9 @@ def _counted(counters: Counters) -> SessionsStatus:
 
 
 def data_status(machines: Sequence[StateMachine]) -> DataStatus:
-    data = DataStatus(sum(each.memory_bytes for each in machines), sum(each.rules.shard_bytes_max for each in machines))
+    data = DataStatus(
+        sum(each.store.memory_bytes for each in machines), sum(each.rules.shard_bytes_max for each in machines)
+    )
     for database in sorted({0}.union(*[each.keyspace.others for each in machines])):
         keys, expiring = map(sum, zip(*[each.keyspace.sizes(database) for each in machines], strict=True))
         if keys:
@@ -195,9 +197,9 @@ def _shard_status(shard: Shard) -> ShardStatus:
         snapshots_installed=shard.install.installed,
         snapshot_failure=shard.keeper.last_failure or shard.install.last_failure,
         hash=replica.running_hash.hex(),
-        channels=replica.machine.channel_count,
-        messages=replica.machine.retained_messages,
-        bytes=replica.machine.retained_bytes,
+        channels=replica.machine.store.channels,
+        messages=replica.machine.store.messages,
+        bytes=replica.machine.store.bytes,
         pending_bytes=shard.route.pending_bytes,
         unknown_outcomes=shard.route.unknown_outcomes,
     )

@@ -321,7 +321,7 @@ class Caller(Protocol):
 
 
 class Interpreter(Protocol):
-    """What the engine needs to run Lua. runtime/scripts/ implements it, and sim/interpreter.py imitates it.
+    """What the engine needs to run Lua. runtime/scripts/ implements it, and sim/ports.py imitates it.
 
     It runs scripts concurrently where they can do no harm, and aborts those that take too long.
     """

@@ -19,15 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from riverbus.commands import (
-    DurableCursor,
-    DurableOffset,
-    DurableOpen,
-    DurableSave,
-    DurableTarget,
-    earlier,
-    further,
-)
+from riverbus.commands import DurableCursor, DurableOffset, DurableOpen, DurableSave, DurableTarget, earlier, further
 from riverbus.limits import (
     DURABLE_BYTES_MAX,
     DURABLE_CONNECTIONS_MAX,
@@ -42,14 +34,11 @@ SWEEP_NAMES = 4  # names that each write checks for expired cursors, the longest
 Owner = tuple[bytes, bytes]  # user, name
 
 
-class UserCursors:
+class UserCursors(msgspec.Struct):
     """The memory that all cursors of one user take, and the user's owners. The longest untouched owner comes first."""
 
-    __slots__ = ("memory", "owners")
-
-    def __init__(self) -> None:
-        self.memory = 0
-        self.owners: dict[Owner, None] = {}
+    memory: int = 0
+    owners: dict[Owner, None] = {}
 
 
 class Cursor(msgspec.Struct, gc=False, frozen=True):
@@ -224,7 +213,3 @@ class Cursors:
             assert list(user.owners) == [owner for owner in self.names if owner[0] == name]
         assert self.count == sum(map(len, self.names.values())) <= DURABLE_CURSORS_MAX
         assert not self._is_too_much()
-
-
-def frozen_cursors(owner: Owner, held: Sequence[tuple[DurableTarget, Cursor]]) -> list[FrozenCursor]:
-    return [FrozenCursor(*owner, target, each.expire_ms, tuple(each.offsets.items())) for target, each in held]

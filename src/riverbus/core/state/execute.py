@@ -18,10 +18,9 @@ from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction
 from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
-from riverbus.core.state import cluster, legacy, publishing, scanning, subscribers, sweeping
-from riverbus.core.state.collections import hashes, lists, pops, sets, sorted_sets
+from riverbus.core.state import cluster, legacy, pubsub, scanning, sweeping
+from riverbus.core.state.collections import common, hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import commands as key_commands
-from riverbus.core.state.keys import strings
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, together
@@ -29,9 +28,8 @@ from riverbus.core.state.streams import append, deliveries, done, groups, inspec
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, groups, inspection, stream, trimming)
-_COLLECTIONS = (hashes, lists, pops, sets, sorted_sets)
-_KEYS = (key_commands, scanning, strings)
-_MODULES = (*_STREAMS, *_COLLECTIONS, *_KEYS, cluster, legacy, publishing, subscribers, sweeping)
+_COLLECTIONS = (common, hashes, lists, pops, sets, sorted_sets)
+_MODULES = (*_STREAMS, *_COLLECTIONS, cluster, key_commands, legacy, pubsub, scanning, sweeping)
 _ITEM_BYTES = 8  # about the framing of a string in a reply
 
 Write = Callable[[Keyspace, Any], Outcome]
@@ -59,7 +57,7 @@ def execute(space: Keyspace, command: AnyCommand) -> Outcome:
 
 
 def query(space: Keyspace, command: AnyCommand, now_ms: int) -> Reply:
-    answer = _READS[type(command)](space, command, now_ms)
+    answer = READS[type(command)](space, command, now_ms)
     if not isinstance(answer, GeneratorType):
         return answer
     reply = whole(answer)
@@ -78,15 +76,6 @@ def _read_at_once(array: LazyArray) -> Reply:
     return items if array.wrap is None else array.wrap(items)
 
 
-def query_in_steps(space: Keyspace, command: AnyCommand, now_ms: int) -> Any:
-    """Like `query`, but a command that may be long gives a task. Its reply shows the state at the first step."""
-    return _READS[type(command)](space, command, now_ms)
-
-
-def is_read(command: AnyCommand) -> bool:
-    return type(command) in _READS
-
-
 def has_conflict(space: Keyspace, command: Transaction) -> bool:
     """Has a watched key changed?"""
     return any(space.version(name, space.time_ms) != version for name, version in command.watched)
@@ -100,7 +89,7 @@ def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
     room = limits.OUTBOX_REPLIES_BYTES_MAX  # each reply may be a copy of 8 MiB, and every replica makes them
     for command in transaction.commands:
         if type(command) is Publish:
-            outcomes += publishing.publish(space, command)
+            outcomes += pubsub.publish(space, command)
             continue
         if (write := WRITES.get(type(command))) is not None:
             outcome = write(space, command)
@@ -119,6 +108,6 @@ def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
 
 
 WRITES: dict[type[AnyCommand], Write] = _by_type(2) | {Transaction: _transaction}
-_READS: dict[type[AnyCommand], Read] = _by_type(3)
+READS: dict[type[AnyCommand], Read] = _by_type(3)
 # The commands that may use the entries or groups of a stream. All others treat it as any key.
-ON_STREAMS = frozenset(kind for kind, function in (WRITES | _READS).items() if getmodule(function) in _STREAMS)
+ON_STREAMS = frozenset(kind for kind, function in (WRITES | READS).items() if getmodule(function) in _STREAMS)

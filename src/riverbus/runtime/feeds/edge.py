@@ -30,6 +30,7 @@ from riverbus.runtime.descriptors import shortage
 from riverbus.runtime.feeds.dialer import Dialer
 from riverbus.runtime.feeds.login import NAME_LENGTH_MAX, ClientPorts
 from riverbus.runtime.gateway import GatewayDriver
+from riverbus.runtime.peers.connection import spawn
 from riverbus.runtime.process import Service
 from riverbus.runtime.reload import changed, merged_at_edge
 from riverbus.runtime.security.accounts import read_edge_secrets
@@ -91,7 +92,7 @@ class EdgeProcess(GatewayDriver, Service):
         if not self._takes_clients or self._draining is not None:
             self.stop()
         else:
-            self._draining = self._spawn(self._leave(), "drain")
+            self._draining = spawn(self.loop, self._leave(), "drain")
 
     async def _leave(self) -> None:
         try:
@@ -139,7 +140,7 @@ class EdgeProcess(GatewayDriver, Service):
         if self._finding is not None:
             self._finding.cancel()
         if not self.stopped.done():
-            self._finding = self._spawn(self._link_up(), "finding a home")
+            self._finding = spawn(self.loop, self._link_up(), "finding a home")
 
     async def _link_up(self) -> None:
         link = await self._dialer.find()

@@ -19,7 +19,7 @@ from zlib import crc32
 
 import msgspec
 
-from riverbus._native import CHUNK_COST, Archive, ChannelStore, Volume
+from riverbus._native import CHANNEL_COST, CHUNK_COST, Archive, Channel, ChannelStore, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, Sweep, split_name
 from riverbus.commands.bounds import Count
 from riverbus.core.model.glob_index import GlobIndex
@@ -28,11 +28,10 @@ from riverbus.core.model.long_names import weight_of
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED, Rules
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
-from riverbus.core.state.channels.channel import CHANNEL_COST, Channel, check_invariants, last_id_without_key
+from riverbus.core.state.channels.channel import check_invariants, last_id_without_key
 from riverbus.core.state.channels.ranking import Ranking, rank_of
-from riverbus.core.state.channels.restore_gaps import RestoreGaps
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
-from riverbus.core.state.channels.windows import PastCut, PastCuts, Window
+from riverbus.core.state.channels.windows import PastCut, PastCuts, RestoreGaps, Window
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
@@ -117,9 +116,9 @@ class Store(ChannelStore):
         self._window_of = {window.pattern: window for window in self.windows[:-1]}  # the last is for all other names
         self._patterns = GlobIndex(self._window_of)
         self.window_ms_max = max(rule.window_ms for rule in rules.in_order)
-        in_order = rules.in_order
-        self.has_memory_rules = any(rule.durability == MEMORY for rule in in_order)
-        self.may_have_apart |= any(rule.streams == APART for rule in in_order)
+        # With a rule of durability memory, the nodes report to each other what they have in memory.
+        self.has_memory_rules = any(rule.durability == MEMORY for rule in rules.in_order)
+        self.may_have_apart |= any(rule.streams == APART for rule in rules.in_order)
 
     @property
     def latest_rules(self) -> Rules:
@@ -523,7 +522,7 @@ class Store(ChannelStore):
     def invariants(self, keyspace_memory: int) -> None:
         channels = list(self)
         for channel in channels:
-            check_invariants(channel, bool(self.restore_gaps.gaps) or self.restore_gaps.due_since is not None)
+            check_invariants(channel, bool(self.restore_gaps.gaps) or self.restore_gaps.is_due)
         self.catalog.invariants([channel for channel in channels if channel.is_on_disk])
         homes = {id(channel): channel.home for channel in channels}
         windows = (*self.retired, *self.windows)

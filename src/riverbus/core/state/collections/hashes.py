@@ -4,90 +4,59 @@ from __future__ import annotations
 
 from itertools import chain
 
+from riverbus import commands
 from riverbus._native import Table
-from riverbus.commands import (
-    HDel,
-    HExists,
-    HGet,
-    HGetAll,
-    HIncrBy,
-    HIncrByFloat,
-    HLen,
-    HMGet,
-    HRandField,
-    HScan,
-    HSet,
-    HSetNx,
-    HStrLen,
-)
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.state import replies
-from riverbus.core.state.collections.access import changed, for_adding, for_changing, for_reading, note_growth
-from riverbus.core.state.collections.reading import gathered, listing, random_picks, scan_page
+from riverbus.core.state.collections import common
+from riverbus.core.state.keys.commands import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import HashKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.keys.numbers import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
 from riverbus.messages import OK, ErrorReply, Fields, Reply
 
 _NOT_AN_INTEGER = ErrorReply("ERR hash value is not an integer")
 _NOT_A_FLOAT = ErrorReply("ERR hash value is not a float")
 _INFINITE_INCREMENT = ErrorReply("ERR value is NaN or Infinity")
 _INFINITE_SUM = ErrorReply("ERR increment would produce NaN or Infinity")
-_EMPTY = HashKey.new_items()
-
-
-def _fields(space: Keyspace, name: bytes, now_ms: int) -> Table[bytes] | ErrorReply:
-    """For reading. A missing key is an empty hash."""
-    key = for_reading(space, name, HashKey, now_ms)
-    return key.items if isinstance(key, HashKey) else key or _EMPTY
 
 
 # --- writes -----------------------------------------------------------------------------------------------------------
 
 
-def hset(space: Keyspace, command: HSet) -> Reply:
-    key = for_adding(space, command.key, HashKey, command.pairs)
+def hset(space: Keyspace, command: commands.HSet) -> Reply:
+    key = common.for_adding(space, command.key, HashKey, command.pairs)
     if not isinstance(key, HashKey):
         return key
     added = key.items.update(command.pairs)
-    changed(space, key, "hset")
+    common.changed(space, key, "hset")
     return added if command.command == "hset" else OK
 
 
 def _set(space: Keyspace, name: bytes, field: bytes, value: bytes, event: str) -> ErrorReply | None:
-    key = for_adding(space, name, HashKey, (field, value))
+    key = common.for_adding(space, name, HashKey, (field, value))
     if not isinstance(key, HashKey):
         return key
     key.items.set(field, value)
-    changed(space, key, event)
+    common.changed(space, key, event)
     return None
 
 
-def hsetnx(space: Keyspace, command: HSetNx) -> Reply:
-    if isinstance(fields := _fields(space, command.key, space.time_ms), ErrorReply):
+def hsetnx(space: Keyspace, command: commands.HSetNx) -> Reply:
+    if isinstance(fields := common.table_of(space, command.key, HashKey, space.time_ms), ErrorReply):
         return fields
     return 0 if command.field in fields else _set(space, *command, "hset") or 1
 
 
-def hdel(space: Keyspace, command: HDel) -> Reply:
-    key = for_changing(space, command.key, HashKey)
-    if not isinstance(key, HashKey):
-        return key or 0
-    if removed := key.items.remove(command.fields):
-        changed(space, key, "hdel")
-    return removed
-
-
 def _number(space: Keyspace, name: bytes, field: bytes) -> bytes | ErrorReply:
     """The text that an increment adds to. A value that is too long for a number is not copied."""
-    if isinstance(fields := _fields(space, name, space.time_ms), ErrorReply):
+    if isinstance(fields := common.table_of(space, name, HashKey, space.time_ms), ErrorReply):
         return fields
     text = fields.get(field) if fields.value_size(field) <= FLOAT_BYTES_MAX else b""
     return b"0" if text is None else text
 
 
-def hincrby(space: Keyspace, command: HIncrBy) -> Reply:
+def hincrby(space: Keyspace, command: commands.HIncrBy) -> Reply:
     name, field, increment = command
     if isinstance(text := _number(space, name, field), ErrorReply):
         return text
@@ -102,7 +71,7 @@ def _is_infinity(text: bytes) -> bool:
     return text.lower() in (b"inf", b"+inf", b"-inf", b"infinity", b"+infinity", b"-infinity")
 
 
-def hincrbyfloat(space: Keyspace, command: HIncrByFloat) -> Reply:
+def hincrbyfloat(space: Keyspace, command: commands.HIncrByFloat) -> Reply:
     name, field, increment = command
     if not is_float(increment):
         return _INFINITE_INCREMENT if _is_infinity(increment) else replies.NOT_A_FLOAT
@@ -116,52 +85,29 @@ def hincrbyfloat(space: Keyspace, command: HIncrByFloat) -> Reply:
 
 
 @GROWTH.register
-def _growth(estimate: Estimate, command: HSet | HSetNx | HIncrBy | HIncrByFloat) -> None:
-    note_growth(estimate, command.key, command.pairs if isinstance(command, HSet) else command[1:])
+def _growth(
+    estimate: Estimate, command: commands.HSet | commands.HSetNx | commands.HIncrBy | commands.HIncrByFloat
+) -> None:
+    common.note_growth(estimate, command.key, command.pairs if isinstance(command, commands.HSet) else command[1:])
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def hget(space: Keyspace, command: HGet, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
-    return fields if isinstance(fields, ErrorReply) else fields.get(command.field)
-
-
-def hmget(space: Keyspace, command: HMGet, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
-    return fields if isinstance(fields, ErrorReply) else gathered(map(fields.frozen().get, command.fields))
-
-
-def hgetall(space: Keyspace, command: HGetAll, now_ms: int) -> Reply:
-    if isinstance(fields := _fields(space, command.key, now_ms), ErrorReply):
+def hgetall(space: Keyspace, command: commands.HGetAll, now_ms: int) -> Reply:
+    if isinstance(fields := common.table_of(space, command.key, HashKey, now_ms), ErrorReply):
         return fields
     if command.command == "hgetall":
-        return listing(fields, Table.flat, 0, len(fields), Fields)
-    return listing(fields, Table.names if command.command == "hkeys" else Table.values, 0, len(fields))
+        return common.listing(fields, Table.flat, 0, len(fields), Fields)
+    return common.listing(fields, Table.names if command.command == "hkeys" else Table.values, 0, len(fields))
 
 
-def hlen(space: Keyspace, command: HLen, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
-    return fields if isinstance(fields, ErrorReply) else len(fields)
-
-
-def hexists(space: Keyspace, command: HExists, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
-    return fields if isinstance(fields, ErrorReply) else int(command.field in fields)
-
-
-def hstrlen(space: Keyspace, command: HStrLen, now_ms: int) -> Reply:
-    fields = _fields(space, command.key, now_ms)
+def hstrlen(space: Keyspace, command: commands.HStrLen, now_ms: int) -> Reply:
+    fields = common.table_of(space, command.key, HashKey, now_ms)
     return fields if isinstance(fields, ErrorReply) else fields.value_size(command.field)
 
 
-def hrandfield(space: Keyspace, command: HRandField, now_ms: int) -> Reply:
-    name, picks, with_values, seed = command
-    return random_picks(for_reading(space, name, HashKey, now_ms), picks, seed, with_values)
-
-
-def hscan(space: Keyspace, command: HScan, now_ms: int) -> Reply:
-    if isinstance(fields := _fields(space, command.key, now_ms), ErrorReply):
+def hscan(space: Keyspace, command: commands.HScan, now_ms: int) -> Reply:
+    if isinstance(fields := common.table_of(space, command.key, HashKey, now_ms), ErrorReply):
         return fields
-    return scan_page(command, fields, lambda page: list(chain.from_iterable(page)))
+    return common.scan_page(command, fields, lambda page: list(chain.from_iterable(page)))

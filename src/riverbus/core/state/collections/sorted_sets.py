@@ -4,64 +4,29 @@ from __future__ import annotations
 
 from math import isnan
 
-from riverbus import limits
+from riverbus import commands, limits
 from riverbus._native import Table, format_double
-from riverbus.commands import (
-    SCORED_PER_WRITE,
-    ZADD_CH,
-    ZADD_GT,
-    ZADD_INCR,
-    ZADD_LT,
-    ZADD_NX,
-    ZADD_XX,
-    RangeEnd,
-    ZAdd,
-    ZCard,
-    ZCount,
-    ZMScore,
-    ZPop,
-    ZRandMember,
-    ZRange,
-    ZRank,
-    ZRem,
-    ZRemRange,
-    ZScan,
-    ZScore,
-)
+from riverbus.commands import SCORED_PER_WRITE, ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX
 from riverbus.core.state import replies
-from riverbus.core.state.collections.access import (
-    changed,
-    expected_length,
-    for_adding,
-    for_changing,
-    for_reading,
-    note_growth,
-    read_work,
-)
-from riverbus.core.state.collections.reading import gathered, listing, random_picks, scan_page
+from riverbus.core.state.collections import common
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import NULL_ARRAY, Couples, ErrorReply, Reply
 
 _NOT_A_NUMBER = ErrorReply("ERR resulting score is not a number (NaN)")
-_EMPTY = SortedSetKey.new_items()
 
 
-def _scores(space: Keyspace, name: bytes, now_ms: int) -> Table[float] | ErrorReply:
-    """For reading. A missing key is an empty sorted set."""
-    key = for_reading(space, name, SortedSetKey, now_ms)
-    return key.items if isinstance(key, SortedSetKey) else key or _EMPTY
-
-
-def _rank_at(scores: Table[float], end: RangeEnd, length: int) -> int:
+def _rank_at(scores: Table[float], end: commands.RangeEnd, length: int) -> int:
     at, is_after = end
     if isinstance(at, int):
         return min(max(at + is_after + (length if at < 0 else 0), 0), length)
     return scores.rank_of_name(at, is_after) if isinstance(at, bytes) else scores.rank_of_score(at, is_after)
 
 
-def _ranks(scores: Table[float], command: ZRange | ZCount | ZRemRange, coming: int = 0) -> range:
+def _ranks(
+    scores: Table[float], command: commands.ZRange | commands.ZCount | commands.ZRemRange, coming: int = 0
+) -> range:
     """The ranks between the command's ends. For an estimate, `coming` members count towards the length."""
     length = len(scores) + coming
     start = _rank_at(scores, command.low, length)
@@ -71,9 +36,13 @@ def _ranks(scores: Table[float], command: ZRange | ZCount | ZRemRange, coming: i
 # --- writes -----------------------------------------------------------------------------------------------------------
 
 
-def zadd(space: Keyspace, command: ZAdd) -> Reply:
+def zadd(space: Keyspace, command: commands.ZAdd) -> Reply:
     name, scored, flags, _ = command
-    key = for_changing(space, name, SortedSetKey) if flags & ZADD_XX else for_adding(space, name, SortedSetKey, scored)
+    key = (
+        common.for_changing(space, name, SortedSetKey)
+        if flags & ZADD_XX
+        else common.for_adding(space, name, SortedSetKey, scored)
+    )
     if not isinstance(key, SortedSetKey):
         return key or (None if flags & ZADD_INCR else 0)
     if flags & ZADD_INCR:
@@ -88,7 +57,7 @@ def zadd(space: Keyspace, command: ZAdd) -> Reply:
         elif old != score:
             updated += 1
     if added or updated:
-        changed(space, key, "zadd")
+        common.changed(space, key, "zadd")
     return added + updated if flags & ZADD_CH else added
 
 
@@ -107,33 +76,24 @@ def _increase(space: Keyspace, key: SortedSetKey, by: float, member: bytes, flag
         return _NOT_A_NUMBER
     if score != old:
         key.items.set(member, score or 0.0)
-        changed(space, key, "zincr")
+        common.changed(space, key, "zincr")
     return score
 
 
-def zrem(space: Keyspace, command: ZRem) -> Reply:
-    key = for_changing(space, command.key, SortedSetKey)
-    if not isinstance(key, SortedSetKey):
-        return key or 0
-    if removed := key.items.remove(command.members):
-        changed(space, key, "zrem")
-    return removed
-
-
-def zremrange(space: Keyspace, command: ZRemRange) -> Reply:
-    key = for_changing(space, command.key, SortedSetKey)
+def zremrange(space: Keyspace, command: commands.ZRemRange) -> Reply:
+    key = common.for_changing(space, command.key, SortedSetKey)
     if not isinstance(key, SortedSetKey):
         return key or 0
     if ranks := _ranks(key.items, command)[: command.limit]:
         space.work += min(len(ranks), len(key.items) - len(ranks)) // SCORED_PER_WRITE
         key.items.remove_slice(ranks.start, ranks.stop)
-        changed(space, key, command.command)
+        common.changed(space, key, command.command)
     return len(ranks)
 
 
 def pop(space: Keyspace, name: bytes, count: int, is_max: bool) -> list[tuple[bytes, float]] | ErrorReply:
     """Removes up to `count` members from one end, and returns them with their scores, the outermost first."""
-    key = for_changing(space, name, SortedSetKey)
+    key = common.for_changing(space, name, SortedSetKey)
     if not isinstance(key, SortedSetKey):
         return key or []
     scores = key.items
@@ -143,11 +103,11 @@ def pop(space: Keyspace, name: bytes, count: int, is_max: bool) -> list[tuple[by
         return replies.POP_TOO_LARGE
     if popped := scores.pairs(start, stop):
         scores.remove_slice(start, stop)
-        changed(space, key, "zpopmax" if is_max else "zpopmin")
+        common.changed(space, key, "zpopmax" if is_max else "zpopmin")
     return popped[::-1] if is_max else popped
 
 
-def zpop(space: Keyspace, command: ZPop) -> Reply:
+def zpop(space: Keyspace, command: commands.ZPop) -> Reply:
     popped = pop(space, command.key, 1 if command.limit is None else command.limit, command.command == "zpopmax")
     if isinstance(popped, ErrorReply) or not popped:
         return popped
@@ -157,23 +117,8 @@ def zpop(space: Keyspace, command: ZPop) -> Reply:
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def zcard(space: Keyspace, command: ZCard, now_ms: int) -> Reply:
-    scores = _scores(space, command.key, now_ms)
-    return scores if isinstance(scores, ErrorReply) else len(scores)
-
-
-def zscore(space: Keyspace, command: ZScore, now_ms: int) -> Reply:
-    scores = _scores(space, command.key, now_ms)
-    return scores if isinstance(scores, ErrorReply) else scores.get(command.member)
-
-
-def zmscore(space: Keyspace, command: ZMScore, now_ms: int) -> Reply:
-    scores = _scores(space, command.key, now_ms)
-    return scores if isinstance(scores, ErrorReply) else gathered(map(scores.frozen().get, command.members))
-
-
-def zrank(space: Keyspace, command: ZRank, now_ms: int) -> Reply:
-    if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
+def zrank(space: Keyspace, command: commands.ZRank, now_ms: int) -> Reply:
+    if isinstance(scores := common.table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     if (rank := scores.rank(command.member)) is None:
         return NULL_ARRAY if command.with_score else None
@@ -182,66 +127,63 @@ def zrank(space: Keyspace, command: ZRank, now_ms: int) -> Reply:
     return [rank, scores.get(command.member)] if command.with_score else rank
 
 
-def zcount(space: Keyspace, command: ZCount, now_ms: int) -> Reply:
-    scores = _scores(space, command.key, now_ms)
+def zcount(space: Keyspace, command: commands.ZCount, now_ms: int) -> Reply:
+    scores = common.table_of(space, command.key, SortedSetKey, now_ms)
     return scores if isinstance(scores, ErrorReply) else len(_ranks(scores, command))
 
 
-def _limited(command: ZRange, count: int) -> int:
+def _limited(command: commands.ZRange, count: int) -> int:
     """How many of so many members LIMIT leaves."""
     count = count - command.offset if 0 <= command.offset <= count else 0
     return count if command.limit < 0 else min(count, command.limit)
 
 
-def zrange(space: Keyspace, command: ZRange, now_ms: int) -> Reply:
-    if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
+def zrange(space: Keyspace, command: commands.ZRange, now_ms: int) -> Reply:
+    if isinstance(scores := common.table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     ranks = _ranks(scores, command)
     if not (count := _limited(command, len(ranks))):
         return []
     start = ranks.stop - command.offset - count if command.is_reversed else ranks.start + command.offset
     if command.with_scores:
-        return listing(scores, Table.pairs, start, start + count, Couples, command.is_reversed)
-    return listing(scores, Table.names, start, start + count, None, command.is_reversed)
+        return common.listing(scores, Table.pairs, start, start + count, Couples, command.is_reversed)
+    return common.listing(scores, Table.names, start, start + count, None, command.is_reversed)
 
 
-def zrandmember(space: Keyspace, command: ZRandMember, now_ms: int) -> Reply:
-    name, picks, with_scores, seed = command
-    return random_picks(for_reading(space, name, SortedSetKey, now_ms), picks, seed, with_scores)
-
-
-def zscan(space: Keyspace, command: ZScan, now_ms: int) -> Reply:
+def zscan(space: Keyspace, command: commands.ZScan, now_ms: int) -> Reply:
     """Its scores are strings in RESP3 too. Redis writes those of a large sorted set with 17 digits."""
-    if isinstance(scores := _scores(space, command.key, now_ms), ErrorReply):
+    if isinstance(scores := common.table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
     write = format_double if scores.encoding == "listpack" else "{:.17g}".format
-    return scan_page(command, scores, lambda page: [it for name, score in page for it in (name, write(score).encode())])
+    return common.scan_page(
+        command, scores, lambda page: [it for name, score in page for it in (name, write(score).encode())]
+    )
 
 
 # --- estimates --------------------------------------------------------------------------------------------------------
 
 
 @GROWTH.register
-def _growth(estimate: Estimate, command: ZAdd) -> None:
-    note_growth(estimate, command.key, command.scored)
+def _growth(estimate: Estimate, command: commands.ZAdd) -> None:
+    common.note_growth(estimate, command.key, command.scored)
 
 
 def _expected(estimate: Estimate, name: bytes) -> tuple[Table[float], int]:
     """What is stored, and how many members earlier commands may add."""
     expected = estimate.expect(name)
     key = estimate.keyspace_of(name).find(expected.name)
-    return key.items if isinstance(key, SortedSetKey) else _EMPTY, expected.coming.entries
+    return key.items if isinstance(key, SortedSetKey) else common.EMPTY[SortedSetKey], expected.coming.entries
 
 
 @WORK.register
-def _range_work(estimate: Estimate, command: ZRange) -> int:
+def _range_work(estimate: Estimate, command: commands.ZRange) -> int:
     scores, coming = _expected(estimate, command.key)
     count = len(_ranks(scores, command, coming)) + (0 if isinstance(command.low.at, int) else coming)
-    return read_work(estimate, command.key, _limited(command, count))
+    return common.read_work(estimate, command.key, _limited(command, count))
 
 
 @WORK.register
-def _removal_work(estimate: Estimate, command: ZRemRange) -> int:
+def _removal_work(estimate: Estimate, command: commands.ZRemRange) -> int:
     """Coming members were counted when they were added. If fewer stay than go, the container copies those that stay."""
     scores, _ = _expected(estimate, command.key)
     count = len(_ranks(scores, command)[: command.limit])
@@ -249,6 +191,6 @@ def _removal_work(estimate: Estimate, command: ZRemRange) -> int:
 
 
 @WORK.register
-def _pop_work(estimate: Estimate, command: ZPop) -> int:
-    count = min(command.limit or 1, expected_length(estimate, command.key))
-    return count // SCORED_PER_WRITE + read_work(estimate, command.key, count)
+def _pop_work(estimate: Estimate, command: commands.ZPop) -> int:
+    count = min(command.limit or 1, common.expected_length(estimate, command.key))
+    return count // SCORED_PER_WRITE + common.read_work(estimate, command.key, count)

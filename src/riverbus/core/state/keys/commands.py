@@ -5,32 +5,15 @@ Writes happen at the time of their entry, `space.time_ms`. Reads are given the t
 
 from __future__ import annotations
 
+import re
+from decimal import Context, Decimal
+from itertools import repeat
+
 from msgspec.structs import replace
 
-from riverbus.commands import (
-    DbSize,
-    Del,
-    Exists,
-    Expire,
-    FlushAll,
-    FlushDatabase,
-    GetDel,
-    GetEx,
-    GetRange,
-    GetString,
-    Move,
-    Object,
-    Persist,
-    Rename,
-    SetString,
-    StrLen,
-    Ttl,
-    Type,
-    split_name,
-    stored_name,
-    touched_by,
-)
-from riverbus.commands.bounds import I64_MAX
+from riverbus import commands
+from riverbus.commands import split_name, stored_name, touched_by
+from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import CREATED
@@ -40,30 +23,34 @@ from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
-from riverbus.core.state.keys.numbers import parse_integer
-from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
-from riverbus.messages import OK, Reply, Status
+from riverbus.limits import DATABASES, MESSAGE_BYTES_MAX, WRITE_ITEMS_MAX
+from riverbus.messages import OK, ErrorReply, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
+FLOAT_BYTES_MAX = 512
+_INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+_FLOAT = re.compile(rb"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,4})?")
+_FLOATS = Context(prec=40)  # more than Redis' 80 bits, and the same on every machine
+_FLOAT_MAX = Decimal("1e308")
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
-def exists(space: Keyspace, command: Exists, now_ms: int) -> Reply:
+def exists(space: Keyspace, command: commands.Exists, now_ms: int) -> Reply:
     return sum(space.see(name, now_ms) is not None for name in command.keys)
 
 
-def type_(space: Keyspace, command: Type, now_ms: int) -> Reply:
+def type_(space: Keyspace, command: commands.Type, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     return Status("none" if key is None else key.type_name)
 
 
-def dbsize(space: Keyspace, command: DbSize, now_ms: int) -> Reply:
+def dbsize(space: Keyspace, command: commands.DbSize, now_ms: int) -> Reply:
     return space.sizes(command.database)[0]
 
 
-def object_(space: Keyspace, command: Object, now_ms: int) -> Reply:
+def object_(space: Keyspace, command: commands.Object, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     if key is None:
         return None
@@ -84,7 +71,7 @@ def integer_of(key: StringKey) -> int | None:
     return None if key.appended else parse_integer(key.first)
 
 
-def ttl(space: Keyspace, command: Ttl, now_ms: int) -> Reply:
+def ttl(space: Keyspace, command: commands.Ttl, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     if key is None:
         return -2
@@ -94,26 +81,24 @@ def ttl(space: Keyspace, command: Ttl, now_ms: int) -> Reply:
     return (left_ms + 500) // 1000 if command.in_seconds else left_ms
 
 
-def get(space: Keyspace, command: GetString, now_ms: int) -> Reply:
+def get(space: Keyspace, command: commands.GetString, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     if key is None:
         return None
     return key.value if isinstance(key, StringKey) else replies.WRONG_TYPE
 
 
-def strlen(space: Keyspace, command: StrLen, now_ms: int) -> Reply:
+def strlen(space: Keyspace, command: commands.StrLen, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
     if key is None:
         return 0
     return key.size if isinstance(key, StringKey) else replies.WRONG_TYPE
 
 
-def getrange(space: Keyspace, command: GetRange, now_ms: int) -> Reply:
+def getrange(space: Keyspace, command: commands.GetRange, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
-    if key is None:
-        return b""
     if not isinstance(key, StringKey):
-        return replies.WRONG_TYPE
+        return b"" if key is None else replies.WRONG_TYPE
     start, end = (max(0, at + key.size) if at < 0 else at for at in (command.start, command.end))
     return key.part(start, end + 1)
 
@@ -126,7 +111,7 @@ def _delete(space: Keyspace, key: Key) -> None:
     space.event("g", "del", key.name)
 
 
-def del_(space: Keyspace, command: Del) -> Reply:
+def del_(space: Keyspace, command: commands.Del) -> Reply:
     space.work += len(command.keys)
     count = 0
     for name in command.keys:
@@ -137,14 +122,14 @@ def del_(space: Keyspace, command: Del) -> Reply:
     return count
 
 
-def flushall(space: Keyspace, command: FlushAll) -> Reply:
+def flushall(space: Keyspace, command: commands.FlushAll) -> Reply:
     space.flush()
     if command.command == "flushall" and space.level >= AT_HOME:
         space.store.forget_messages()
     return OK
 
 
-def flush_database(space: Keyspace, command: FlushDatabase) -> Reply:
+def flush_database(space: Keyspace, command: commands.FlushDatabase) -> Reply:
     """If the shard has keys of this database alone, all go at once."""
     size, cursor = space.sizes(command.database)[0], 0
     if size and size == space.count:
@@ -156,7 +141,7 @@ def flush_database(space: Keyspace, command: FlushDatabase) -> Reply:
     return OK if command.is_whole else cursor
 
 
-def _remove_keys(space: Keyspace, command: FlushDatabase) -> int:
+def _remove_keys(space: Keyspace, command: commands.FlushDatabase) -> int:
     """Goes through whole partitions, as SCAN does. Returns the next cursor."""
     number, examined = command.cursor, 0
     while number < PARTITIONS and (command.is_whole or examined < WRITE_ITEMS_MAX):
@@ -170,7 +155,7 @@ def _remove_keys(space: Keyspace, command: FlushDatabase) -> int:
     return number if number < PARTITIONS else 0
 
 
-def rename(space: Keyspace, command: Rename) -> Reply:
+def rename(space: Keyspace, command: commands.Rename) -> Reply:
     key = space.take(command.key)
     if key is None:
         return replies.NO_SUCH_KEY
@@ -186,7 +171,7 @@ def rename(space: Keyspace, command: Rename) -> Reply:
     return 1 if command.nx else OK
 
 
-def to_database(space: Keyspace, command: Move) -> Reply:
+def to_database(space: Keyspace, command: commands.Move) -> Reply:
     """MOVE"""
     number, name = split_name(command.key)
     if command.to == number or command.to >= DATABASES:
@@ -202,11 +187,11 @@ def to_database(space: Keyspace, command: Move) -> Reply:
 
 
 @GROWTH.register
-def _rename_growth(estimate: Estimate, command: Rename | Move) -> None:
+def _rename_growth(estimate: Estimate, command: commands.Rename | commands.Move) -> None:
     """If the new key may stay as it is, the larger of the two counts."""
     old, new = map(estimate.expect, touched_by(command))
     new.coming.merge(old.coming)
-    replaces = not new.size or (isinstance(command, Rename) and not command.nx)
+    replaces = not new.size or (isinstance(command, commands.Rename) and not command.nx)
     if old.size > new.size or (replaces and (old.size or old.groups)):
         new.coming.source = old.name
 
@@ -248,7 +233,7 @@ def _absolute(space: Keyspace, ms: int, is_absolute: bool) -> int | None:
     return at_ms if at_ms <= I64_MAX else None
 
 
-def expire(space: Keyspace, command: Expire) -> Reply:
+def expire(space: Keyspace, command: commands.Expire) -> Reply:
     at_ms = _absolute(space, command.ms, command.is_absolute)
     if at_ms is None:
         return replies.invalid_expire(command.command)
@@ -282,7 +267,7 @@ def _expire_at(space: Keyspace, key: Key, at_ms: int) -> None:
             space.event("g", "expire", key.name)
 
 
-def persist(space: Keyspace, command: Persist) -> Reply:
+def persist(space: Keyspace, command: commands.Persist) -> Reply:
     key = space.take(command.key)
     if key is None or key.expire_ms == NO_EXPIRY:
         return 0
@@ -295,7 +280,7 @@ def persist(space: Keyspace, command: Persist) -> Reply:
 # --- strings ----------------------------------------------------------------------------------------------------------
 
 
-def set_(space: Keyspace, command: SetString) -> Reply:
+def set_(space: Keyspace, command: commands.SetString) -> Reply:
     name, value, ms, is_absolute, keep_ttl, nx, xx, wants_old, verb = command
     expire_ms = NO_EXPIRY
     if ms is not None:
@@ -329,38 +314,141 @@ def set_(space: Keyspace, command: SetString) -> Reply:
     return 1 if verb == "setnx" else old if wants_old else OK
 
 
-def getdel(space: Keyspace, command: GetDel) -> Reply:
+def getdel(space: Keyspace, command: commands.GetDel) -> Reply:
     key = space.take(command.key)
-    if key is None:
-        return None
     if not isinstance(key, StringKey):
-        return replies.WRONG_TYPE
+        return None if key is None else replies.WRONG_TYPE
     _delete(space, key)
     return key.value
 
 
-def getex(space: Keyspace, command: GetEx) -> Reply:
+def getex(space: Keyspace, command: commands.GetEx) -> Reply:
     at_ms = None
     if command.expire_ms is not None:
         at_ms = _absolute(space, command.expire_ms, command.is_absolute)
         if at_ms is None or command.expire_ms <= 0:
             return replies.invalid_expire("getex")
     key = space.take(command.key)
-    if key is None:
-        return None
     if not isinstance(key, StringKey):
-        return replies.WRONG_TYPE
+        return None if key is None else replies.WRONG_TYPE
     if at_ms is not None:
         _expire_at(space, key, at_ms)
     elif command.persist:
-        persist(space, Persist(command.key))
+        persist(space, commands.Persist(command.key))
     return key.value
 
 
 @WORK.register
-def _old_value_work(estimate: Estimate, command: GetDel | GetEx | SetString) -> int:
-    if isinstance(command, SetString) and not command.get:
+def _old_value_work(estimate: Estimate, command: commands.GetDel | commands.GetEx | commands.SetString) -> int:
+    if isinstance(command, commands.SetString) and not command.get:
         return 0
     key = estimate.expect(command.key)
     is_stream = key.channel is not None and key.channel.is_explicit
     return (key.coming.size + (0 if is_stream or key.elements else key.size)) // estimate.unit_bytes
+
+
+# --- several strings at once, and strings as numbers and as texts that grow -------------------------------------------
+
+
+def mget(space: Keyspace, command: commands.MGet, now_ms: int) -> Reply:
+    keys = [space.see(name, now_ms) for name in command.keys]
+    values: list[Reply] = [key.value if isinstance(key, StringKey) else None for key in keys]
+    return commands.Pairs(tuple(zip(command.keys, values, strict=True))) if command.is_part else values
+
+
+def mset(space: Keyspace, command: commands.MSet) -> Reply:
+    if command.command == "msetnx" and any(space.take(name) is not None for name in command.keys):
+        return 0
+    memory = sum(map(len, (*command.keys, *command.values))) + KEY_COST * len(command.keys)
+    only_frees = all(map(space.is_shrunk_by, map(space.see, command.keys, repeat(space.time_ms)), command.values))
+    if not (only_frees and len(set(command.keys)) == len(command.keys)) and not space.admits(memory):
+        return replies.OUT_OF_MEMORY
+    space.work += len(command.keys)
+    for name, value in zip(command.keys, command.values, strict=False):
+        set_(space, commands.SetString(name, value))
+    return 1 if command.command == "msetnx" else OK
+
+
+@GROWTH.register
+def _mset_growth(estimate: Estimate, command: commands.MSet) -> None:
+    for name, value in zip(command.keys, command.values, strict=False):
+        estimate.forecasts[name].size += len(value)
+
+
+def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, event: str) -> ErrorReply | None:
+    """Sets a string, and leaves its expiry."""
+    memory = len(value) + (KEY_COST + len(name) if key is None else -key.size)
+    if not space.admits(memory, key, value):
+        return replies.OUT_OF_MEMORY
+    if key is None:
+        space.new_string(name, value)
+    else:
+        space.replace_value(key, value)
+    space.event("$", event, name)
+    return None
+
+
+def increase(space: Keyspace, command: commands.Increase) -> Reply:
+    key = space.take(command.key)
+    if key is not None and not isinstance(key, StringKey):
+        return replies.WRONG_TYPE
+    if (value := 0 if key is None else integer_of(key)) is None:
+        return replies.NOT_AN_INTEGER
+    value += command.by
+    if not -I64_MAX - 1 <= value <= I64_MAX:
+        return replies.OVERFLOW
+    return _change(space, command.key, key, b"%d" % value, "incrby") or value
+
+
+def increase_float(space: Keyspace, command: commands.IncreaseFloat) -> Reply:
+    key = space.take(command.key)
+    if key is not None and not isinstance(key, StringKey):
+        return replies.WRONG_TYPE
+    terms = (b"0" if key is None else key.part(0, FLOAT_BYTES_MAX + 1), command.by)
+    if not all(map(is_float, terms)) or (value := float_sum(*terms)) is None:
+        return replies.NOT_A_FLOAT
+    return _change(space, command.key, key, value, "incrbyfloat") or value
+
+
+def append(space: Keyspace, command: commands.Append) -> Reply:
+    key = space.take(command.key)
+    if key is not None and not isinstance(key, StringKey):
+        return replies.WRONG_TYPE
+    size = len(command.value) + (0 if key is None else key.size)
+    if size > MESSAGE_BYTES_MAX:
+        return replies.TOO_LONG
+    if key is None:
+        return _change(space, command.key, None, command.value, "append") or size
+    if not space.admits(len(command.value)):
+        return replies.OUT_OF_MEMORY
+    space.changed(key)
+    space.charge(len(command.value))
+    key.append(command.value)
+    space.event("$", "append", command.key)
+    return size
+
+
+@GROWTH.register
+def _value_growth(estimate: Estimate, command: commands.Append | commands.SetString) -> None:
+    estimate.forecasts[command.key].size += len(command.value)
+
+
+# --- numbers that are stored as text, in strings and in the fields of hashes ------------------------------------------
+
+
+def parse_integer(text: bytes) -> int | None:
+    """None unless the text is a signed 64-bit integer in canonical form."""
+    return number if _INTEGER.fullmatch(text) and I64_MIN <= (number := int(text)) <= I64_MAX else None
+
+
+def is_float(text: bytes) -> bool:
+    return len(text) <= FLOAT_BYTES_MAX and _FLOAT.fullmatch(text) is not None
+
+
+def float_sum(left: bytes, right: bytes) -> bytes | None:
+    """None if it is too large."""
+    total = _FLOATS.add(Decimal(left.decode()), Decimal(right.decode()))
+    if abs(total) > _FLOAT_MAX:
+        return None
+    text = f"{total:.17f}".rstrip("0").rstrip(".").encode()
+    return b"0" if text == b"-0" else text

@@ -18,29 +18,24 @@ from array import array
 from collections.abc import Collection, Iterable
 from zlib import crc32
 
-from riverbus.commands import (
-    APART_PREFIX,
-    OTHERS,
-    split_name,
-)
+from riverbus._native import Channel
+from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.core.access.replicated import AclState
 from riverbus.core.model.levels import ALL_OR_NOTHING, STAMPS
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import Event
-from riverbus.core.state.channels.channel import Channel
+from riverbus.core.state.channels.history import visible_length
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.cursors import Cursors
-from riverbus.core.state.hook_queue import HookQueue
-from riverbus.core.state.idempotency.producers import Producers
-from riverbus.core.state.idempotency.publish_keys import PublishKeys
+from riverbus.core.state.idempotency.keys import Producers, PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.disk_keys import DiskKeys
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
-from riverbus.core.state.keys.lifetime import make_explicit, make_implicit
-from riverbus.core.state.presence import PresenceState
+from riverbus.core.state.keys.lifetime import make_implicit
+from riverbus.core.state.presence import HookQueue, PresenceState
 from riverbus.core.state.web_offsets import WebOffsets
 from riverbus.limits import DATABASES
 from riverbus.messages import MessageId
@@ -95,10 +90,6 @@ class Keyspace:
     def level(self) -> int:
         return self.store.level
 
-    @level.setter
-    def level(self, level: int) -> None:
-        self.store.level = level
-
     @property
     def expiring_count(self) -> int:
         """The number of keys that expire."""
@@ -115,7 +106,7 @@ class Keyspace:
         others = self.others.values()
         return self.count - sum([each[0] for each in others]), self.expiring_count - sum([each[1] for each in others])
 
-    def _count(self, name: bytes, keys: int, expiring: int) -> None:
+    def count_in_database(self, name: bytes, keys: int, expiring: int) -> None:
         """Adds to the counts of the key's database. The numbers may be negative."""
         if database := split_name(name)[0]:
             before = self.stored_sizes(database)
@@ -163,6 +154,10 @@ class Keyspace:
         """The key's version for WATCH. It is odd if the key exists."""
         key = self.see(name, now_ms)
         return 2 * self.forgotten[crc32(name) % PARTITIONS] if key is None else 2 * key.version + 1
+
+    def length_of(self, channel: Channel) -> int:
+        """Counts the channel's messages that are not too old."""
+        return visible_length(channel, self.store.cut_ms(channel, self.time_ms))
 
     def partition(self, number: int) -> Collection[Key]:
         """Some may be copies: `find` a key to change it."""
@@ -273,12 +268,8 @@ class Keyspace:
         self.add(key)
         return key
 
-    def new_stream(self, channel: Channel) -> StreamKey:
-        """Makes a channel a stream. A snapshot has its copy already."""
-        return self.new_stream_key(channel, make_explicit(self.store, channel, self.time_ms))
-
     def new_stream_key(self, channel: Channel, floor: MessageId) -> StreamKey:
-        """Makes the key of a channel that is a stream already."""
+        """Makes the key of a channel that is a stream already. A snapshot has its copy of the channel."""
         name = channel.name.removeprefix(APART_PREFIX)
         store, memory = self.store, KEY_COST + STREAM_COST + len(name)
         key = StreamKey(name, store.epoch, self.index, store.flushes, {}, Producers(), memory, floor=floor)
@@ -297,7 +288,7 @@ class Keyspace:
         if self.store.database_flushes and (flush := self.store.flush_of(key)):
             flush.spared[key.name] = None
         if key.name.startswith(OTHERS):
-            self._count(key.name, 1, key.expire_ms != NO_EXPIRY)
+            self.count_in_database(key.name, 1, key.expire_ms != NO_EXPIRY)
 
     def adopt(self, key: Key) -> None:
         """Like `add`, without the event: the key is from a snapshot, is renamed, or replaces one of another type."""
@@ -328,7 +319,7 @@ class Keyspace:
             if isinstance(key, StreamKey):
                 self.changes.append(("g", "del", key.name))
         if self.others:
-            self._count(key.name, -1, -(key.expire_ms != NO_EXPIRY))
+            self.count_in_database(key.name, -1, -(key.expire_ms != NO_EXPIRY))
         if key.expire_ms != NO_EXPIRY:
             self._expiries.leave(key, self._find_resident)
 
@@ -395,7 +386,7 @@ class Keyspace:
             key.expire_ms = expire_ms  # its time in the heap may be too early
             return
         if self.others:
-            self._count(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
+            self.count_in_database(key.name, 0, (expire_ms != NO_EXPIRY) - (key.expire_ms != NO_EXPIRY))
         self._expiries.change(key, expire_ms, self._find_resident)
 
     def _free(self, key: Key) -> None:
@@ -457,7 +448,9 @@ class Keyspace:
         in_memory = [key for partition in self.partitions for name, key in partition.items() if name == key.name]
         keys = [*in_memory, *filter(None, map(self.disk_keys.of, logs.values()))]
         for key in keys:
-            key.invariants()
+            assert key.expire_ms == NO_EXPIRY or NO_EXPIRY < key.queued_ms <= key.expire_ms
+            if not isinstance(key, StringKey):
+                key.invariants()
             channel = logs.get(APART_PREFIX + key.name) or logs.get(key.name)
             assert isinstance(key, StreamKey) == (channel is not None and channel.stream is key)
         assert len(keys) == self.count == len(in_memory) + self.cataloged

@@ -20,15 +20,14 @@ from zlib import crc32
 
 from xxhash import xxh3_64_intdigest, xxh3_128
 
-from riverbus._native import Archive, Job
+from riverbus._native import Archive, Channel, Job
 from riverbus.core.model.rules import rules_to_bytes
 from riverbus.core.model.slots import PARTITIONS
-from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.keys.key import Key
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.snapshot.archive_records import Totals, archive_records
-from riverbus.core.state.snapshot.records import ELEMENTS, FrozenKeyspace, records_of
+from riverbus.core.state.snapshot.records import ELEMENTS, keyspace_records, records_of
 
 MAGIC = b"RBUS\x02\x00\x00\x00"  # with the version of the format
 MAGIC_WITHOUT_KEYS = b"RBUS\x01\x00\x00\x00"  # version 1 had no keyspace: still read
@@ -112,7 +111,7 @@ class SnapshotWriter:
         self._tombstones = store.tombstones.frozen()
         self._share = store.share
         self._restore_gaps = store.restore_gaps
-        self._keyspace = FrozenKeyspace.of(keyspace)
+        self._keyspace_records = keyspace_records(keyspace)
         self._key_partitions = list(keyspace.partitions)  # FLUSHALL replaces them
         self._saved: Saved[Channel] = {}  # by partition
         self._saved_keys: Saved[Key] = {}
@@ -213,7 +212,8 @@ class SnapshotWriter:
         self._is_flushing = False
         if self._totals.stored_max:
             self.archive = self._store.catalog.archive.frozen()
-        keyspace = starmap(_record, self._stream_keyspace())
+        keys = chain.from_iterable(map(records_of, self._frozen(self._key_partitions, self._saved_keys, self._let_go)))
+        keyspace = starmap(_record, chain(self._keyspace_records, keys))
         for record in chain(self._stream_start(pinned), self._stream_channels(), keyspace):
             digest.update(record)
             chunks += record[0] == RECORD_CHUNK
@@ -246,11 +246,6 @@ class SnapshotWriter:
                 chunk = self._chunks.pop()
                 assert chunk is not None
                 yield _record(RECORD_CHUNK, chunk)
-
-    def _stream_keyspace(self) -> Iterator[tuple[int, bytes]]:
-        yield from self._keyspace.records()
-        for key in self._frozen(self._key_partitions, self._saved_keys, self._let_go):
-            yield from records_of(key)
 
     def _let_go(self, number: int) -> None:
         """A partition of keys is written. If FLUSHALL replaced it meanwhile, its keys are garbage now."""
@@ -301,10 +296,7 @@ class SnapshotWriter:
             len(channel.chunks or ()),
             channel.tail_count,
             channel.tail_bytes,
-            head.offset if head else 0,
-            head.skip if head else 0,
-            head.count if head else 0,
-            head.bytes if head else 0,
+            *((head.offset, head.skip, head.count, head.bytes) if head else (0, 0, 0, 0)),
             self._cuts.get(channel.rule, channel.rule.cut_ms) if is_retired else NOT_RETIRED,
             len(channel.name),
             flags,

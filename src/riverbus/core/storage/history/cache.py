@@ -102,7 +102,7 @@ class Cache:
 
     @property
     def resident_bytes(self) -> int:
-        return sum(each.catalog.resident_bytes for each in self.flushers)
+        return sum(each.catalog.store.resident_bytes for each in self.flushers)
 
     @property
     def unwritten_bytes(self) -> int:
@@ -123,7 +123,7 @@ class Cache:
 
     def on_tick(self) -> None:
         for flusher in self.flushers:
-            if flusher.catalog.resident_bytes:
+            if flusher.catalog.store.resident_bytes:
                 self.has_turn = True
                 if flusher.catalog.failure is not None:
                     flusher.begin()
@@ -176,10 +176,12 @@ class Cache:
         """True if it has freed something."""
         catalogs, before = [each.catalog for each in self.flushers], self.resident_bytes
         if (excess := before - int(_EVICT_TO * self._resident_bytes_max)) > 0:
-            fullest = max((each for each in catalogs if each.resident_bytes), key=lambda each: each.evictable_bytes)
-            fullest.evict(max(0, fullest.resident_bytes - excess), steps)
+            fullest = max(
+                (each for each in catalogs if each.store.resident_bytes), key=lambda each: each.evictable_bytes
+            )
+            fullest.evict(max(0, fullest.store.resident_bytes - excess), steps)
         growth = _CHECK_EVERY * self._resident_bytes_max
-        self._check_at = [each.resident_bytes + growth for each in catalogs]
+        self._check_at = [each.store.resident_bytes + growth for each in catalogs]
         return self.resident_bytes < before
 
     def _push_back(self) -> None:

@@ -1,0 +1,309 @@
+"""What collections share: how a command opens one, the commands that they have alike, long reads, and estimates.
+
+A write opens its key with `for_adding` or `for_changing`, changes `key.items`, and then calls `changed`. No collection
+is empty between two commands. A long reply is read from a frozen copy while it is encoded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from typing import Any, TypeAlias, TypeVar
+
+from xxhash import xxh3_64_intdigest
+
+from riverbus import commands, limits
+from riverbus._native import Deque, Table, size_of
+from riverbus.core.loop.steps import LazyArray, Wrap, costing, streamed
+from riverbus.core.model.glob import Glob
+from riverbus.core.ports.results import CREATED
+from riverbus.core.state import replies
+from riverbus.core.state.keys.estimate import WORK, Estimate
+from riverbus.core.state.keys.key import (
+    COLLECTION_COST,
+    ELEMENT_COST_MAX,
+    CollectionKey,
+    HashKey,
+    ListKey,
+    SetKey,
+    SortedSetKey,
+)
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.limits import CHUNK_ELEMENTS, ELEMENT_CHUNK_BYTES, SCAN_KEYS_MAX, SCAN_MATCH_US_MAX
+from riverbus.messages import Couples, ErrorReply, Reply
+
+KeyT = TypeVar("KeyT", bound=CollectionKey)
+EMPTY: dict[type, Table[Any]] = {kind: kind.new_items() for kind in (HashKey, SetKey, SortedSetKey)}
+Items: TypeAlias = Table[Any] | Deque
+Read: TypeAlias = Callable[[Any, int, int], list[Any]]  # a method of `Items` that reads a range
+Page: TypeAlias = list[tuple[bytes, Any]]
+
+_PATTERN_TOO_SLOW = ErrorReply("ERR the pattern is too complex for so long an element: shorten it, or use only *")
+_PAGE_US = SCAN_MATCH_US_MAX // 4
+_MATCH_US_PER_WRITE = 32  # more than a write takes: the cost is a worst case, and the size includes the values
+_REMOVAL_EVENTS: dict[type, str] = {HashKey: "hdel", SetKey: "srem", SortedSetKey: "zrem"}
+_KINDS: dict[type, type[CollectionKey]] = {
+    **dict.fromkeys((commands.HDel, commands.HExists, commands.HGet, commands.HLen, commands.HMGet), HashKey),
+    **dict.fromkeys((commands.SCard, commands.SIsMember, commands.SRandMember, commands.SRem), SetKey),
+    **dict.fromkeys((commands.ZCard, commands.ZMScore, commands.ZRem, commands.ZScore), SortedSetKey),
+    commands.HRandField: HashKey,
+    commands.ZRandMember: SortedSetKey,
+    commands.LLen: ListKey,
+}
+
+
+def for_reading(space: Keyspace, name: bytes, kind: type[KeyT], now_ms: int) -> KeyT | ErrorReply | None:
+    key = space.see(name, now_ms)
+    return key if key is None or isinstance(key, kind) else replies.WRONG_TYPE
+
+
+def table_of(space: Keyspace, name: bytes, kind: type[CollectionKey], now_ms: int) -> Table[Any] | ErrorReply:
+    """The items of a hash, set or sorted set, for reading. A missing key has none."""
+    key = for_reading(space, name, kind, now_ms)
+    return key.items if isinstance(key, CollectionKey) else key or EMPTY[kind]
+
+
+def for_changing(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT | ErrorReply | None:
+    """For a write that creates no key. If it adds something, it must ask `refusal_to_grow`."""
+    key = space.take(name)
+    if not isinstance(key, kind):
+        return None if key is None else replies.WRONG_TYPE
+    if key.epoch != space.store.epoch:
+        space.touch(key)
+    return key
+
+
+def for_adding(space: Keyspace, name: bytes, kind: type[KeyT], strings: tuple[object, ...]) -> KeyT | ErrorReply:
+    """For a write that may add these strings. A missing key is created, and the caller must fill it."""
+    key = space.take(name)
+    if isinstance(key, kind):
+        if key.epoch != space.store.epoch:
+            space.touch(key)
+        return refusal_to_grow(space, key, strings) or key
+    if key is not None:
+        return replies.WRONG_TYPE
+    return refusal_to_create(space, name, strings) or create(space, name, kind)
+
+
+def create(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT:
+    """A new key, whatever the budget. The caller must fill it."""
+    space.changes.append(("", CREATED, name))
+    created = kind(name, space.store.epoch, space.index, kind.new_items())
+    space.add(created)
+    return created
+
+
+def refusal_to_create(space: Keyspace, name: bytes, strings: tuple[object, ...]) -> ErrorReply | None:
+    memory = COLLECTION_COST + len(name) + size_of(strings) + ELEMENT_COST_MAX * len(strings)
+    return None if space.admits(memory) else replies.OUT_OF_MEMORY
+
+
+def refusal_to_grow(space: Keyspace, key: CollectionKey, strings: tuple[object, ...]) -> ErrorReply | None:
+    if len(key.items) >= limits.COLLECTION_ELEMENTS_MAX:
+        return replies.TOO_MANY_ELEMENTS
+    return None if space.admits(size_of(strings) + ELEMENT_COST_MAX * len(strings)) else replies.OUT_OF_MEMORY
+
+
+def changed(space: Keyspace, key: CollectionKey, event: str) -> None:
+    """Accounts for a change of `key.items`, and deletes the key if it is empty."""
+    items = key.items
+    key.version = space.index
+    space.digest += items.digest
+    if growth := items.memory - key.charged:
+        key.charged += growth
+        space.charge(growth)
+    if space.wants_events:
+        space.event(key.event_class, event, key.name)
+    if not items:
+        space.remove(key)
+        space.event("g", "del", key.name)
+
+
+# --- commands ---------------------------------------------------------------------------------------------------------
+
+
+def remove(space: Keyspace, command: commands.HDel | commands.SRem | commands.ZRem) -> Reply:
+    name, names = command
+    key = for_changing(space, name, _KINDS[type(command)])
+    if not isinstance(key, CollectionKey):
+        return key or 0
+    if removed := key.items.remove(names):
+        changed(space, key, _REMOVAL_EVENTS[type(key)])
+    return removed
+
+
+def length_of(
+    space: Keyspace, command: commands.HLen | commands.SCard | commands.ZCard | commands.LLen, now_ms: int
+) -> Reply:
+    key = for_reading(space, command.key, _KINDS[type(command)], now_ms)
+    return len(key.items) if isinstance(key, CollectionKey) else key or 0
+
+
+def contains(space: Keyspace, command: commands.HExists | commands.SIsMember, now_ms: int) -> Reply:
+    table = table_of(space, command.key, _KINDS[type(command)], now_ms)
+    return table if isinstance(table, ErrorReply) else int(command[1] in table)
+
+
+def value_of(space: Keyspace, command: commands.HGet | commands.ZScore, now_ms: int) -> Reply:
+    table = table_of(space, command.key, _KINDS[type(command)], now_ms)
+    return table if isinstance(table, ErrorReply) else table.get(command[1])
+
+
+def values_of(space: Keyspace, command: commands.HMGet | commands.ZMScore, now_ms: int) -> Reply:
+    table = table_of(space, command.key, _KINDS[type(command)], now_ms)
+    return table if isinstance(table, ErrorReply) else gathered(map(table.frozen().get, command[1]))
+
+
+def random_picks(
+    space: Keyspace, command: commands.HRandField | commands.SRandMember | commands.ZRandMember, now_ms: int
+) -> Reply:
+    """Without `picks` the reply is one name, and no array."""
+    key, picks, seed = for_reading(space, command.key, _KINDS[type(command)], now_ms), command.picks, command.seed
+    with_values = not isinstance(command, commands.SRandMember) and command[2]
+    if not isinstance(key, CollectionKey):
+        return key or (None if picks is None else [])
+    items: Table[Any] = key.items
+    if picks is None:
+        [rank] = random_ranks(len(items), 1, seed)
+        return items.names(rank, rank + 1)[0]
+    read: Read = Table.pairs if with_values else Table.names
+    wrap: Wrap = Couples if with_values else None
+    if picks >= len(items):
+        return listing(items, read, 0, picks, wrap)
+    frozen = items.frozen()
+    return gathered((read(frozen, rank, rank + 1)[0] for rank in random_ranks(len(items), picks, seed)), wrap)
+
+
+# --- reads of many elements -------------------------------------------------------------------------------------------
+
+
+def listing(items: Items, read: Read, start: int, stop: int, wrap: Wrap = None, is_reversed: bool = False) -> Reply:
+    """The elements of a range, or a task if they are many."""
+    count = min(stop, len(items)) - start
+    is_light = count <= CHUNK_ELEMENTS and (
+        items.size <= ELEMENT_CHUNK_BYTES or items.measure(start, stop, ELEMENT_CHUNK_BYTES)[0] >= count
+    )
+    if not is_light:
+        return streamed(LazyArray(chunks_of(items.frozen(), read, start, start + count, is_reversed), wrap))
+    found = read(items, start, stop)
+    if is_reversed:
+        found.reverse()
+    return found if wrap is None else wrap(found)
+
+
+def chunks_of(items: Items, read: Read, start: int, stop: int, is_reversed: bool = False) -> Iterator[list[Any]]:
+    """A range of a frozen container, in lists of bounded length and size."""
+    step = -1 if is_reversed else 1
+    for at in range(start, stop, CHUNK_ELEMENTS)[::step]:
+        first, end, ranges = at, min(at + CHUNK_ELEMENTS, stop), []
+        while count := items.measure(first, end, ELEMENT_CHUNK_BYTES)[0]:
+            ranges.append((first, first + count))
+            first += count
+        for each in ranges[::step]:
+            yield read(items, *each)[::step]
+
+
+def gathered(found: Iterable[Reply], wrap: Wrap = None) -> Reply:
+    """Like `listing`, for elements that are looked up one by one in a frozen container."""
+    rest = iter(found)
+    first, second = _chunk(rest), _chunk(rest)
+    if not second:
+        return first if wrap is None else wrap(first)
+    return streamed(LazyArray(chain((first, second), iter(lambda: _chunk(rest), [])), wrap))
+
+
+def _chunk(found: Iterator[Reply]) -> list[Reply]:
+    chunk, size = [], 0
+    for each in found:
+        chunk.append(each)
+        size += size_of((each,))
+        if size >= ELEMENT_CHUNK_BYTES or len(chunk) == CHUNK_ELEMENTS:
+            break
+    return chunk
+
+
+def random_ranks(length: int, count: int, seed: int) -> Iterator[int]:
+    """Distinct ranks, by a Fisher-Yates shuffle that stores only what it has moved. A negative count allows repeats.
+
+    Log entries depend on the result, and the module `random` may change with Python's version.
+    """
+    moved: dict[int, int] = {}
+    for at in range(-count if count < 0 else min(count, length)):
+        number = xxh3_64_intdigest(b"%d %d" % (seed, at))
+        if count < 0:
+            yield number % length
+        else:
+            chosen = at + number % (length - at)
+            yield moved.get(chosen, chosen)
+            moved[chosen] = moved.pop(at, at)
+
+
+def scan_page(
+    command: commands.HScan | commands.SScan | commands.ZScan, items: Table[Any], show: Callable[[Page], list[bytes]]
+) -> Reply:
+    """The next cursor, and what `show` makes of the matching names with their values."""
+    glob = None if command.pattern is None else Glob(command.pattern)
+    cursor, page = items.scan(command.cursor, min(command.limit, SCAN_KEYS_MAX), _page_bytes(glob))
+    cost_us = 0
+    if glob is not None:
+        if glob.cost_us(max((len(name) for name, _ in page), default=0)) > SCAN_MATCH_US_MAX:
+            return _PATTERN_TOO_SLOW
+        cost_us = len(page) // 2 + glob.cost_us(sum(len(name) for name, _ in page))
+        page = [pair for pair in page if glob.matches(pair[0])]
+    return costing([b"%d" % cursor, show(page)], cost_us)
+
+
+def _page_bytes(glob: Glob | None) -> int:
+    """A slow pattern gets smaller pages."""
+    return ELEMENT_CHUNK_BYTES // (1 if glob is None else 1 + glob.cost_us(ELEMENT_CHUNK_BYTES) // _PAGE_US)
+
+
+# --- estimates --------------------------------------------------------------------------------------------------------
+
+
+def note_growth(estimate: Estimate, name: bytes, strings: tuple[object, ...]) -> None:
+    coming = estimate.forecasts[name]
+    coming.entries += len(strings)
+    coming.size += size_of(strings)
+
+
+def expected_length(estimate: Estimate, name: bytes) -> int:
+    key = estimate.expect(name)
+    return key.elements + key.coming.entries
+
+
+def read_work(estimate: Estimate, name: bytes, count: int | None = None) -> int:
+    """The work of returning so many elements of average size, or all."""
+    key = estimate.expect(name)
+    length, size = key.elements + key.coming.entries, key.size + key.coming.size
+    count = length if count is None else min(count, length)
+    return count // limits.READ_ELEMENTS_PER_WRITE + size * count // max(1, length) // estimate.unit_bytes
+
+
+@WORK.register
+def _listing_work(estimate: Estimate, command: commands.HGetAll | commands.SMembers) -> int:
+    return read_work(estimate, command.key)
+
+
+@WORK.register
+def _picks_work(
+    estimate: Estimate, command: commands.HRandField | commands.SPop | commands.SRandMember | commands.ZRandMember
+) -> int:
+    """To pick one element takes as long as a small write. A negative count may exceed the length."""
+    name, count = command.key, command.picks
+    if count is not None and count < 0:
+        return -count * (1 + read_work(estimate, name, 1))
+    count, length = count or 1, expected_length(estimate, name)
+    return read_work(estimate, name, count) + (count if count < length else 0)
+
+
+@WORK.register
+def _scan_work(estimate: Estimate, command: commands.HScan | commands.SScan | commands.ZScan) -> int:
+    count = min(command.limit, SCAN_KEYS_MAX)
+    work = read_work(estimate, command.key, count)
+    if command.pattern is None:
+        return work
+    glob, key = Glob(command.pattern), estimate.expect(command.key)
+    size = (key.size + key.coming.size) * count // max(count, key.elements + key.coming.entries, 1)
+    matching = glob.cost_us(min(size, _page_bytes(glob))) // _MATCH_US_PER_WRITE
+    return work + sum(map(command.pattern.count, b"*?[\\")) + matching
