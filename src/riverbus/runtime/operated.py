@@ -197,7 +197,7 @@ class OperatedNode(Driver, Service):
         return ids[0]
 
     async def claim(self, given: Mapping[str, str]) -> bool:
-        """See console/groups.py. False: the entry is not pending. Raises ValueError, BusError."""
+        """See console/reports.py. False: the entry is not pending. Raises ValueError, BusError."""
         claim = claim_of(given)
         reply = await self.turn.call(submit_one, self._ready_engine(), None, claim)
         if isinstance(reply, ErrorReply):

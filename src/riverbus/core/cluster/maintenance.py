@@ -75,7 +75,7 @@ class Maintenance:
         self._snapshot_since: dict[tuple[int, int], tuple[int, float]] = {}  # by shard and peer: index, first seen
 
     def _is_restored(self) -> bool:
-        return any(shard.replica.machine.restore_gap_ms for shard in self._shards)
+        return any(shard.replica.machine.store.restore_gaps.last.ms for shard in self._shards)
 
     def on_peer_up(self, peer: int) -> None:
         self.agreement.on_peer_up(peer)

@@ -222,9 +222,6 @@ class Gateway(CoreBase):
         else:
             self._leave(f"this home is of cluster {welcome.cluster_id}, and the earlier ones of {self._cluster_id}")
 
-    def _wake_route(self, shard: int) -> None:
-        self._dirty.add(self.routes[shard])
-
     def _on_view(self, update: feed.View) -> None:
         view, registry = self.view, self.registry
         try:
