@@ -13,7 +13,8 @@ from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.rules import MEMORY, Rules
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MAX, ID_MIN
-from riverbus.sim.history_checker import contents_of, inspected
+from riverbus.sim.history_checker import inspected
+from riverbus.sim.observer import contents_of
 from riverbus.sim.scenario import Story
 from riverbus.sim.swarm import Window
 from riverbus.sim.world import Options, World

@@ -5,8 +5,9 @@ from random import Random
 import pytest
 
 from riverbus.core.consensus.reservations import Reservations
+from riverbus.sim.checkers import Audit
 from riverbus.sim.clients import SimConnection, command
-from riverbus.sim.transaction_workload import CONTENDERS, Audit, check_transactions
+from riverbus.sim.transaction_workload import CONTENDERS, check_transactions
 from riverbus.sim.world import Options, World
 from tests.sim.transaction_mutants import ROOMY, SHORT
 

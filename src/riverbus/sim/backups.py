@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from riverbus._native import Volume
 from riverbus.core.consensus.shard import begin_group
@@ -17,10 +17,8 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot.trees import archive_of, live_rows
 from riverbus.messages import BusError, MessageId
 from riverbus.sim.checkers import TWIN, Event
+from riverbus.sim.node import SimNode
 from riverbus.sim.ports import SimSnapshots
-
-if TYPE_CHECKING:
-    from riverbus.sim.node import SimNode
 
 _CLUSTER = "0" * 32
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -19,14 +19,12 @@ from riverbus.core.pusher.signatures import sign
 from riverbus.limits import HOOK_ANSWER_S, WEB_ACTIVITY_S
 from riverbus.messages.pusher import App, Webhook
 from riverbus.sim.clients import SimSocket
+from riverbus.sim.cluster import SimCluster
 from riverbus.sim.presence_checkers import ROOM, PresenceChecker
+from riverbus.sim.process import SimProcess
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read
 from riverbus.wire.pusher.websocket import WebSocket
-
-if TYPE_CHECKING:
-    from riverbus.sim.cluster import SimCluster
-    from riverbus.sim.process import SimProcess
 
 APP = App(id="1", key="key", secret="a secret", prefix=b"1:", webhooks=(Webhook(url="https://backend", batch=3),))
 OTHER_APP = App(id="2", key="other key", secret="another secret", prefix=b"2:")

@@ -15,6 +15,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
+from math import inf
 from typing import Literal, NamedTuple
 
 from riverbus.limits import PUBLISH_WINDOW_MS_MAX
@@ -29,6 +30,7 @@ Operation = Literal[
     "deliver",  # one message to a session, in the order received
     "gap",  # the session was notified that messages in (after, id] are gone; `value` is set if that concerns a pattern
 ]
+Action = Literal["add", "remove", "pop", "move", "read"]
 Result = Literal["ok", "fail", "info"]  # fail: surely without effect; info: not known
 
 _CERTAINTY = {"fail": 0, "info": 1, "ok": 2}  # how certain it is that an operation had an effect
@@ -49,6 +51,32 @@ class Event(NamedTuple):
     after: MessageId | None = None  # a gap begins after it; for a read_all, a rule trimmed the history up to here
     key: str | None = None  # idempotency key of a publish
     is_early: bool = False  # acknowledged under durability memory, maybe before it was committed
+
+
+@dataclass
+class Access:
+    """A command to a collection. It is recorded when it is sent.
+
+    An addition or removal names its `elements`; the others get them as a reply.
+    """
+
+    key: str
+    action: Action
+    elements: tuple[bytes, ...]
+    invoked: float
+    done: float = inf  # stays so unless the result is ok
+    result: Result = "info"
+    is_ordered: bool = False
+
+
+class Audit(NamedTuple):
+    """An operation with `writes` writes has ended. One atomic read after that has found `found` of them done."""
+
+    name: str
+    result: Result
+    writes: int
+    found: int
+    ticket: int | None = None  # what it got from the counter that all clients increment
 
 
 class Violation(NamedTuple):

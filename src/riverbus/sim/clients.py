@@ -10,17 +10,14 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING
 
 import hiredis
 
+from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.sessions.session import Session
 from riverbus.sim.clock import Clock
+from riverbus.sim.process import SimProcess
 from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.sessions.session import Session
-    from riverbus.sim.process import SimProcess
 
 SOCKET_BYTES = 16 * 1024  # the buffer of a client that does not read: when it is full, the session is blocked
 DELAY_S = (0.0001, 0.001)

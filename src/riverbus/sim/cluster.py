@@ -1,16 +1,18 @@
-"""A simulated cluster, and the history of what its clients saw. world.py adds the clients and faults, and runs it."""
+"""A simulated cluster, and the history of what its clients saw. world.py adds the clients and faults, and runs it.
+
+Nodes don't know the cluster, and the cluster knows no client, fault or operator.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from random import Random
-from typing import TYPE_CHECKING
 
 from riverbus.core.model.rules import MEMORY, QUORUM
 from riverbus.core.model.slots import ShardMap
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
-from riverbus.sim.checkers import Event, Violation
+from riverbus.sim.checkers import Access, Audit, Event, Violation
 from riverbus.sim.clock import Clock
 from riverbus.sim.cluster_checkers import TimeChecker
 from riverbus.sim.gateway import FIRST_ID, SimGateway
@@ -19,14 +21,9 @@ from riverbus.sim.group_checkers import GroupEvent
 from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Observer
-from riverbus.sim.operator import Operator
 from riverbus.sim.process import SimProcess
 from riverbus.sim.swarm import DRAIN_KINDS, Swarm, Weather, Window, draw, with_gateways
 from riverbus.sim.wait_checker import Calm, WaitChecker
-
-if TYPE_CHECKING:
-    from riverbus.sim.collection_workload import Access
-    from riverbus.sim.transaction_workload import Audit
 
 WAITS_S = (10.0, 10.0, 3.0, 0.8)  # the short ones make more commands run out of time
 LINKED_S = 2.0  # a node that runs for less may have no link to a leader yet
@@ -99,25 +96,11 @@ class SimCluster:
         self._has_only_drains = self.swarm.fault_kinds == DRAIN_KINDS
         self.violations: list[Violation] = []
         self.noticed: list[Violation] = []  # by the checkers that watch clients and gateways during the run
-        durability = MEMORY if self.swarm.is_memory else QUORUM
-        strays = min(self.swarm.strays, (self.swarm.nodes - 1) // 2)  # options may have changed the number of nodes
-        if self.swarm.has_operator:
-            strays = 0  # a minority might become the majority
-        rules = self.swarm.window.rules(durability, self.swarm.is_apart, self.swarm.storage)
-        stray = Window(count=1).rules(durability)
-
-        def make_node(number: int, random: Random) -> SimNode:
-            return SimNode(number, self, stray if number <= strays else rules, random)
-
         numbers = range(1, self.swarm.nodes + 1)
-        self.nodes = [make_node(number, Random(self.random.getrandbits(64))) for number in numbers]
+        self.nodes = [self.make_node(number, Random(self.random.getrandbits(64))) for number in numbers]
         for node in self.nodes:
             self.network.add(node)
         self.casualties: set[int] = set()  # wiped or damaged; the node may not have noticed yet
-        self.operator: Operator | None = None
-        if self.swarm.has_operator:
-            random = Random(options.seed * 2 + 1)  # apart, so that a seed without an operator stays what it was
-            self.operator = Operator(self, random, make_node)
         self.channels = [f"channel-{number}" for number in range(self.swarm.channels)]
         self._map = ShardMap(self.swarm.shards)
         streams = max(self.swarm.streams, self.swarm.members > 0)
@@ -133,6 +116,15 @@ class SimCluster:
         for number in range(self.swarm.gateways):
             random = Random(f"gateway {number} of {options.seed}")  # apart: a seed without gateways stays what it was
             self.gateways.append(SimGateway(number, self, random))
+
+    def make_node(self, number: int, random: Random) -> SimNode:
+        swarm = self.swarm
+        durability = MEMORY if swarm.is_memory else QUORUM
+        rules = swarm.window.rules(durability, swarm.is_apart, swarm.storage)
+        strays = min(swarm.strays, (swarm.nodes - 1) // 2)  # options may have changed the number of nodes
+        if number <= strays and not swarm.has_operator:  # an operator might make a minority the majority
+            rules = Window(count=1).rules(durability)
+        return SimNode(number, swarm, self.network, self.observer, rules, random)
 
     def servers(self) -> list[SimProcess]:
         """Where a client may connect now. Gateways are named so often that they get about half of the clients."""

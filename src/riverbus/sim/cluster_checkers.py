@@ -13,20 +13,16 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import inf
-from typing import TYPE_CHECKING
 
 from riverbus.core.consensus.clocks import DRAW, Clocks
 from riverbus.core.consensus.members import Electorate
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.engine import Engine
 from riverbus.core.model.levels import CLUSTER_COUNTS
+from riverbus.messages import BusError
 from riverbus.sim.checkers import Violation
-
-if TYPE_CHECKING:
-    from riverbus.core.consensus.shard import Shard
-    from riverbus.core.engine import Engine
-    from riverbus.messages import BusError
-    from riverbus.sim.node import SimNode
 
 _BEHIND_MAX = 101  # entries, when a vote is proposed: core/consensus/conf_change.py, and the proposal itself
 TTL_S = 5.0
@@ -129,9 +125,11 @@ class TimeChecker:
         clocks.stamp = stamp  # type: ignore[method-assign]
 
 
-def wrong_counts(nodes: Sequence[SimNode]) -> Iterator[str]:
-    """R1: in peace, every node has the subscriber counts of exactly the members that it is linked to."""
-    engines = {node.id: node.engine for node in nodes if node.is_serving and node.engine is not None}
+def wrong_counts(engines: Mapping[int, Engine]) -> Iterator[str]:
+    """R1: in peace, every node has the subscriber counts of exactly the members that it is linked to.
+
+    `engines` has those that serve, by node.
+    """
     for node, engine in engines.items():
         peers = engine.members.peers if engine.members.membership.level >= CLUSTER_COUNTS else ()
         true = {

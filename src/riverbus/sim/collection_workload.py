@@ -13,17 +13,17 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from math import inf
 from random import Random
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 import hiredis
 
 from riverbus.commands import keys_of
 from riverbus.core.engine import Engine
-from riverbus.sim.checkers import Result, Violation
+from riverbus.sim.checkers import Access, Action, Violation
 from riverbus.sim.clients import RESP2, parse_reply
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.reconnecting import Asking, Reconnecting, result_of
@@ -32,7 +32,6 @@ from riverbus.wire.redis.table import command_of
 _PAUSE_S = (0.001, 0.3)
 _BULK = 150  # elements: too many for a packed set or sorted set, and the last ones are too long for a packed hash
 _LONG_TTL_S = 10**7  # no clock jumps so far
-Action = Literal["add", "remove", "pop", "move", "read"]
 
 
 class Kind(NamedTuple):
@@ -226,19 +225,6 @@ def compare_replicas(world: SimCluster, engines: Sequence[Engine]) -> Iterator[V
 
 
 # --- the checker ------------------------------------------------------------------------------------------------------
-
-
-@dataclass
-class Access:
-    """It is recorded when it is sent. An addition or removal names its `elements`; the others get them as a reply."""
-
-    key: str
-    action: Action
-    elements: tuple[bytes, ...]
-    invoked: float
-    done: float = inf  # stays so unless the result is ok
-    result: Result = "info"
-    is_ordered: bool = False
 
 
 def check_collections(accesses: Iterable[Access]) -> Iterator[Violation]:

@@ -10,18 +10,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.sim.backups import Saved, save
+from riverbus.sim.cluster import SimCluster
 from riverbus.sim.network import Way, ways_between
+from riverbus.sim.node import SimNode
+from riverbus.sim.operator import Operator
+from riverbus.sim.process import SimProcess
 from riverbus.sim.swarm import Weather
-
-if TYPE_CHECKING:
-    from riverbus.sim.cluster import SimCluster
-    from riverbus.sim.node import SimNode
-    from riverbus.sim.process import SimProcess
-
 
 _MINUTE_MS = 60_000
 _DAY_MS = 24 * 60 * _MINUTE_MS
@@ -33,8 +30,9 @@ _WRONG_MS = (-3 * _DAY_MS, -60 * _MINUTE_MS, -_MINUTE_MS, -500, 500, _MINUTE_MS,
 
 
 class Faults:
-    def __init__(self, world: SimCluster) -> None:
+    def __init__(self, world: SimCluster, operator: Operator | None = None) -> None:
         self._world = world
+        self._operator = operator
         self._random, kinds, self._pace_s = self._plan()
         self._kinds: list[Callable[[Random], str]] = [getattr(self, f"_{kind}") for kind in kinds]
         self._until = 0.0
@@ -105,11 +103,10 @@ class Faults:
         if node.is_former:
             return None
         if node.id not in self._world.casualties:
-            operator = self._world.operator
-            if operator is None:
+            if self._operator is None:
                 can_spare = len(self._world.casualties) < (len(self._world.nodes) - 1) // 2
             else:
-                can_spare = operator.can_spare({*self._world.casualties, node.id})
+                can_spare = self._operator.can_spare({*self._world.casualties, node.id})
             if not can_spare:
                 return None
             self._world.casualties.add(node.id)
@@ -357,11 +354,10 @@ class Faults:
             if other.wall_offset_ms:
                 self._wrong_until[other.id] = now + _BELIEVED_S
         wrong = {peer for peer, until in self._wrong_until.items() if until > now and peer != node.id}
-        operator = self._world.operator
         if len(nodes) >= 3 and len(wrong) >= (len(nodes) - 1) // 2:
             for other in nodes:
                 other.wall_offset_ms = 0
-        elif operator is None or operator.can_bear({node.id, *wrong}):
+        elif self._operator is None or self._operator.can_bear({node.id, *wrong}):
             node.wall_offset_ms = offset_ms
         return f"wall clocks off by {[other.wall_offset_ms for other in nodes]} ms"
 

@@ -8,14 +8,11 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import TYPE_CHECKING
 
+from riverbus.sim.cluster import SimCluster
 from riverbus.sim.faults import Faults
-
-if TYPE_CHECKING:
-    from riverbus.sim.cluster import SimCluster
-    from riverbus.sim.gateway import Lane, SimGateway
-    from riverbus.sim.node import SimNode
+from riverbus.sim.gateway import Lane, SimGateway
+from riverbus.sim.node import SimNode
 
 FIRST = 10_000
 

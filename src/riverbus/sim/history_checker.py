@@ -9,91 +9,31 @@ Checkers read a state only within `inspected`. Otherwise they would warm the cac
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
-
-import msgspec
-from xxhash import xxh3_64_intdigest
+from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus._native import ENTRY_NORMAL, Channel, Excerpt, Log, Run, catalog_partition
-from riverbus.commands import Publish, PublishOnce, PublishRun, Sweep, XAdd, XReadGroup
+from riverbus._native import Channel, Run, catalog_partition
+from riverbus.commands import Publish, PublishOnce, PublishRun, XAdd, XReadGroup
 from riverbus.core.consensus.replica import Replica
-from riverbus.core.consensus.shard import BOOTSTRAP_INDEX
 from riverbus.core.engine import Engine
-from riverbus.core.model.rules import UNLIMITED, Rules
-from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.channels.catalog import Catalog
-from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.snapshot.trees import manifest_of
 from riverbus.core.storage.history.compactor import trees_of
-from riverbus.messages import ID_MIN, EntryRun
 from riverbus.sim.checkers import Violation
+from riverbus.sim.observer import Reference, contents_of
 
 if TYPE_CHECKING:
     from riverbus.sim.node import SimNode
 
-_ENTRIES_PER_COMPARISON = 256
 _PLAIN = (Publish, PublishOnce, PublishRun, Run, XAdd, XReadGroup)
 _SPARE_BYTES = 32 * limits.KIB  # beyond the cache: for pinned streams, and what an entry waits with
 _PAGE_BYTES = 128 * limits.KIB  # each shard keeps the page that it read last
 _TICKS_PER_CHECK = 5
 _CHECKS_TO_EVICT = 6
-
-
-class Erasure(NamedTuple):
-    """No tree may have these bytes once a node has cleaned its disk up to the entry."""
-
-    shard: int
-    entry: int
-    values: list[bytes]
-
-
-def contents_of(machine: StateMachine) -> dict[bytes, int]:
-    """A digest of each disk channel, with its key and its messages. The running hash covers few stored messages."""
-    found = {}
-    for channel in machine.catalog.scan(0, PARTITIONS):
-        runs = Excerpt(channel, ID_MIN, UNLIMITED, UNLIMITED).runs(EntryRun)
-        ids = channel.first_id, channel.last_id, channel.dropped_id
-        state = ids, channel.length, channel.added, machine.catalog.keys.encode(channel), runs
-        found[channel.name] = xxh3_64_intdigest(msgspec.msgpack.encode(state))
-    return found
-
-
-class Reference:
-    """A replica of each shard that applies every committed entry, and never flushes or evicts: D1 compares with it."""
-
-    def __init__(self) -> None:
-        self.machines: dict[int, StateMachine] = defaultdict(lambda: StateMachine(Rules(), BOOTSTRAP_INDEX))
-        self.contents: dict[tuple[int, int], dict[bytes, int]] = {}  # by shard and index, for some entries
-        self.erasures: list[Erasure] = []
-        self.moved_bytes_max = 0  # the most that one sweep has handed from memory to the disk
-        self.on_applied: Callable[[int], None] = lambda shard: None
-
-    def follow(self, shard: int, index: int, log: Log) -> bytes | None:
-        """A node has applied a committed entry. If it is the first, this returns the hash that it must have."""
-        machine = self.machines[shard]
-        if index <= machine.applied_index:
-            return None
-        assert index == machine.applied_index + 1, f"no node has applied entry {index - 1} of shard {shard}"
-        _, kind, data = log.entry(shard, index)
-        before = machine.catalog.unwritten_bytes
-        applied = machine.apply(index, data if kind == ENTRY_NORMAL else b"")
-        if any(type(op) is Sweep for batch in applied.results for op in batch.ops):
-            self.moved_bytes_max = max(self.moved_bytes_max, machine.catalog.unwritten_bytes - before)
-        if not index % _ENTRIES_PER_COMPARISON:
-            self.contents[shard, index] = contents_of(machine)
-        self.on_applied(shard)
-        return machine.running_hash
-
-    def free(self) -> None:
-        for machine in self.machines.values():
-            while machine.release_some():
-                pass
 
 
 @contextmanager

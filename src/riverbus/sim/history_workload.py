@@ -15,7 +15,7 @@ from riverbus.core.model.slots import ShardMap
 from riverbus.sim.checkers import Violation
 from riverbus.sim.clients import RESP2, parse_reply
 from riverbus.sim.cluster import SimCluster
-from riverbus.sim.history_checker import Erasure, Reference
+from riverbus.sim.observer import Erasure, Reference
 from riverbus.sim.reconnecting import Asking
 from riverbus.wire.redis.table import command_of
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -24,9 +24,7 @@ from riverbus.limits import WEB_AWAY_MS
 from riverbus.messages import MessageId
 from riverbus.messages.pusher import USER_CHANNEL, Event
 from riverbus.sim.browsers import APP, OTHER_APP, PusherJs, WebClients, WebSocketClient
-
-if TYPE_CHECKING:
-    from riverbus.sim.cluster import SimCluster
+from riverbus.sim.cluster import SimCluster
 
 CHANNELS = ("news", "private-news")
 USER = f"{USER_CHANNEL}ann"

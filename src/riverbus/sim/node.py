@@ -11,7 +11,6 @@ from collections.abc import Callable
 from copy import copy
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
@@ -33,14 +32,12 @@ from riverbus.sim.clients import RESP2, RESP3
 from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.disk import Disk, founders
 from riverbus.sim.history_checker import HistoryChecker, inspected
-from riverbus.sim.network import SimLinks
+from riverbus.sim.network import Network, SimLinks
 from riverbus.sim.observer import LogState, Observer
 from riverbus.sim.ports import OpenAccess, SimInterpreter, SimSnapshots, SimStorage
 from riverbus.sim.process import SimProcess
+from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.protocol import parse_forwarded
-
-if TYPE_CHECKING:
-    from riverbus.sim.cluster import SimCluster
 
 _TURNS_PER_WALK = 1500  # the state machine checks all of itself that often: it costs what is retained
 
@@ -49,13 +46,15 @@ REMOVED, REPLACED = "removed", "replaced"  # an operator does this (operator.py)
 
 
 class SimNode(SimProcess):
-    def __init__(self, number: int, world: SimCluster, rules: Rules, random: Random) -> None:
-        swarm, clock = world.swarm, world.clock
+    def __init__(
+        self, number: int, swarm: Swarm, network: Network, observer: Observer, rules: Rules, random: Random
+    ) -> None:
+        clock = network.clock
         self.disk = Disk(number, random)
         boots = copy(random)  # apart: what a story or a seed has drawn since it was written stays the same
         self._storages = Random(copy(random).getrandbits(64))  # likewise
         super().__init__(number, clock, boots, swarm.turn_s, TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift))
-        self.network = world.network
+        self.network = network
         self.has_history = bool(swarm.stored_bytes)  # on its disk
         self.random = random
         self.is_stopping = False
@@ -64,7 +63,7 @@ class SimNode(SimProcess):
         self.engine: ObservedEngine | None = None
         self._swarm = swarm
         self._rules = rules
-        self._observer = world.observer
+        self._observer = observer
         self._wall_rate = random.uniform(1 - swarm.drift, 1 + swarm.drift)
         self._is_syncing = False
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Set
 from random import Random
-from typing import TYPE_CHECKING
 
 from riverbus.core.cluster.changes import Changed, Edit
 from riverbus.core.consensus.members import Electorate
@@ -18,11 +17,9 @@ from riverbus.core.model.membership import Membership, NodeFacts, Refusal, Targe
 from riverbus.limits import CHANGE_DEADLINE_S
 from riverbus.messages import BusError
 from riverbus.sim.checkers import Violation
+from riverbus.sim.cluster import SimCluster
 from riverbus.sim.disk import founders
 from riverbus.sim.node import REMOVED, REPLACED, SimNode
-
-if TYPE_CHECKING:
-    from riverbus.sim.cluster import SimCluster
 
 _PACE_S = (2.0, 12.0)
 _POLL_S = 0.5
@@ -35,11 +32,10 @@ _BACK_AFTER_S = 15.0  # a request to finish that seemed to fail may still be on 
 
 
 class Operator:
-    def __init__(self, world: SimCluster, random: Random, make_node: Callable[[int, Random], SimNode]) -> None:
+    def __init__(self, world: SimCluster, random: Random) -> None:
         self._world = world
         self._nodes = world.nodes  # newcomers are added to them
         self._random = random
-        self._make_node = make_node
         self._is_stopped = False
         self._joiner: dict[int, SimNode] = {}  # by node: it has an empty disk, and no peer's id yet
         self._unanswered: dict[object, float] = {}  # changes that may come into force until then
@@ -100,7 +96,7 @@ class Operator:
         self._change(lambda old: old.replace(node), changed)
 
     def _come(self, node: int) -> None:
-        self._joiner[node] = self._make_node(node, Random(self._random.getrandbits(64)))
+        self._joiner[node] = self._world.make_node(node, Random(self._random.getrandbits(64)))
 
     def _change(self, edit: Callable[[Membership], Membership], changed: Changed = lambda _: None) -> None:
         def careful(membership: Membership) -> Membership:

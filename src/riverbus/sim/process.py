@@ -12,16 +12,14 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from riverbus._native import HistoryDamaged, LogError, RaftError
+from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.engine import Engine
+from riverbus.core.gateway.gateway import Gateway
 from riverbus.sim.clock import Clock
 from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.engine import Engine
-    from riverbus.core.gateway.gateway import Gateway
 
 TURNS_PER_CHECK = 32  # invariants are checked so seldom: each turn would be a tenth of all work
 _UP_S = (0.0, 7.0)  # powers of ten: a machine was started seconds to months before its process

@@ -10,12 +10,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import NamedTuple
 
 import hiredis
 
 from riverbus.core.model.levels import ALL_OR_NOTHING
-from riverbus.sim.checkers import Result, Violation
+from riverbus.sim.checkers import Audit, Result, Violation
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
 
@@ -90,16 +89,6 @@ class Transactor(Asking):
             if reply:
                 self._kept.append(self._keys)
             self._keys = []
-
-
-class Audit(NamedTuple):
-    """An operation with `writes` writes has ended. One atomic read after that has found `found` of them done."""
-
-    name: str
-    result: Result
-    writes: int
-    found: int
-    ticket: int | None = None  # what it got from the counter that all clients increment
 
 
 def check_transactions(audits: Iterable[Audit]) -> Iterator[Violation]:

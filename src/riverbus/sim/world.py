@@ -41,7 +41,7 @@ from riverbus.sim.history_workload import HistoryClient
 from riverbus.sim.listeners import Listeners
 from riverbus.sim.node import ObservedEngine, SimNode
 from riverbus.sim.observer import count_unread, without_excused, without_lost
-from riverbus.sim.operator import Upgrader
+from riverbus.sim.operator import Operator, Upgrader
 from riverbus.sim.reconnecting import Reconnecting, Subscribing
 from riverbus.sim.swarm import for_restored
 from riverbus.sim.transaction_workload import Transactor, check_transactions
@@ -92,7 +92,11 @@ class World(SimCluster):
 
     def __init__(self, options: Options, clock: Clock | None = None) -> None:
         super().__init__(options, clock)
-        self.faults = Faults(self)
+        self.operator: Operator | None = None
+        if self.swarm.has_operator:
+            random = Random(options.seed * 2 + 1)  # apart, so that a seed without an operator stays what it was
+            self.operator = Operator(self, random)
+        self.faults = Faults(self, self.operator)
         self.gateway_faults = GatewayFaults(self, self.faults)
         if self.gateways:
             self.observer.on_runs = self.gateway_checker.on_runs
@@ -303,8 +307,8 @@ class World(SimCluster):
             self.violations.append(Violation("E2", "", f"after {SEEN_S} s {checker.describe()}"))
         if not self.clock.run_for(CALM_S, self.listeners.checker.is_settled):
             self.violations.append(Violation("E5", "", f"in peace {self.listeners.checker.describe()}"))
-        if not self.clock.run_for(COUNTED_S, lambda: not any(wrong_counts(self.nodes))):
-            self.violations += [Violation("R1", "", text) for text in wrong_counts(self.nodes)]
+        if not self.clock.run_for(COUNTED_S, lambda: not any(wrong_counts(self._serving()))):
+            self.violations += [Violation("R1", "", text) for text in wrong_counts(self._serving())]
         if self.gateways:
             self._settle(CALM_S, lambda: [*self.gateway_checker.unsettled()] or self._miscounts())  # G5 and G6
         if self.swarm.stored_bytes:
@@ -375,8 +379,8 @@ class World(SimCluster):
         if not self.clock.run_for(within_s, is_done):
             self.violations.append(Violation("C15", "", f"{text} within {within_s} s of healing: {self.describe()}"))
 
-    def _serving(self) -> list[SimNode]:
-        return [node for node in self.nodes if node.is_serving]
+    def _serving(self) -> dict[int, ObservedEngine]:
+        return {node.id: node.engine for node in self.nodes if node.is_serving and node.engine is not None}
 
     def _is_converged(self) -> bool:
         fit = self.fit_nodes()
@@ -414,7 +418,7 @@ class World(SimCluster):
 
     def _read_everywhere(self) -> None:
         """A full-range read of each channel at each node, for C1."""
-        for node in self._serving():
+        for node in [node for node in self.nodes if node.is_serving]:
             for channel in (*self.channels, *self.streams):
                 reader = Reader(self, f"final-{node.id}-{channel}", [channel], 10**6)
                 reader.connect_to(node)
@@ -448,6 +452,5 @@ class World(SimCluster):
         return reader.has_read_finally
 
     def _have_followers_all(self) -> bool:
-        engine = self._serving()[0].engine
-        assert engine is not None
+        engine = next(iter(self._serving().values()))
         return all(client.has_all(engine) for client in self.clients if isinstance(client, Subscribing))
