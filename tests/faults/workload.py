@@ -22,7 +22,8 @@ from redis.exceptions import ClusterDownError, RedisError, ResponseError
 
 import riverbus
 from riverbus.messages import MessageId
-from riverbus.sim.checkers import Event, HashAt, Result, check, check_hashes
+from riverbus.sim.checkers import Event, Result, check
+from tests.faults.hashes import HashAt, check_hashes
 from tests.kit.cluster import POLL_S, Cluster, Node, until
 
 SOCKET_TIMEOUT_S = 3.0

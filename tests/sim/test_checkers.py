@@ -7,7 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from riverbus.messages import ID_MIN, MessageId
-from riverbus.sim.checkers import CHECKERS, TWIN, Event, HashAt, check, check_hashes
+from riverbus.sim.checkers import CHECKERS, TWIN, Event, check
+from tests.faults.hashes import HashAt, check_hashes
 
 COUNT = 20
 

@@ -4,9 +4,9 @@ from math import inf
 
 import pytest
 
+from riverbus.sim.checkers import Access
 from riverbus.sim.collection_workload import (
     LARGE,
-    Access,
     as_of_backup,
     check_collections,
     compare_replicas,

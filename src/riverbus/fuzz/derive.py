@@ -93,9 +93,9 @@ class Derivation:
         if hint in (None, type(None)):
             return st.none()
         if hint in (Any, object):
-            return st.one_of(st.none(), integers(), texts())
+            return st.one_of(st.none(), _SIMPLE[int], _SIMPLE[str])
         if _is_in(hint, _SIMPLE):
-            return _SIMPLE[hint]()
+            return _SIMPLE[hint]
         kind = origin or hint
         if _is_in(kind, _NEVER):
             raise self._underivable(hint, "no value of it can be printed")
@@ -124,7 +124,7 @@ class Derivation:
         if issubclass(kind, enum.Enum) and not issubclass(kind, enum.Flag):
             return st.sampled_from(list(kind))
         if issubclass(kind, PurePath):  # Hypothesis knows only one path, the current directory
-            return paths().map(lambda parts: kind(*parts))
+            return _PATH_PARTS.map(lambda parts: kind(*parts))
         if self._resolving.count(kind) > RECURSION_MAX:
             # A recursive type ends here: containers of it are empty, an Optional is None. Hypothesis' own knot, a
             # deferred strategy, makes so much of a list of itself that nearly all but the empty ones is thrown away.
@@ -240,35 +240,16 @@ Earlier = Callable[[object], Strategy | None]
 # --- simple types -----------------------------------------------------------------------------------------------------
 
 
-def integers() -> Strategy:
-    return st.one_of(st.integers(0, INT_SMALL), st.integers(-3, 100), st.integers())
-
-
-def texts() -> Strategy:
-    return st.one_of(st.sampled_from(["", "a", "b", "ab"]), st.text(max_size=TEXT_MAX))
-
-
-def bytestrings() -> Strategy:
-    return st.one_of(st.sampled_from([b"", b"a", b"b", b"ab"]), st.binary(max_size=TEXT_MAX))
-
-
-def paths() -> Strategy:
-    """Their parts. An absolute one makes those before it void, as it does where paths are joined."""
-    return st.lists(st.sampled_from(["a", "b", "a.b", "..", " ", "\u00e9", "/", "/a"]), max_size=3)
-
-
-def floats() -> Strategy:
-    return st.one_of(st.sampled_from([0.0, 1.0, -1.0, 0.5]), st.floats())
-
-
-_SIMPLE: dict[Any, Callable[[], Strategy]] = {
-    bool: st.booleans,
-    int: integers,
-    float: floats,
-    str: texts,
-    bytes: bytestrings,
-    typing.LiteralString: texts,
+_SIMPLE: dict[Any, Strategy] = {
+    bool: st.booleans(),
+    int: st.one_of(st.integers(0, INT_SMALL), st.integers(-3, 100), st.integers()),
+    float: st.one_of(st.sampled_from([0.0, 1.0, -1.0, 0.5]), st.floats()),
+    str: st.one_of(st.sampled_from(["", "a", "b", "ab"]), st.text(max_size=TEXT_MAX)),
+    bytes: st.one_of(st.sampled_from([b"", b"a", b"b", b"ab"]), st.binary(max_size=TEXT_MAX)),
 }
+_SIMPLE[typing.LiteralString] = _SIMPLE[str]
+# An absolute part makes those before it void, as it does where paths are joined.
+_PATH_PARTS = st.lists(st.sampled_from(["a", "b", "a.b", "..", " ", "\u00e9", "/", "/a"]), max_size=3)
 
 
 def bounded_integers(bounds: Mapping[str, Any]) -> Strategy:

@@ -7,7 +7,7 @@ testing), as in Hypothesis' own stateful tests: with a `clear()` in every third 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Any, cast
@@ -226,52 +226,47 @@ class Search:
         positional, keywords = self._drawn_arguments(data.draw, parameters, strategies)
         names = [parameter.name for parameter in parameters]
         constructor = {**dict(zip(names, positional, strict=False)), **keywords}
-        calls: list[Call] = []
-        session = Session(self._contract)
-        try:
-            difference = session.open(constructor)
-            while difference is None and session.is_usable and len(calls) < self._calls_max:
-                call = data.draw(_step(self, session, left_out))
-                if call is None:
-                    break
-                calls.append(call)
-                difference = session.perform(call)
-                self._count(call, is_raised=call.action == "call" and len(calls) - 1 not in session.results)
-        finally:
-            at_end = session.close()
-        difference = difference or at_end
-        if difference is None:
+
+        def drawn(session: Session) -> Iterator[Call]:
+            while session.count < self._calls_max and (call := data.draw(_step(self, session, left_out))):
+                yield call
+
+        if (found := self._played(constructor, drawn, is_counted=self._best is None)) is None:
             return None
-        found = Found(Program(constructor, tuple(calls)), difference)
         # Among programs of one size, keep the last: Hypothesis runs its simplest one at the end.
         if self._best is None or found.size <= self._best.size:
             self._best = found
         return found
 
-    def _count(self, call: Call, is_raised: bool) -> None:
-        if self._best is None:
-            self.figures.calls += 1
-            self.figures.raised += is_raised
-            counts = self.figures.calls_by_member
-            counts[call.key] = counts.get(call.key, 0) + 1
-
-    def replayed(self, program: Program) -> Found | None:
-        """The program up to where it differs. None if it does not, or an argument is not there any more."""
-        session = Session(self._contract)
-        made: list[Call] = []
+    def _played(
+        self, constructor: Mapping[str, object], calls: Callable[[Session], Iterator[Call]], is_counted: bool
+    ) -> Found | None:
+        """The calls up to where they differ. None if they do not, or an argument is not there any more."""
+        session, made = Session(self._contract), list[Call]()
         try:
-            difference = session.open(program.constructor)
-            for call in program.calls:
-                if difference is not None or not session.is_usable:
-                    break
+            difference = session.open(constructor)
+            for call in calls(session) if difference is None and session.is_usable else ():
                 if not call.needs() <= session.results.keys():
                     return None
                 made.append(call)
                 difference = session.perform(call)
+                if is_counted:
+                    self._count(call, is_raised=call.action == "call" and len(made) - 1 not in session.results)
+                if difference is not None:
+                    break
         finally:
             at_end = session.close()
         difference = difference or at_end
-        return None if difference is None else Found(Program(program.constructor, tuple(made)), difference)
+        return None if difference is None else Found(Program(constructor, tuple(made)), difference)
+
+    def _count(self, call: Call, is_raised: bool) -> None:
+        self.figures.calls += 1
+        self.figures.raised += is_raised
+        counts = self.figures.calls_by_member
+        counts[call.key] = counts.get(call.key, 0) + 1
+
+    def replayed(self, program: Program) -> Found | None:
+        return self._played(program.constructor, lambda _: iter(program.calls), is_counted=False)
 
     def reduced(self, found: Found) -> Found:
         """Calls are left out, alone and in twos, as long as what is left still differs."""

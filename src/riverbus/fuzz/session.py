@@ -103,10 +103,6 @@ def shortened(value: object) -> str:
     return " ".join(text.split())[:REPR_LENGTH_MAX]
 
 
-def _checked(check: Callable[..., Any], implementations: list[Any], _: Side) -> Any:
-    return check(*implementations)
-
-
 class Worker:
     """One task that awaits what it is given, one after the other."""
 
@@ -152,7 +148,7 @@ class Session:
 
     def open(self, arguments: Mapping[str, object]) -> Difference | None:
         """Both built, and entered if they are context managers."""
-        outcomes = [self._outcome(side, lambda side: self._build(side, arguments), 0) for side in self._sides]
+        outcomes = self._on_both(lambda side: self._build(side, arguments))
         self.is_usable = all(outcome.error is None for outcome in outcomes)
         difference = self._compare_errors("the constructor", outcomes)
         if difference is None and self.is_usable:
@@ -168,7 +164,7 @@ class Session:
             return self._leave()
         member = self._contract.interface.members[call.key]
         limit = ITERATOR_LIMIT if member.hint.limit is None else member.hint.limit
-        outcomes = [self._outcome(side, lambda side: self._make(side, member, call), limit) for side in self._sides]
+        outcomes = self._on_both(lambda side: self._make(side, member, call), limit)
         if member.is_entered and all(outcome.error is None for outcome in outcomes):
             self.entered.append(member.name)
         difference = self._compare(member, outcomes) or self._broken_invariant()
@@ -183,7 +179,7 @@ class Session:
         try:
             while self.entered and difference is None:
                 difference = self._leave()
-            outcomes = [self._outcome(side, self._leave_own, 0) for side in self._sides]
+            outcomes = self._on_both(self._leave_own)
             difference = difference or self._compare_errors("leaving it at the end", outcomes)
         finally:
             if self._runner is not None:
@@ -238,10 +234,13 @@ class Session:
 
         return rebuilt(value, change)
 
-    def _outcome(self, side: Side, action: Callable[[Side], Any], limit: int) -> Outcome:
+    def _on_both(self, action: Callable[[Side], Any], limit: int = 0) -> list[Outcome]:
+        return [self._outcome(side, partial(action, side), limit) for side in self._sides]
+
+    def _outcome(self, side: Side, action: Callable[[], Any], limit: int) -> Outcome:
         items: list[Any] | None = None
         try:
-            value = self._awaited(side, action(side))
+            value = self._awaited(side, action())
             if isinstance(value, Iterator | AsyncIterator | ValuesView):
                 items = []
                 self._collect(side, value, items, limit)
@@ -301,7 +300,7 @@ class Session:
 
     def _leave(self) -> Difference | None:
         member = self.entered.pop()
-        outcomes = [self._outcome(side, lambda side: self._exit(side, side.contexts.pop()), 0) for side in self._sides]
+        outcomes = self._on_both(lambda side: self._exit(side, side.contexts.pop()))
         difference = self._compare_errors(f"leaving {member}()", outcomes)
         return difference or self._broken_invariant()
 
@@ -339,7 +338,7 @@ class Session:
         for check, is_of_both in self._contract.checks:
             for sides in [self._sides] if is_of_both else [(side,) for side in self._sides]:
                 implementations = [side.implementation for side in sides]
-                outcome = self._outcome(sides[0], partial(_checked, check, implementations), 0)
+                outcome = self._outcome(sides[0], partial(check, *implementations), 0)
                 if outcome.error is not None or outcome.value is False:
                     names = " and ".join(side.name for side in sides)
                     return Difference("", f"{names} broke the invariant {check.__name__}, which {outcome.text()}")

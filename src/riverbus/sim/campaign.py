@@ -13,32 +13,16 @@ import time
 import traceback
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 
 import xxhash
 
+from riverbus.sim.cluster import Tally
 from riverbus.sim.world import Options, Report, World
 
 GATEWAYS = (0, 4)  # the default of `riverbus sim`
 SHRINK_RUNS_MAX = 120
-_SUMMED = (
-    "operations",
-    "published",
-    "acked",
-    "refused",
-    "reads",
-    "delivered",
-    "gaps",
-    "elections",
-    "snapshots_installed",
-    "nodes_lost",
-    "handed_out",
-    "group_acked",
-    "gateways",
-    "homes_lost",
-    "fallbacks",
-    "counted",
-)
+_SUMMED = ("operations", *(each.name for each in fields(Tally)))
 
 
 @dataclass

@@ -1,6 +1,6 @@
 """Compares what the clients of a bus saw with what the bus promised.
 
-`check(events)` runs the rules C1 to C10 and C22 on one history and returns the violations; `check_hashes` is C12.
+`check(events)` runs the rules C1 to C10 and C22 on one history and returns the violations.
 docs/develop/testing.md explains the numbers. Each rule is a function and has a test with a planted violation. The
 simulator and the tests with real processes use the same rules.
 
@@ -364,30 +364,6 @@ CHECKERS: dict[str, Checker] = {
     "C10": freshness,
     "C22": together,
 }
-
-
-# --- replicas ---------------------------------------------------------------------------------------------------------
-
-
-class HashAt(NamedTuple):
-    """A replica's running hash after it applied the entry with the index `entry`."""
-
-    node: int
-    shard: int
-    entry: int
-    digest: str
-
-
-def check_hashes(observed: Iterable[HashAt]) -> list[Violation]:
-    """C12: for each shard and index, all replicas have the same running hash at all times."""
-    first: dict[tuple[int, int], HashAt] = {}
-    found = []
-    for each in observed:
-        known = first.setdefault((each.shard, each.entry), each)
-        if known.digest != each.digest:
-            text = f"after entry {each.entry} node {known.node} has {known.digest}, node {each.node} has {each.digest}"
-            found.append(Violation("C12", f"shard {each.shard}", text))
-    return found
 
 
 # --- helpers ----------------------------------------------------------------------------------------------------------

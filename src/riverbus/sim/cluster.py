@@ -48,16 +48,22 @@ class Options:
 
 @dataclass
 class Tally:
-    """What the clients have done."""
+    """What has happened in a run. A campaign adds up each of these."""
 
     published: int = 0  # sent, with every retry
     acked: int = 0
     refused: int = 0
+    reads: int = 0
     delivered: int = 0
     gaps: int = 0
-    reads: int = 0
+    elections: int = 0
+    snapshots_installed: int = 0
+    nodes_lost: int = 0
     handed_out: int = 0
     group_acked: int = 0
+    gateways: int = 0
+    homes_lost: int = 0
+    fallbacks: int = 0  # how often a gateway's subscribers had to read on from history
     counted: int = 0  # the subscribers at gateways that every node and gateway counted in the end
 
 

@@ -26,6 +26,8 @@ from riverbus.core.engine import Engine
 from riverbus.sim.checkers import Access, Action, Violation
 from riverbus.sim.clients import RESP2, parse_reply
 from riverbus.sim.cluster import SimCluster
+from riverbus.sim.history_checker import inspected
+from riverbus.sim.node import SimNode
 from riverbus.sim.reconnecting import Asking, Reconnecting, result_of
 from riverbus.wire.redis.table import command_of
 
@@ -209,8 +211,9 @@ def _query(engine: Engine, line: str, key: str) -> object:
     return parse_reply(RESP2.encode(engine.machine(keys_of(read)[0]).query(read, 0)))
 
 
-def are_queues_empty(engines: Sequence[Engine]) -> bool:
-    return not any(_query(engine, "EXISTS $k", key) for engine in engines for key in QUEUES)
+def are_queues_empty(nodes: Sequence[SimNode]) -> bool:
+    with inspected(nodes):
+        return not any(_query(node.engine, "EXISTS $k", key) for node in nodes if node.engine for key in QUEUES)
 
 
 def compare_replicas(world: SimCluster, engines: Sequence[Engine]) -> Iterator[Violation]:

@@ -59,12 +59,12 @@ def feed_bounds(swarm: Swarm) -> Iterator[None]:
 
 class SimGateway(SimProcess):
     kind = "gateway"
+    core: Gateway | None = None
 
     def __init__(self, number: int, world: SimCluster, random: Random) -> None:
         swarm, nodes = world.swarm, world.nodes
         tick_s = limits.TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift)
         super().__init__(FIRST_ID + number, world.clock, random, swarm.turn_s, tick_s)
-        self.gateway: Gateway | None = None
         self.origin = 0
         self.parent = random.choice(nodes) if number < swarm.workers else None  # of a worker
         self.home: SimNode | None = None
@@ -86,12 +86,8 @@ class SimGateway(SimProcess):
         self._unready_at = 0.0
 
     @property
-    def core(self) -> Gateway | None:
-        return self.gateway
-
-    @property
     def takes_clients(self) -> bool:
-        return self.gateway is not None and self.gateway.is_started and not self.is_paused
+        return self.core is not None and self.core.is_started and not self.is_paused
 
     @property
     def may_be_unreadable(self) -> bool:
@@ -119,9 +115,9 @@ class SimGateway(SimProcess):
     @property
     def may_be_deceived(self) -> bool:
         """Its home's machine is gone without a word, and it may not have noticed the silence yet."""
-        if self.link is None or self.gateway is None:
+        if self.link is None or self.core is None:
             return False
-        silent_s = limits.HOME_SILENT_S if self.gateway.has_other_homes else limits.ONLY_HOME_SILENT_S
+        silent_s = limits.HOME_SILENT_S if self.core.has_other_homes else limits.ONLY_HOME_SILENT_S
         since = max(self.link.other.vanished_at, self.resumed_at if self.link.other.vanished_at > 0 else -math.inf)
         return self.clock.now < since + (silent_s / limits.TICK_S + 2) * self._tick_s
 
@@ -153,11 +149,11 @@ class SimGateway(SimProcess):
     def start(self) -> None:
         self._begin_boot()
         self.origin = self._random.getrandbits(64)
-        self.gateway = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
+        self.core = gateway = Gateway(self.origin, {}, self._random.randbytes, self.touch)
         gateway.is_worker = self.parent is not None
         self._observe(gateway.registry)
         self._tick(self.boot, self._random.uniform(0.0, self._tick_s))
-        self._dial_after(0.0)
+        self.after(0.0, self._dial)
 
     def _observe(self, registry: Registry) -> None:
         """Counts the fall-backs to history, and makes the crowd's subscriber count as many."""
@@ -178,13 +174,10 @@ class SimGateway(SimProcess):
             registry.fanout.count_in = count_with_crowd  # type: ignore[method-assign]
 
     def crash(self) -> None:
-        self.gateway = self.home = self.link = self.crowd = None
+        self.core = self.home = self.link = self.crowd = None
         self._end_boot()
 
     # --- homes --------------------------------------------------------------------------------------------------------
-
-    def _dial_after(self, delay_s: float) -> None:
-        self.clock.after(delay_s, self._in_this_boot(self._dial))
 
     def _dial(self) -> None:
         homes = self.possible_homes
@@ -192,10 +185,10 @@ class SimGateway(SimProcess):
         node = homes[self._next_home % len(homes)]
         there, back = self.lanes(node)
         if there.cuts or back.cuts or node.is_paused:
-            self._dial_after(_UNANSWERED_S)
+            self.after(_UNANSWERED_S, self._dial)
         elif not _takes_gateways(node):
             is_hopeless = not any(map(_takes_gateways, homes))
-            self._dial_after(0.1 if is_hopeless else self._random.uniform(*_REFUSED_S))
+            self.after(0.1 if is_hopeless else self._random.uniform(*_REFUSED_S), self._dial)
         else:
             self._link_to(node, LinkEnd(self, there, self._random), LinkEnd(node, back, self._random))
 
@@ -225,14 +218,14 @@ class SimGateway(SimProcess):
             self.clock.after(_RESTART_S, self.revive)
             return
         self.input().on_link_down()
-        self._dial_after(self._random.uniform(*_REFUSED_S))
+        self.after(self._random.uniform(*_REFUSED_S), self._dial)
 
     # --- the loop ---------------------------------------------------------------------------------------------------
 
     def input(self) -> Gateway:
         super().input()
-        assert self.gateway is not None
-        return self.gateway
+        assert self.core is not None
+        return self.core
 
     def _wall_ms(self) -> int:
         return EPOCH_MS + int(self.clock.now * 1000) + self._wall_offset_ms

@@ -89,7 +89,7 @@ class GatewayChecker:
     def unsettled(self) -> Iterator[Violation]:
         """In peace each gateway has one home, and no other node keeps a feed or a proxy session for it."""
         for gateway in self._world.gateways:
-            reasons = ["it is down"] if gateway.gateway is None else gateway.gateway.unready()
+            reasons = ["it is down"] if gateway.core is None else gateway.core.unready()
             if reasons and gateway.can_have_home:
                 yield Violation("C15", str(gateway), f"is not ready in peace: {reasons}")
         for node in self._world.nodes:

@@ -15,7 +15,7 @@ from riverbus.core.model.slots import ShardMap
 from riverbus.sim.checkers import Violation
 from riverbus.sim.clients import RESP2, parse_reply
 from riverbus.sim.cluster import SimCluster
-from riverbus.sim.observer import Erasure, Reference
+from riverbus.sim.observer import Erasure
 from riverbus.sim.reconnecting import Asking
 from riverbus.wire.redis.table import command_of
 
@@ -54,16 +54,16 @@ _READS = {
 class HistoryClient(Asking):
     """Has one read under way at a time, or one pipeline of writes."""
 
-    def __init__(self, world: SimCluster, reference: Reference, random: Random) -> None:
+    def __init__(self, world: SimCluster, random: Random) -> None:
         super().__init__(world, "h", random)
-        self._reference = reference
+        self._reference = world.observer.reference
         self._shard_of = ShardMap(world.swarm.shards).shard_of
         self._values: dict[bytes, dict[bytes, bytes]] = defaultdict(dict)  # acknowledged; by name and id
         self._count = 0
         self._asked: list[list[bytes]] = []
         self._possible: list[bytes] = []  # replies to the read that is under way
         self._has_rule = False
-        reference.on_applied = self._on_applied
+        self._reference.on_applied = self._on_applied
         self.keep_doing(_PAUSE_S, self.poll)
 
     def on_closed(self) -> None:

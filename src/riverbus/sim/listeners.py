@@ -282,7 +282,8 @@ class EventChecker:
 
     # --- peace --------------------------------------------------------------------------------------------------------
 
-    def _late(self) -> list[str]:
+    def unsettled(self) -> list[str]:
+        """Each web client that stays must have all that it should have."""
         return [
             f"{web_client.name} ({web_client.kind}) misses {missing[:3] or 'everything'} in {channel}"
             for web_client in self.web_clients
@@ -290,10 +291,3 @@ class EventChecker:
             for channel, heard in web_client.heard.items()
             if (missing := self._missing(web_client, channel, heard.due or 0, 10**9)) or heard.due is None
         ]
-
-    def is_settled(self) -> bool:
-        """Each web client that stays has all that it should have."""
-        return not self._late()
-
-    def describe(self) -> str:
-        return "; ".join(self._late())

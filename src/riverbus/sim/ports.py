@@ -47,7 +47,6 @@ class SimStorage(Storage):
             self.stored_bytes, self.stored_setting = limits.GIB, swarm.stored_bytes
             self.cache_bytes = random.choice(swarm.cache_sizes)
         self._node = node
-        self._boot = node.boot
         self._random = random
         self._lanes: dict[Lane, deque[tuple[Job, Callable[[], None]]]] = defaultdict(deque)
 
@@ -61,22 +60,19 @@ class SimStorage(Storage):
         sync_s = random.uniform(*self._node.disk.sync_s)
         is_read = lane in ("read", "apply")
         delay = sync_s / _READS_PER_SYNC if is_read else sync_s + random.uniform(0.0, random.choice(_WRITE_S))
-        self._after(delay, partial(self._work, lane))
-
-    def _after(self, delay: float, event: Callable[[], None]) -> None:
-        self._node.clock.after(delay, lambda: self._node.while_running(event) if self._node.is_in(self._boot) else None)
+        self._node.after(delay, partial(self._work, lane))
 
     def _work(self, lane: Lane) -> None:
         disk = self._node.disk
         if disk.is_stuck:
-            self._after(_STUCK_S, partial(self._work, lane))
+            self._node.after(_STUCK_S, partial(self._work, lane))
             return
         job, done = self._lanes[lane].popleft()
         failure = errno.ENOSPC if disk.is_full else errno.EMFILE if disk.are_trees_failing else None
         disk.trees.fail_writes(failure, self._random.randrange(2))
         job.run()
         disk.trees.fail_writes(None, 0)
-        self._after(_REPORT_S, partial(self._node.on_client_bytes, done))
+        self._node.after(_REPORT_S, partial(self._node.on_client_bytes, done))
         if self._lanes[lane]:
             self._schedule(lane)
 

@@ -13,7 +13,7 @@ links of a restarted node do not count for its earlier boots. A gateway is reach
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import chain, product
 from typing import TYPE_CHECKING, Any
@@ -145,17 +145,14 @@ class PresenceChecker:
 
     # --- peace --------------------------------------------------------------------------------------------------------
 
-    def is_settled(self) -> bool:
+    def unsettled(self) -> Iterator[str]:
         """E2, and that nothing is missing of E4."""
         staying = [browser for browser in self.browsers if not browser.has_left]
         present = {browser.user for browser in staying}
-        has_all_hooks = self.hooks.present == present and not self.hooks.unposted
-        return has_all_hooks and all(browser.members == present for browser in staying)
-
-    def describe(self) -> str:
-        web_clients = [
-            f"{each.name} of {each.user} sees {each.members and sorted(each.members)}" for each in self.browsers
-        ]
-        gone = [browser.name for browser in self.browsers if browser.has_left]
-        posted = f"webhooks say {sorted(self.hooks.present)}, and not {sorted(self.hooks.unposted)}"
-        return "; ".join([*web_clients, posted, f"gone: {gone}"])
+        for each in staying:
+            if each.members != present:
+                yield f"{each.name} of {each.user} sees {each.members and sorted(each.members)}, not {sorted(present)}"
+        if self.hooks.present != present:
+            yield f"webhooks say {sorted(self.hooks.present)}, not {sorted(present)}"
+        if self.hooks.unposted:
+            yield f"webhooks lack {sorted(self.hooks.unposted)}"

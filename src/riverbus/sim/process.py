@@ -167,6 +167,10 @@ class SimProcess(ABC):
         except (HistoryDamaged, LogError, RaftError) as error:
             self._on_fault(error)
 
+    def after(self, delay_s: float, event: Callable[[], None]) -> None:
+        """Like `while_running`, but later."""
+        self.clock.after(delay_s, self._in_this_boot(event))
+
     def _in_this_boot(self, event: Callable[[], None]) -> Callable[[], None]:
         """`event` for repeated use by the clock. It does nothing once the process has ended."""
         boot = self.boot

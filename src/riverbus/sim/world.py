@@ -10,9 +10,8 @@ The trace of a seed is the same in every process.
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from functools import partial
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from riverbus import limits
@@ -68,16 +67,10 @@ class Report(Tally):
     trace: str
     simulated_s: float
     faults: int
-    elections: int
-    snapshots_installed: int
-    nodes_lost: int
     events: int
     longest_wait_s: float
     early_acked: int  # early acknowledgements (durability memory); `early_lost` were lost with a majority's memory
     early_lost: int
-    gateways: int
-    homes_lost: int
-    fallbacks: int  # how often a gateway's subscribers had to read on from history
     violations: list[Violation] = field(default_factory=list)
     fault_log: list[str] = field(default_factory=list)
     struck: list[int] = field(default_factory=list)
@@ -158,23 +151,26 @@ class World(SimCluster):
         if self.faults.backup is not None:
             self.violations += self._restore(self.faults.backup, Random(self.options.seed * 5 + 1))
         self.trace.add((self.clock.digest(), [str(violation) for violation in self.violations]))
+        tally = replace(
+            self.tally,
+            elections=self.observer.elections,
+            snapshots_installed=self.observer.snapshots_installed,
+            nodes_lost=sum(node.lost_because is not None for node in self.nodes),
+            gateways=len(self.gateways),
+            homes_lost=sum(gateway.moves for gateway in self.gateways),
+            fallbacks=sum(gateway.fallbacks for gateway in self.gateways),
+        )
         return Report(
-            **vars(self.tally),
+            **vars(tally),
             seed=self.options.seed,
             nodes=len(self.nodes),
             trace=self.trace.hexdigest(),
             simulated_s=self.clock.now,
             faults=len(self.faults.log),
-            elections=self.observer.elections,
-            snapshots_installed=self.observer.snapshots_installed,
-            nodes_lost=sum(node.lost_because is not None for node in self.nodes),
             events=self.clock.events,
             longest_wait_s=self.waits.longest_wait_s,
             early_acked=sum(event.is_early for event in self.history),
             early_lost=count_unread(excused, history),
-            gateways=len(self.gateways),
-            homes_lost=sum(gateway.moves for gateway in self.gateways),
-            fallbacks=sum(gateway.fallbacks for gateway in self.gateways),
             violations=self.violations,
             fault_log=self.faults.log,
             struck=self.faults.struck,
@@ -251,7 +247,7 @@ class World(SimCluster):
             self.clients.append(Transactor(self, f"t{number}"))
         self.clients += collection_clients(self, Random(self.options.seed * 7 + 1))
         if swarm.stored_bytes and swarm.has_history_client:
-            self.clients.append(HistoryClient(self, self.observer.reference, Random(self.options.seed * 11 + 1)))
+            self.clients.append(HistoryClient(self, Random(self.options.seed * 11 + 1)))
         self.clients += gateway_clients(self, Random(f"clients of gateways of {self.options.seed}"))
         if swarm.has_administrator:
             self.clients.append(Administrator(self, "a", Random(f"administrator of {self.options.seed}")))
@@ -298,17 +294,11 @@ class World(SimCluster):
             self._demand(CALM_S, lambda: drainer.is_done, "a group could not be read to its end")
         self._read_everywhere()
         if not self.swarm.window.is_memory_short:
-            self._demand(
-                CALM_S, partial(self._inspect, self._have_followers_all), "a subscriber did not get the last message"
-            )
+            self._demand(CALM_S, self._have_followers_all, "a subscriber did not get the last message")
             self._reconnect_in_peace()
-        checker = self.web_clients.checker
-        if not self.clock.run_for(SEEN_S, checker.is_settled):
-            self.violations.append(Violation("E2", "", f"after {SEEN_S} s {checker.describe()}"))
-        if not self.clock.run_for(CALM_S, self.listeners.checker.is_settled):
-            self.violations.append(Violation("E5", "", f"in peace {self.listeners.checker.describe()}"))
-        if not self.clock.run_for(COUNTED_S, lambda: not any(wrong_counts(self._serving()))):
-            self.violations += [Violation("R1", "", text) for text in wrong_counts(self._serving())]
+        self._await(SEEN_S, "E2", self.web_clients.checker.unsettled)
+        self._await(CALM_S, "E5", self.listeners.checker.unsettled)
+        self._await(COUNTED_S, "R1", lambda: wrong_counts(self._serving()))
         if self.gateways:
             self._settle(CALM_S, lambda: [*self.gateway_checker.unsettled()] or self._miscounts())  # G5 and G6
         if self.swarm.stored_bytes:
@@ -316,12 +306,13 @@ class World(SimCluster):
         for node in self.nodes:
             node.walk()
 
-    def _inspect(self, question: Callable[[], bool]) -> bool:
-        with inspected(self.nodes):
-            return question()
+    def _await(self, within_s: float, rule: str, unsettled: Callable[[], Iterable[str]]) -> None:
+        """What is still unsettled after so long breaks the rule. It is checked before each event."""
+        if not self.clock.run_for(within_s, lambda: not any(unsettled())):
+            self.violations += [Violation(rule, "", f"after {within_s} s of peace {text}") for text in unsettled()]
 
     def _settle(self, within_s: float, unsettled: Callable[[], list[Violation]]) -> None:
-        """What is still unsettled after so long is a violation."""
+        """Like `_await`, for checks that are costly or take time themselves. They are made once a second."""
         until = self.clock.now + within_s
         while (found := unsettled()) and self.clock.now < until:
             self.clock.run_for(1.0)
@@ -357,8 +348,7 @@ class World(SimCluster):
             self.violations += compare_replicas(self, self._engines())
         if self.swarm.window.is_memory_short:
             return
-        are_empty = partial(self._inspect, lambda: are_queues_empty(self._engines()))
-        if not self.clock.run_for(UNBLOCKED_S, are_empty):
+        if not self.clock.run_for(UNBLOCKED_S, lambda: are_queues_empty(self.fit_nodes())):
             self.violations.append(Violation("C28", "", "a queue has elements while its consumers are blocked"))
 
     def _engines(self) -> list[ObservedEngine]:
@@ -453,4 +443,5 @@ class World(SimCluster):
 
     def _have_followers_all(self) -> bool:
         engine = next(iter(self._serving().values()))
-        return all(client.has_all(engine) for client in self.clients if isinstance(client, Subscribing))
+        with inspected(self.nodes):
+            return all(client.has_all(engine) for client in self.clients if isinstance(client, Subscribing))
