@@ -7,8 +7,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from riverbus.commands import DurableOffset, DurableTarget
-from riverbus.core.delivery.durable.connection import DurableConnection
-from riverbus.core.delivery.durable.opening import Begin
+from riverbus.core.delivery.durable.connection import Begin, DurableConnection
 from riverbus.core.state import cursors
 from riverbus.sim.clients import SimConnection
 from riverbus.sim.swarm import Window

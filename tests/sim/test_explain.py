@@ -18,9 +18,9 @@ import pytest
 from riverbus.commands import Subscribe
 from riverbus.core.delivery.reports import NodeReport, joined
 from riverbus.core.observe.explain import answers
+from riverbus.core.observe.explain.answers import Timeline
 from riverbus.core.observe.explain.explain import id_of
-from riverbus.core.observe.explain.following import Answers, counts_of
-from riverbus.core.observe.explain.timeline import Timeline, timeline_of
+from riverbus.core.observe.explain.joining import Answers, counts_of, timeline_of
 from riverbus.messages import ErrorReply, MessageId
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.node import SimNode
@@ -109,11 +109,11 @@ def judge_following(story: Story, node: SimNode, messages: Sequence[tuple[Messag
     found = Answers(asked(story, node, subscriber=party.name))
     counts = counts_of(asked(story, node, cuts=",".join(map(str, found.cuts))))
     following = found.joined("news", party.name, counts)
-    spans = [(id_of(str(each["first"])), id_of(str(each["last"])), each) for each in following.portions]
-    assert sum(int(str(each["count"])) for *_, each in spans) == len(messages)
+    spans = [(id_of(each.first), id_of(each.last), each) for each in following.portions]
+    assert sum(each.count for *_, each in spans) == len(messages)
     for id_, payload in messages:
         [portion] = [each for first, last, each in spans if first <= id_ <= last]
-        assert (portion["what"] in answers.DELIVERED) == (payload in party.got), (party.name, party.nodes, id_, portion)
+        assert (portion.what in answers.DELIVERED) == (payload in party.got), (party.name, party.nodes, id_, portion)
 
 
 def judge(

@@ -92,7 +92,7 @@ def _print_following(following: Following) -> None:
         lines.append(f"  node {node}  {_clock(each.since_ms)} {end}  {described(each.who)}{why}")
     if following.portions:
         lines += ["", "messages"]
-    lines += ["  {count:>8}  {first} to {last}  {text}".format(**each) for each in following.portions]
+    lines += [f"  {each.count:>8}  {each.first} to {each.last}  {each.text}" for each in following.portions]
     if following.refusals:
         lines += ["", "refused"]
     for node, refusals in following.refusals.items():

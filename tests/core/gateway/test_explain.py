@@ -7,8 +7,8 @@ import pytest
 from riverbus import limits
 from riverbus.core.journal import journal
 from riverbus.core.model.rules import ChannelRule, Rules
-from riverbus.core.observe.explain.following import Answers, counts_of
-from riverbus.core.observe.explain.timeline import Timeline, timeline_of
+from riverbus.core.observe.explain.answers import Timeline
+from riverbus.core.observe.explain.joining import Answers, counts_of, timeline_of
 from tests.core.gateway.one_server import Server, named
 from tests.core.gateway.rig import Client
 
@@ -36,7 +36,7 @@ def _missed(timeline: Timeline) -> dict[str, str]:
 def _portions(server: Server, subscriber: str) -> list[tuple[object, object]]:
     answers = Answers(server.about("explain", channel="news", subscriber=subscriber))
     counts = counts_of(server.about("explain", channel="news", cuts=",".join(map(str, answers.cuts))))
-    return [(each["count"], each["what"]) for each in answers.joined("news", subscriber, counts).portions]
+    return [(each.count, each.what) for each in answers.joined("news", subscriber, counts).portions]
 
 
 def test_a_message_is_followed_from_one_gateway_to_the_subscribers_of_all(server: Server) -> None:

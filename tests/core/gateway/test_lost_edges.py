@@ -6,7 +6,7 @@ import pytest
 
 from riverbus.core.delivery import cluster_query
 from riverbus.core.model.levels import LOST_EDGES
-from riverbus.core.sessions.lost_edges import KEPT_S, MOVE_S
+from riverbus.core.sessions.gateways import KEPT_S, MOVE_S
 from tests.core.gateway.one_server import Server
 from tests.core.gateway.rig import Home
 

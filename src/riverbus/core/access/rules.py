@@ -92,8 +92,7 @@ class User:
 
     def describe(self) -> str:
         """Its line of ACL LIST."""
-        parts = ["user", self.name, *self.flags(), *("#" + each for each in self.hashes), self.root.describe()]
-        return " ".join([*parts, *(f"({each.describe()})" for each in self.selectors)])
+        return " ".join(["user", self.name, *rules_of(self)])
 
     def copy(self) -> User:
         return read_user(self.name, rules_of(self))
@@ -266,14 +265,11 @@ def _inner(selector_rule: str) -> list[str]:
 
 def apply_rule(user: User, rule: str) -> None:
     """Applies one rule. If it raises RuleError, a part of the user may have changed: see `changed`."""
-    match rule.lower():
+    match word := rule.lower():
         case "on" | "off":
-            user.is_on = rule.lower() == "on"
-        case "nopass":
-            user.is_nopass = True
-            user.hashes.clear()
-        case "resetpass":
-            user.is_nopass = False
+            user.is_on = word == "on"
+        case "nopass" | "resetpass":
+            user.is_nopass = word == "nopass"
             user.hashes.clear()
         case "clearselectors":
             user.selectors.clear()
@@ -307,31 +303,22 @@ def _apply_hash(user: User, rule: str) -> None:
 
 
 def _apply_grant(selector: Selector, rule: str) -> None:
-    match rule.lower():
-        case "allkeys" | "~*":
-            selector.is_allkeys = True
+    match word := rule.lower():
+        case "allkeys" | "~*" | "resetkeys":
+            selector.is_allkeys = word != "resetkeys"
             selector.keys.clear()
-        case "resetkeys":
-            selector.is_allkeys = False
-            selector.keys.clear()
-        case "allchannels" | "&*":
-            selector.is_allchannels = True
+        case "allchannels" | "&*" | "resetchannels":
+            selector.is_allchannels = word != "resetchannels"
             selector.channels.clear()
-        case "resetchannels":
-            selector.is_allchannels = False
-            selector.channels.clear()
-        case "allcommands" | "+@all":
-            selector.is_allcommands = True
-            selector.commands.clear()
-        case "nocommands" | "-@all":
-            selector.is_allcommands = False
+        case "allcommands" | "+@all" | "nocommands" | "-@all":
+            selector.is_allcommands = word in ("allcommands", "+@all")
             selector.commands.clear()
         case _ if rule[:1] in ("~", "%"):
             _apply_key_pattern(selector, rule)
         case _ if rule[:1] == "&":
             _apply_channel_pattern(selector, rule)
         case _ if rule[:1] in ("+", "-") and len(rule) > 1:
-            _apply_command(selector, rule.lower())
+            _apply_command(selector, word)
         case _:
             raise RuleError(rule, "Syntax error")
 

@@ -37,11 +37,9 @@ class Access(Protocol):
 
         It is the same mapping each time, until something changes.
         """
-        ...
 
     def categories(self) -> Mapping[str, frozenset[str]]:
         """The ACL categories of each command that there is, by its full lower-case name (`client|list`)."""
-        ...
 
     def check_password(
         self, user: str, password: bytes, hashes: Sequence[str], done: Callable[[bool | None], None]
@@ -51,15 +49,12 @@ class Access(Protocol):
         The check takes constant time, and the same work for every name. `done` is called once, now or later. It gets
         None if the password was not checked, because too many checks wait.
         """
-        ...
 
     def random_bytes(self, count: int) -> bytes:
         """Random bytes that are good for secrets."""
-        ...
 
     def config(self) -> Mapping[str, str]:
         """The settings for CONFIG GET. INFO shows `port`, `process-id` and `riverbus-version`, too."""
-        ...
 
 
 class Users:

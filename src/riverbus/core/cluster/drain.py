@@ -7,7 +7,8 @@
 3. It hands over one shard after the other. Writes that arrive meanwhile wait at their nodes, and go to the new leader.
 
 Then the node works on while its clients go to others. The runtime limits the time for all of it. When the node is back
-and has been ready for READY_S, it takes itself out of `away`, and gets its shards back.
+and has been ready for READY_S, it takes itself out of `away`, and gets its shards back. Clients find the nodes
+that stay by `ClientAddresses`.
 """
 
 from __future__ import annotations

@@ -146,11 +146,6 @@ class Maintenance:
                 self._maybe_raise_level(shard)
             shard.propose(rules)
 
-    def _follow_budget(self) -> None:
-        for shard in self._shards:
-            if shard.is_in_charge:
-                self._maybe_propose_rules(shard)
-
     def _maybe_raise_level(self, shard: Shard) -> None:
         if shard.replica.machine.level < (level := self._settings.members.membership.level):
             shard.propose(LevelSet(level))
@@ -174,7 +169,7 @@ class Maintenance:
 
     def on_tick(self, is_well: bool) -> None:
         now = self._timers.now
-        has_departed = self._departed.has_work
+        has_departed = bool(self._departed.ending)
         for shard in self._shards:
             if shard.replica.is_leader:
                 if self._resting.get(shard.number) != shard.replica.applied_index:
@@ -185,7 +180,9 @@ class Maintenance:
         self.disk_budget.on_tick()
         self.sweeper.on_tick()
         if self.agreement.is_budget_fitted:
-            self._follow_budget()
+            for shard in self._shards:
+                if shard.is_in_charge:
+                    self._maybe_propose_rules(shard)
         self.cleaning.on_tick(now)
         self.history.on_tick()
         self.repair.on_tick()
@@ -294,16 +291,11 @@ class Departed:
 
     def __init__(self) -> None:
         self._missing_since: dict[tuple[int, int], float] = {}  # by shard and origin
-        self._ending: dict[int, int] = {}  # by shard: the origin that is being ended
-
-    @property
-    def has_work(self) -> bool:
-        """`go_on` has something to do in some shard."""
-        return bool(self._ending)
+        self.ending: dict[int, int] = {}  # by shard: the origin that `go_on` is ending
 
     def poll(self, shard: Shard, living: Collection[int], now: float) -> None:
         """Call it once a second for each shard that this node leads. `living` are the origins of nodes in reach."""
-        self._ending.pop(shard.number, None)
+        self.ending.pop(shard.number, None)
         keyspace = shard.replica.machine.keyspace
         held = {*keyspace.presence.origins, *keyspace.web_clients.held}
         for number, origin in [key for key in self._missing_since if key[0] == shard.number]:
@@ -314,12 +306,12 @@ class Departed:
                 continue
             since = self._missing_since.setdefault((shard.number, origin), now)
             if now - since >= DEPARTED_S:
-                self._ending[shard.number] = origin
+                self.ending[shard.number] = origin
                 return
 
     def go_on(self, shard: Shard) -> None:
         """Call it every tick, where nothing that this leader proposed is under way."""
-        if (origin := self._ending.get(shard.number)) is None:
+        if (origin := self.ending.get(shard.number)) is None:
             return
         presence, web_clients = shard.replica.machine.keyspace.presence, shard.replica.machine.keyspace.web_clients
         gone, notified = [], 0
@@ -333,10 +325,10 @@ class Departed:
         elif origin in web_clients.held:
             shard.propose(WebClientsLost(origin, tuple(islice(web_clients.held[origin], PRESENCE_UPDATE_MAX))))
         else:
-            del self._ending[shard.number]
+            del self.ending[shard.number]
 
     def forget(self, shard: Shard) -> None:
         """Another node leads the shard."""
-        self._ending.pop(shard.number, None)
+        self.ending.pop(shard.number, None)
         for key in [key for key in self._missing_since if key[0] == shard.number]:
             del self._missing_since[key]

@@ -14,7 +14,7 @@ later each time: it is on probation.
 from __future__ import annotations
 
 from riverbus.core.consensus.clocks import Clocks
-from riverbus.core.consensus.conf_change import read_group
+from riverbus.core.consensus.conf_change import CAUGHT_UP_ENTRIES, read_group
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.loop.timers import Timers
@@ -26,7 +26,6 @@ _MISSED_S = 5.0  # a dead node is silent to the others as well, and by then they
 _LATE_S = 1.8  # if the last `Health` is so old, one did not come
 _PROBATION_S_MAX = 300.0
 _FORGIVEN_S = 900.0  # so long after its last trouble, a node is forgiven
-CAUGHT_UP_ENTRIES = 100
 _CLOSE_ENTRIES = 16  # under way at any time while clients publish
 
 

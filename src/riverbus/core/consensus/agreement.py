@@ -23,9 +23,7 @@ from riverbus.core.model.levels import FITTED_BUDGET, ON_DISK, UPGRADE_IS_UNDER_
 from riverbus.core.model.membership import OLDER, NodeFacts, name_of
 from riverbus.core.model.rules import Capacity, ChannelRule, DiskCapacity, Rules, rules_from_bytes, rules_to_bytes
 
-AskNodes = Callable[
-    [Sequence[int], bytes, Callable[[list[bytes]], None]], None
-]  # these nodes, a question; their answers
+AskNodes = Callable[[Sequence[int], bytes, Callable[[list[bytes]], None]], None]  # nodes, a question; their answers
 _DIFFERENCES_SHOWN = 5  # one warning shows so many differences of a node's configuration
 
 

@@ -51,8 +51,7 @@ class Barriers:
     def __init__(self, ask: Callable[[bytes], bool], applied_index: Callable[[], int], origin: int) -> None:
         self._ask = ask
         self._applied_index = applied_index
-        self._gathering: _Barrier | None = None
-        self.is_gathering = False
+        self.gathering: _Barrier | None = None  # for the reads of this turn
         self._asked: deque[_Barrier] = deque()  # the oldest first
         self.known: list[_Barrier] = []
         self._request = origin >> 1  # the last one; 64 bits hold it and all that follow
@@ -63,16 +62,14 @@ class Barriers:
         return bool(self._asked or self.known)
 
     def add(self, done: Done, now: float) -> None:
-        if self._gathering is None:
-            self._gathering = _Barrier(now)
-            self.is_gathering = True
-        self._gathering.reads.append(done)
+        if self.gathering is None:
+            self.gathering = _Barrier(now)
+        self.gathering.reads.append(done)
 
     def submit(self, now: float) -> None:
         """At the end of the turn: ask for the barrier of the reads that came in it."""
-        if (barrier := self._gathering) is not None:
-            self._gathering = None
-            self.is_gathering = False
+        if (barrier := self.gathering) is not None:
+            self.gathering = None
             barrier.request = self._request + 1
             self._asked.append(barrier)
             self.ask_again(now)

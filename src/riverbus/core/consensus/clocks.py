@@ -257,11 +257,9 @@ class Clocks:
     def _is_restored(self) -> bool:
         """The cluster began with a backup so short a time ago that its time is meant to be ahead."""
         for shard in self._shards:
-            machine = shard.replica.machine
-            since_ms = self.time_ms(shard.number) - machine.store.restore_gaps.last.ms
-            if machine.store.restore_gaps.is_due or (
-                machine.store.restore_gaps.last.ms and since_ms < RESTORE_GAP_AHEAD_MS / DRAW
-            ):
+            gaps = shard.replica.machine.store.restore_gaps
+            since_ms = self.time_ms(shard.number) - gaps.last.ms
+            if gaps.is_due or (gaps.last.ms and since_ms < RESTORE_GAP_AHEAD_MS / DRAW):
                 return True
         return False
 

@@ -18,7 +18,7 @@ import msgspec
 
 from riverbus._native import Raft
 
-_CAUGHT_UP_ENTRIES = 100
+CAUGHT_UP_ENTRIES = 100
 _POLLS = 3  # a peer is ripe once this many consecutive polls have found it caught up
 
 Want = Literal["voter", "learner"]
@@ -84,7 +84,7 @@ class Ripeness:
 
 def _keeps_up(progress: Progress, last: int) -> bool:
     # Raft goes on probing a peer that has all until the next entry, which may be long in coming.
-    is_behind = progress.matched + _CAUGHT_UP_ENTRIES < last
+    is_behind = progress.matched + CAUGHT_UP_ENTRIES < last
     return progress.matched == last or (progress.state == "replicate" and not is_behind)
 
 

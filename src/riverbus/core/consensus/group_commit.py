@@ -1,4 +1,4 @@
-"""Decides when a node proposes or forwards its shards' writes, and drives the shards that have work.
+"""Takes in forwarded batches, decides when a node proposes or forwards writes, and drives the shards with work.
 
 Entries, fsyncs and peer messages cost nearly the same for one write as for a hundred. So writes wait twice:
 
@@ -230,7 +230,7 @@ class ShardTurns:
         replica, disk = shard.replica, self._disk
         if shard.route.is_waiting and not replica.is_transferring:
             self._flush_route(shard)
-        if shard.barriers.is_gathering:
+        if shard.barriers.gathering is not None:
             shard.barriers.submit(self._timers.now)
             shard.early.hurry()
             replica.advance()

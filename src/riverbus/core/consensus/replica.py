@@ -57,17 +57,14 @@ class Host(Batches, Protocol):
 
     def may_apply(self, shard: int) -> bool:
         """Is there room for an entry in this turn? If not, `apply_rest` is called in the next one."""
-        ...
 
     def apply_later(self, shard: int) -> None:
         """Has `apply_rest` called at the end of a turn."""
-        ...
 
     def wants_events(self) -> bool: ...
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         """Above `replica.applied_index` the entry is early: `on_committed` or `on_rewound` follows."""
-        ...
 
     def on_committed(self, replica: Replica, index: int, applied: AppliedEntry) -> None: ...
 

@@ -87,11 +87,10 @@ class SnapshotInstall:
                 self._message = raft_message  # the leader sent it again, perhaps in a newer term
             return
         self._message, self._leader, self.index = raft_message, leader, described[0]
-        index = described[0]
-        if index in self._snapshots.indexes(self._replica.shard):
-            self._begin_restore(self._snapshots.read(self._replica.shard, index))
-            return
-        self._fetch(leader, index)
+        if self.index in self._snapshots.indexes(self._replica.shard):
+            self._begin_restore(self._snapshots.read(self._replica.shard, self.index))
+        else:
+            self._fetch(leader, self.index)
 
     def on_copy_offered(self, peer: int, index: int) -> None:
         """The index must be above that of this node's own snapshot."""

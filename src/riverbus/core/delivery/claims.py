@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 
 import msgspec
 
@@ -45,24 +46,20 @@ class Claims:
             claim.on_end.pop()()
 
 
+@dataclass(eq=False)
 class DeferredRead:
     """Waits a moment for the pops that were under way when it came, and for those that they feed by a move."""
 
-    def __init__(
-        self,
-        read: Command,
-        keys: Iterable[bytes],
-        newest: Mapping[bytes, Claim],
-        clock: Clock,
-        resume: Callable[[], None],
-    ) -> None:
-        self.read = read
-        self._newest = newest
-        self._clock = clock
-        self._resume = resume
-        self._until = clock.time() + POP_PRECEDENCE_S
-        clock.schedule(self._until, resume)
-        self._await([newest[key] for key in keys if key in newest])
+    read: Command
+    _keys: Iterable[bytes]
+    _newest: Mapping[bytes, Claim]
+    _clock: Clock
+    _resume: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._until = self._clock.time() + POP_PRECEDENCE_S
+        self._clock.schedule(self._until, self._resume)
+        self._await([self._newest[key] for key in self._keys if key in self._newest])
 
     def _await(self, claims: list[Claim]) -> None:
         self._claims = claims

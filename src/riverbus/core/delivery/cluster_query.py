@@ -232,25 +232,23 @@ class OpenQuestions:
     def awaits(self, number: int, process: int) -> bool:
         return number in self._asked and process in self._asked[number].waiting
 
-    def on_answer(self, number: int, process: int, answer: bytes) -> None:
+    def on_answer(self, number: int, process: int, answer: bytes | None) -> None:
+        """None: the process will not answer."""
         if self.awaits(number, process):
-            self._asked[number].answers[process] = answer
-            self._stop_waiting(number, process)
+            waiting, answers, _ = self._asked[number]
+            waiting.remove(process)
+            if answer is not None:
+                answers[process] = answer
+            if not waiting:
+                self.finish(number)
 
     def on_lost(self, process: int) -> None:
         for number in list(self._asked):
-            if self.awaits(number, process):
-                self._stop_waiting(number, process)
+            self.on_answer(number, process, None)
 
     def finish(self, number: int) -> None:
         if (asked := self._asked.pop(number, None)) is not None:
             asked.done(asked.answers)
-
-    def _stop_waiting(self, number: int, process: int) -> None:
-        waiting = self._asked[number].waiting
-        waiting.remove(process)
-        if not waiting:
-            self.finish(number)
 
 
 class Questions(OpenQuestions):

@@ -6,8 +6,6 @@ lighter half of its channels makes room. So a channel with a noticeable part of 
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 import msgspec
 
 from riverbus._native import Tally
@@ -23,19 +21,11 @@ class ChannelTraffic(msgspec.Struct, gc=False):
     bytes: float = 0
 
 
-class _Period(NamedTuple):
-    seconds: float
-    tally: Tally
-
-    def per_second(self, messages: int, size: int) -> ChannelTraffic:
-        return ChannelTraffic(round(messages / self.seconds, 1), round(size / self.seconds))
-
-
 class Traffic:
     def __init__(self) -> None:
         self.tally = Tally(CHANNELS_MAX)  # of the present period
         self._since: float | None = None
-        self._last: _Period | None = None
+        self._last: tuple[float, Tally] | None = None  # a period: its seconds, and its sums
 
     def poll(self, now: float) -> None:
         """Call it once a second."""
@@ -45,11 +35,15 @@ class Traffic:
             self._last = self._present(now)
             self.tally, self._since = Tally(CHANNELS_MAX), now
 
-    def _present(self, now: float) -> _Period:
-        return _Period(max(1.0, now - (self._since or now)), self.tally)
+    def _present(self, now: float) -> tuple[float, Tally]:
+        return max(1.0, now - (self._since or now)), self.tally
 
     def busiest(self, now: float, count: int) -> tuple[ChannelTraffic, list[tuple[bytes, ChannelTraffic]]]:
         """The traffic per second of all channels together, and of the busiest ones."""
-        period = self._last or self._present(now)
-        first = period.tally.heaviest(max(0, min(count, CHANNELS_MAX)))
-        return period.per_second(*period.tally.total), [(name, period.per_second(*sums)) for name, sums in first]
+        seconds, tally = self._last or self._present(now)
+
+        def per_second(messages: int, size: int) -> ChannelTraffic:
+            return ChannelTraffic(round(messages / seconds, 1), round(size / seconds))
+
+        first = tally.heaviest(max(0, min(count, CHANNELS_MAX)))
+        return per_second(*tally.total), [(name, per_second(*sums)) for name, sums in first]

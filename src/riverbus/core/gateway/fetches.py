@@ -185,14 +185,12 @@ class Rooms:
     def _on_room(self, channel: bytes, room: Room) -> None:
         self._remotes.pop(channel, None)
         self._put(channel, room)
-        self._compare_own(channel)
 
     def _put(self, channel: bytes, room: Room) -> None:
+        """Keeps the copy, and has `Presence` compare this gateway's own members with it."""
         known = self.known[channel] = PresenceState()
         known.restore([FrozenRoom(channel, room)] if room else [])
-
-    def _compare_own(self, channel: bytes) -> None:
-        if held := self.known[channel].origins.get(self._origin):
+        if held := known.origins.get(self._origin):
             self._pusher.on_write(PresenceUpdate(self._origin, tuple([PresenceMember(*pair) for pair in held])), [])
 
     def on_attended(self, attended: PresenceUpdated) -> None:
@@ -210,7 +208,6 @@ class Rooms:
         for channel in rooms:
             if channel in self.known:
                 self._put(channel, rooms[channel])
-                self._compare_own(channel)
 
     def _is_needed(self, channel: bytes) -> bool:
         known = self.known.get(channel)

@@ -16,9 +16,9 @@ from riverbus import limits
 from riverbus.commands import PUBLISH_NAMES, Answered, Command, Order, Publish, Traced
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.feeds.proxies import adopt, state_of
 from riverbus.core.gateway.placement import bare, is_repeatable, may_block
 from riverbus.core.model.counters import HOME_LOST
-from riverbus.core.sessions.client_state import adopt, state_of
 from riverbus.messages import ErrorReply
 from riverbus.messages.feed import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, Unparsed
 
@@ -162,10 +162,8 @@ class Forwarding:
             return
         session = forwarder.session
         session.registry.fanout.spill()
-        if (
-            session.catch_up is not None and session.catch_up.has_work
-        ):  # the proxy can't know where it has fallen behind
-            session.disconnect(HOME_LOST)
+        if session.catch_up is not None and session.catch_up.has_work:
+            session.disconnect(HOME_LOST)  # the proxy can't know where it has fallen behind
         session.party.handed_over = session.registry.journal.moment
         while not session.is_closed and not session.unsubscribe_all():
             continue

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 Name = tuple[str, bytes]  # with its space
 NO_HOME = "this gateway has no home in reach"
+_decoder: Callable[[Any], msgspec.msgpack.Decoder[Any]] = cache(msgspec.msgpack.Decoder)
 
 
 class _Open(msgspec.Struct):
@@ -154,8 +155,3 @@ class HomeLink:
             del self._open[each.request.number]
             self._unsent.pop(each.request.number, None)
             each.failed("this gateway's home did not answer" if self.is_attached else NO_HOME)
-
-
-@cache
-def _decoder(kind: Any) -> msgspec.msgpack.Decoder[Any]:
-    return msgspec.msgpack.Decoder(kind)

@@ -24,8 +24,7 @@ from riverbus.limits import DURABLE_TARGETS_MAX, QUANTUM_US, SUBSCRIPTIONS_PER_S
 from riverbus.messages import ErrorReply, MessageId, Push, Reply, Several
 
 if TYPE_CHECKING:
-    from riverbus.core.delivery.durable.connection import DurableConnection
-    from riverbus.core.delivery.durable.opening import Begin
+    from riverbus.core.delivery.durable.connection import Begin, DurableConnection
     from riverbus.core.sessions.session import Session
 
 _SUBSCRIBED = {"channel": b"subscribe", "pattern": b"psubscribe", "shard": b"ssubscribe"}

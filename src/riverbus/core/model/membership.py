@@ -100,14 +100,14 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     def invite(self, node: int, role: TargetRole = "voter") -> Membership:
         """The node may enter, with an empty disk."""
-        _check_node(node)
+        if not 0 < node < 1 << NODE_BITS:
+            raise Refusal(f"a node's number is from 1 to {(1 << NODE_BITS) - 1}, not {node}")
         member = self.member_of(node)
         if member is not None:
             if member.role == role:
                 return self
-            raise Refusal(
-                f"node {node} is a {member.role} already: `riverbus member {_turn(role)} {node}` changes that"
-            )
+            verb = "promote" if role == "voter" else "demote"
+            raise Refusal(f"node {node} is a {member.role} already: `riverbus member {verb} {node}` changes that")
         if sum(member.role != "gone" for member in self.listed) >= NODES_MAX:
             raise Refusal(f"a cluster has {NODES_MAX} nodes at most")
         return self._next(listed=(*self.listed, Member(self._next_peer(node), role)))
@@ -285,15 +285,6 @@ def _without(peers: Sequence[int], peer: int) -> tuple[int, ...]:
 
 def uninvited(node: int) -> str:
     return f"node {node} is not invited: on a member, run `riverbus member add {node}`"
-
-
-def _turn(role: TargetRole) -> str:
-    return "promote" if role == "voter" else "demote"
-
-
-def _check_node(node: int) -> None:
-    if not 0 < node < 1 << NODE_BITS:
-        raise Refusal(f"a node's number is from 1 to {(1 << NODE_BITS) - 1}, not {node}")
 
 
 # --- peers ------------------------------------------------------------------------------------------------------------

@@ -124,27 +124,13 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.structs.replace(self, commanded=other.commanded, version=other.version)
 
 
-_decoder = msgspec.json.Decoder(Rules)
-_commanded_decoder = msgspec.json.Decoder(tuple[ChannelRule, ...])
-_encoder = msgspec.json.Encoder(order="deterministic")
-
-
-def rules_to_bytes(rules: Rules) -> bytes:
-    return _encoder.encode(rules)
+rules_to_bytes = msgspec.json.Encoder(order="deterministic").encode
+rules_from_bytes = msgspec.json.Decoder(Rules).decode  # raises ValueError
+commanded_from_bytes = msgspec.json.Decoder(tuple[ChannelRule, ...]).decode  # likewise
 
 
 def commanded_to_bytes(rules: Rules) -> bytes:
-    return _encoder.encode(rules.commanded)
-
-
-def commanded_from_bytes(data: bytes) -> tuple[ChannelRule, ...]:
-    """Raises ValueError."""
-    return _commanded_decoder.decode(data)
-
-
-def rules_from_bytes(data: bytes) -> Rules:
-    """Raises ValueError."""
-    return _decoder.decode(data)
+    return rules_to_bytes(rules.commanded)
 
 
 class Capacity(NamedTuple):

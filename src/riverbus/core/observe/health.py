@@ -24,7 +24,7 @@ from riverbus.core.model.counters import PUBLISHES, Counters, Totals
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.rules import Rules
 from riverbus.core.model.status import DataStatus, GatewaysStatus, SessionsStatus, ShardStatus, Status, summed
-from riverbus.core.ports.interfaces import Links
+from riverbus.core.ports.interfaces import Clock, Links
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
@@ -35,7 +35,7 @@ assert LEADER == 2, "the names of roles are in the order of raft-rs' StateRole"
 _LAG_ENTRIES_MAX = 10_000  # committed and not yet applied here: with more a node is not ready
 
 
-class Reporting(Protocol):
+class Reporting(Clock, Protocol):
     """The engine, as its status and its readiness need it."""
 
     settings: Settings
@@ -55,10 +55,6 @@ class Reporting(Protocol):
     turns: ShardTurns
     count_watcher: CountWatcher
     noticed: dict[str, str]
-
-    def time(self) -> float: ...
-
-    def time_ms(self, shard: int) -> int: ...
 
     def unready(self) -> list[str]: ...
 

@@ -28,7 +28,6 @@ class ReplyEncoder(Protocol):
     @property
     def key(self) -> str:
         """Names the protocol: sessions of equal key share the bytes of a delivery."""
-        ...
 
     def encode(self, reply: Reply) -> bytes: ...
 
@@ -39,11 +38,9 @@ class ReplyEncoder(Protocol):
 
         "channel", "pattern" and "shard" are Redis' message, pmessage and smessage; "bus" is BUS.SUBSCRIBE's, with ids.
         """
-        ...
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:
         """The notice to a subscriber that some messages in (after, until] are gone for ever."""
-        ...
 
 
 class Output(Protocol):
@@ -53,24 +50,20 @@ class Output(Protocol):
 
     def close(self) -> None:
         """Flush what was written, then close."""
-        ...
 
     def abort(self) -> None: ...
 
     def held_bytes(self) -> int:
         """Received and not a command yet, or written here and not taken by the network."""
-        ...
 
     def unsent_bytes(self) -> int:
         """The bytes that were written here and that the client has not read."""
-        ...
 
     def acknowledged_bytes(self) -> int:
         """How many of all bytes written here the client's machine has confirmed, at least.
 
         What was written and never sent is not among them, however the connection ended.
         """
-        ...
 
 
 # The same as `write` of each `Output`: a world may have a quicker way to do it for many of its own.
@@ -89,11 +82,9 @@ class Links(Protocol):
 
     def flush(self) -> None:
         """Write what has gathered now: the others need not wait for what else this turn has to do."""
-        ...
 
     def backlog_bytes(self, peer: int) -> int:
         """The bytes that were sent, but that the network has not taken yet. 0 if there is no link."""
-        ...
 
 
 class FeedLink(Protocol):
@@ -103,11 +94,9 @@ class FeedLink(Protocol):
 
     def backlog_bytes(self) -> int:
         """The bytes that were sent, but that the network has not taken yet."""
-        ...
 
     def close(self, reason: str) -> None:
         """The core has given the link up."""
-        ...
 
 
 class SnapshotFile(Protocol):
@@ -116,13 +105,11 @@ class SnapshotFile(Protocol):
     @property
     def backlog_bytes(self) -> int:
         """Queued and not yet written: the writer of slices waits while this is large."""
-        ...
 
     def write(self, framed_slice: bytes) -> None: ...
 
     def commit(self, done: Callable[[str | None], None]) -> None:
         """Make it durable under its final name; then, on the loop, `done(None)` or `done(reason)`."""
-        ...
 
     def abort(self) -> None: ...
 
@@ -134,11 +121,9 @@ class Snapshots(Protocol):
 
     def indexes(self, shard: int) -> list[int]:
         """The indexes of the shard's committed snapshots, in rising order."""
-        ...
 
     def read(self, shard: int, index: int) -> Iterator[bytes]:
         """The framed slices of a committed snapshot, in order. Raises OSError."""
-        ...
 
     def delete(self, shard: int, index: int) -> None: ...
 
@@ -147,7 +132,6 @@ class Snapshots(Protocol):
 
         It may return the slices as they arrive: b"" while the next one is not there. They end only after `done`.
         """
-        ...
 
 
 Done = Callable[[BusError | None], None]
@@ -194,19 +178,15 @@ class Cancellable(Protocol):
 class Clock(Protocol):
     def time(self) -> float:
         """Monotonic seconds, the same for the whole turn."""
-        ...
 
     def wall_ms(self) -> int:
         """This machine's clock, which may be wrong. Use it for display, or for values that must differ, and no more."""
-        ...
 
     def time_ms(self, shard: int) -> int:
         """The time by which the shard's ages and expiries are measured."""
-        ...
 
     def schedule(self, at: float, callback: Callable[[], None]) -> Cancellable:
         """Run `callback` in the first turn at or after `at`; when that is now, in the next turn."""
-        ...
 
 
 class Backend(Clock, Protocol):
@@ -217,16 +197,13 @@ class Backend(Clock, Protocol):
 
     def submit(self, write: Write) -> None:
         """The one way into the log, and to the subscribers of a channel of durability none."""
-        ...
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         """Waits for a read index: after `done(None)`, reads see all that any node acknowledged before this call."""
-        ...
 
     @property
     def wait_s(self) -> float:
         """How long a write or a read index may take before it fails."""
-        ...
 
     @overload
     def query(self, shard: int, query: Query[Answer]) -> Answer: ...
@@ -248,7 +225,6 @@ class Backend(Clock, Protocol):
 
     def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
         """The answers of the other nodes that are in reach, in any order."""
-        ...
 
     def status(self) -> Status: ...
 
@@ -277,21 +253,17 @@ class History(Protocol):
 
     def read_after(self, channel: bytes, after: MessageId, bytes_max: int, kinds: int) -> ReadResult:
         """At least one message, if there is one. `kinds` is a mask of 1 << kind."""
-        ...
 
     def newest(self, channel: bytes, count: int) -> list[Message]:
         """The last `count` messages, newest first."""
-        ...
 
     def last_id(self, channel: bytes) -> MessageId: ...
 
     def end(self, channel: bytes) -> MessageId:
         """A reader that starts after this id gets all messages from now on, and no gap."""
-        ...
 
     def is_stream(self, channel: bytes, of_xadd: bool) -> bool:
         """Is the channel a key too? With `of_xadd`, one that only has consumer groups does not count."""
-        ...
 
 
 class Script(msgspec.Struct, gc=False):

@@ -8,17 +8,10 @@ full, misses them, and that is counted.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
-from riverbus.commands import (
-    FACTS,
-    AclDelUser,
-    AclSetUser,
-    Command,
-    DurableSave,
-    SettingsChange,
-    split_name,
-)
+from riverbus.commands import FACTS, AclDelUser, AclSetUser, Command, DurableSave, SettingsChange, split_name
 from riverbus.core.model.counters import EVENTS_UNREAD
 from riverbus.messages import PUBLISH
 
@@ -53,25 +46,18 @@ class WebClients(Protocol):
     def on_state_replaced(self, shard: int) -> None: ...
 
 
+@dataclass(eq=False)
 class Applied:
-    def __init__(
-        self,
-        delivery: Delivery,
-        durable: DurableNames,
-        settings: NodeSettings,
-        users: Users,
-        on_user_changed: Callable[[str, User | None], None],
-    ) -> None:
-        self._backend = delivery.backend
-        self._fanout = delivery.fanout
-        self._blocked = delivery.blocked
-        self._counters = delivery.counters
-        self._users = users
-        self._on_user_changed = on_user_changed
-        self._durable = durable
-        self._settings = settings
-        self.web_clients: WebClients | None = None
-        self.tap: WriteTap | None = None
+    _delivery: Delivery
+    _durable: DurableNames
+    _settings: NodeSettings
+    _users: Users
+    _on_user_changed: Callable[[str, User | None], None]
+    web_clients: WebClients | None = None
+    tap: WriteTap | None = None
+
+    def __post_init__(self) -> None:
+        self._fanout, self._blocked = self._delivery.fanout, self._delivery.blocked
 
     @property
     def wants_events(self) -> bool:
@@ -99,7 +85,7 @@ class Applied:
         elif applied.changes:
             self._blocked.on_events(applied.changes)
         if applied.expired_keys:
-            self._counters.expired_keys += applied.expired_keys
+            self._delivery.counters.expired_keys += applied.expired_keys
             self._notify(applied.events)
 
     def _follow(self, command: Command, outcome: object) -> None:
@@ -115,7 +101,7 @@ class Applied:
                 self.tap.on_write(command, outcome)
 
     def _follow_users(self, command: AclSetUser | AclDelUser) -> None:
-        for name, user in self._backend.view.users.take_changes(command):
+        for name, user in self._delivery.backend.view.users.take_changes(command):
             if not self._users.is_configured(name):
                 self._on_user_changed(name, user)
                 if self.tap is not None:

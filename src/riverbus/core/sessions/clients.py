@@ -141,12 +141,6 @@ class _Found(msgspec.Struct):
     rows: list[_Row]
 
 
-class _Sums(NamedTuple):
-    published: int
-    published_bytes: int
-    delivered_bytes: int
-
-
 class _Rated(NamedTuple):
     client: Subscriber
     published: float
@@ -154,7 +148,7 @@ class _Rated(NamedTuple):
     delivered_bytes: float
 
 
-_NONE = _Sums(0, 0, 0)
+_Sums = tuple[int, int, int]  # what the rates of `_Rated` are measured from
 _SORTS: dict[str, Callable[[_Rated], float]] = {
     "published": lambda rated: rated.published,
     "published_bytes": lambda rated: rated.published_bytes,
@@ -175,7 +169,6 @@ class Connected(Protocol):
     @property
     def by_id(self) -> Mapping[int, Any]:
         """The sessions of Redis clients."""
-        ...
 
     @property
     def web_clients(self) -> Mapping[str, Subscriber]: ...
@@ -273,8 +266,8 @@ class Clients:
         for client in [*self._connected.by_id.values(), *self._connected.web_clients.values()]:
             if not client.is_closed:
                 key = client.id, client.address
-                mine = sums[key] = _Sums(client.published, client.published_bytes, client.taken_bytes)
-                then = before.get(key, _NONE)
+                mine = sums[key] = client.published, client.published_bytes, client.taken_bytes
+                then = before.get(key, (0, 0, 0))
                 rates = [max(0, new - old) / seconds if seconds else 0.0 for new, old in zip(mine, then, strict=True)]
                 found.append(_Rated(client, *rates))
             yield 2

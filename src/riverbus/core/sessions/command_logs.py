@@ -68,16 +68,11 @@ class Monitors:
 
     def broadcast(self, line: Status) -> None:
         for session in list(self._registry):
-            _deliver(session, line)
-
-
-def _deliver(session: Subscriber, line: Status) -> None:
-    if session.is_blocked:
-        session.disconnect(MONITOR_SLOW)
-        return
-    outbox = session.outbox
-    outbox.stream.append(outbox.encoder.encode(line))
-    session.mark_dirty()
+            if session.is_blocked:
+                session.disconnect(MONITOR_SLOW)
+            else:
+                session.outbox.stream.append(session.outbox.encoder.encode(line))
+                session.mark_dirty()
 
 
 class Slow(NamedTuple):

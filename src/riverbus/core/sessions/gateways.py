@@ -22,9 +22,9 @@ from riverbus.core.delivery.reports import NO_ANSWER, Inquiry, NodeReport, ask_g
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import Counters, LostHistory, Totals
 from riverbus.core.model.levels import LOST_EDGES
-from riverbus.core.model.status import GatewaysStatus, GatewayStatus, SessionsStatus, Usage, summed
+from riverbus.core.model.status import GatewaysStatus, GatewayStatus, LostEdge, SessionsStatus, Usage, summed
 from riverbus.core.sessions.command_logs import Slow, Slowlog
-from riverbus.core.sessions.lost_edges import LostEdges
+from riverbus.limits import GATEWAYS_MAX
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Delivery
@@ -34,6 +34,8 @@ _ROUND_S = 1.0
 REPORT_NOW = "report"  # asks a gateway for its figures: it sends `Reported`, and then answers
 _REFRESH_S = 0.25  # INFO and /metrics wait this long for fresh reports, and then use the last ones
 _ENDED_KEPT = 256  # for `riverbus explain` and the doctor
+MOVE_S = 3.0  # for an edge to find another home, and for that one to report it
+KEPT_S = 3600.0  # of a lost edge
 
 Ask = Callable[[bytes, Collection[int], float, Answered], None]  # takes a question, origins and a deadline
 
@@ -96,6 +98,45 @@ class Ended(NamedTuple):
     is_worker: bool
     since: float
     until: float
+
+
+class _Loss(msgspec.Struct):
+    origin: int
+    at: float
+    clients: int
+    is_back: bool = False
+
+
+class LostEdges:
+    """Remembers the edges whose link to this node ended without a goodbye.
+
+    Most have only moved to another home. That node soon reports them (core/feeds/feeds.py), and they are forgotten.
+    """
+
+    def __init__(self) -> None:
+        self._losses: dict[str, _Loss] = {}  # by name, the oldest first
+
+    def add(self, origin: int, name: str, clients: int, now: float) -> None:
+        self._losses.pop(name, None)
+        self._losses[name] = _Loss(origin, now, clients)
+        if len(self._losses) > GATEWAYS_MAX:
+            del self._losses[next(iter(self._losses))]
+
+    def on_alive(self, origin: int, name: str) -> None:
+        """Some node has this edge. Each start of an edge has another origin."""
+        if (loss := self._losses.get(name)) is None:
+            return
+        if loss.origin == origin:
+            del self._losses[name]
+        else:
+            loss.is_back = True
+
+    def status(self, now: float) -> list[LostEdge]:
+        return [
+            LostEdge(name, int(now - loss.at), loss.clients, loss.is_back)
+            for name, loss in self._losses.items()
+            if MOVE_S <= now - loss.at < KEPT_S
+        ]
 
 
 class Gateways:
@@ -217,15 +258,13 @@ class Gateways:
 
     def _report_when_refreshed(self, _: object) -> Task[None]:
         """The report `refresh`. It is complete when the workers have sent their figures."""
-        yield from ask_gateways(REPORT_NOW, {}, object, self._origins(is_worker=True), _REFRESH_S)
+        workers = [origin for origin, each in self.linked.items() if each.feed.is_worker]
+        yield from ask_gateways(REPORT_NOW, {}, object, workers, _REFRESH_S)
 
     # --- figures ------------------------------------------------------------------------------------------------------
 
-    def _origins(self, is_worker: bool) -> list[int]:
-        return [origin for origin, each in self.linked.items() if each.feed.is_worker == is_worker]
-
     def _gauges(self, is_worker: bool) -> list[Gauges]:
-        return [self.linked[origin].gauges for origin in self._origins(is_worker)]
+        return [each.gauges for each in self.linked.values() if each.feed.is_worker == is_worker]
 
     def _silent_s(self, linked: Linked) -> float:
         """It counts rounds: a gateway is not to blame if this node has stood still."""

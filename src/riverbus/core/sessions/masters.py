@@ -42,8 +42,5 @@ class Masters:
             return
         old, new = (b"%b %d" % (each.host.encode(), each.port) for each in (before, self._master))
         for name in self.names:
-            self._announce(b"+sdown", b"master %b %b" % (name, old))
-            self._announce(b"+switch-master", b"%b %b %b" % (name, old, new))
-
-    def _announce(self, event: bytes, text: bytes) -> None:
-        self._fanout.deliver_now(event, PUBLISH, [text])
+            self._fanout.deliver_now(b"+sdown", PUBLISH, [b"master %b %b" % (name, old)])
+            self._fanout.deliver_now(b"+switch-master", PUBLISH, [b"%b %b %b" % (name, old, new)])

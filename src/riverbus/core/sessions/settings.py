@@ -94,15 +94,10 @@ def _integer(least: int, most: int) -> Callable[[str], int]:
 
 def read_flags(text: str) -> frozenset[str]:
     """The letters of notify-keyspace-events. Raises BadSetting."""
-    found: set[str] = set()
-    for letter in text:
-        if letter == "A":
-            found |= set(EVENT_CLASSES)
-        elif letter in _FLAGS:
-            found.add(letter)
-        else:
-            raise BadSetting("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
-    return frozenset(found)
+    flags = frozenset(text.replace("A", EVENT_CLASSES))
+    if not flags.issubset(_FLAGS):
+        raise BadSetting("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+    return flags
 
 
 def show_flags(flags: frozenset[str]) -> str:

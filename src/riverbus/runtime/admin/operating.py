@@ -20,8 +20,7 @@ from riverbus.console.channels import joined_channels
 from riverbus.core.cluster.changes import Edit
 from riverbus.core.delivery.reports import name_of_text
 from riverbus.core.model.membership import Refusal as Refused
-from riverbus.core.observe.explain.following import Answers, counts_of
-from riverbus.core.observe.explain.timeline import timeline_of
+from riverbus.core.observe.explain.joining import Answers, counts_of, timeline_of
 from riverbus.core.observe.health import alarming
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown

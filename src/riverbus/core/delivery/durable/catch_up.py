@@ -8,6 +8,7 @@ which finds them in the history. So no message is missed or delivered twice betw
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 from zlib import crc32
@@ -18,7 +19,7 @@ from riverbus.core.journal.journal import Key
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.glob import Glob
-from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.model.slots import PARTITIONS, Position
 from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.queries import ChangedChannels, Changes
 from riverbus.limits import DURABLE_SCAN_CHANNELS, DURABLE_SCAN_CURSORS
@@ -31,18 +32,16 @@ if TYPE_CHECKING:
 _PARTS_PER_ROUND = 16
 
 
+@dataclass(eq=False, slots=True)
 class PatternScan:
     """The scan of one shard for one pattern. The channels before `position` are done."""
 
-    __slots__ = ("exact", "glob", "pattern", "position", "shard", "whole")
-
-    def __init__(self, pattern: bytes, shard: int, offset: DurableOffset) -> None:
-        self.pattern = pattern
-        self.shard = shard
-        self.glob = Glob(pattern)
-        self.whole = offset.id
-        self.exact = dict(offset.exact)
-        self.position = 0, b""
+    shard: int
+    glob: Glob
+    pattern: bytes
+    whole: MessageId
+    exact: dict[bytes, MessageId]
+    position: Position = (0, b"")
 
     def is_before(self, channel: bytes) -> bool:
         """Does the scan still have to reach the channel?"""
@@ -131,7 +130,7 @@ class DurableCatchUp(CatchUp):
 
     def scan(self, pattern: bytes, shard: int, offset: DurableOffset) -> None:
         """Read on from this offset in all channels of the shard that match."""
-        self._scans[pattern, shard] = PatternScan(pattern, shard, offset)
+        self._scans[pattern, shard] = PatternScan(shard, Glob(pattern), pattern, offset.id, dict(offset.exact))
 
     def is_scanning(self, pattern: bytes, shard: int) -> bool:
         return (pattern, shard) in self._scans
@@ -154,12 +153,9 @@ class DurableCatchUp(CatchUp):
             if last_id > after and scan.glob.matches(name):
                 self.fall_behind(("pattern", name, scan.pattern), after)
         if scan.position[0] == PARTITIONS:
-            self._end_scan(scan, changes.forgotten_until)
-
-    def _end_scan(self, scan: PatternScan, forgotten_until: MessageId) -> None:
-        del self._scans[scan.pattern, scan.shard]
-        if forgotten_until > scan.whole:
-            self.report_forgotten(scan.pattern, scan.shard, scan.whole, forgotten_until)
+            del self._scans[scan.pattern, scan.shard]
+            if changes.forgotten_until > scan.whole:
+                self.report_forgotten(scan.pattern, scan.shard, scan.whole, changes.forgotten_until)
 
     def report_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
         if not self.is_scanning(pattern, shard):  # else it is reported at the end of the scan

@@ -14,26 +14,31 @@ connection drops comes again.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING
 
-from riverbus.commands import DurableCursor, DurableOffset, DurableTarget, whole_ms
+from riverbus.commands import DurableCursor, DurableOffset, DurableOpen, DurableTarget, whole_ms
 from riverbus.core.delivery.durable.catch_up import DurableCatchUp
+from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.journal.journal import Key
+from riverbus.core.model.counters import DURABLE_UNAVAILABLE
 from riverbus.core.model.long_names import weight_of
 from riverbus.core.ports.queries import AppliedTime
-from riverbus.limits import DURABLE_EXACT_MAX, DURABLE_FLIGHTS_MAX, PATTERN_CACHE_CHANNELS_MAX
-from riverbus.messages import MessageId
+from riverbus.core.ports.writes import Result, submit_one
+from riverbus.limits import DURABLE_EXACT_MAX, DURABLE_FLIGHTS_MAX, DURABLE_OPEN_S, PATTERN_CACHE_CHANNELS_MAX
+from riverbus.messages import BusError, ErrorReply, MessageId, NotAccepted, OutcomeUnknown, Reply
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.durable.names import DurableNames
-    from riverbus.core.delivery.durable.opening import Begin
     from riverbus.core.delivery.subscriber import Subscriber
 
 Where = tuple[int, Key]  # a shard, and the key of a delivery in it
+Begin = tuple[DurableOffset, bool]  # where a target's subscriber goes on in a shard, and if the shard knew the name
+Opened = Callable[[dict[DurableTarget, dict[int, Begin]]], Reply]  # by shard
 
 
 @dataclass(slots=True)
@@ -44,22 +49,18 @@ class Flight:
     spans: dict[Where, tuple[MessageId, MessageId]] = field(default_factory=dict)  # the first and the last message
 
 
+@dataclass(eq=False, slots=True)
 class DurableProgress:
     """How far the client has come with one target in one shard. See DurableOffset for `whole` and `exact`."""
 
-    __slots__ = ("exact", "is_given_up", "is_set_back", "owner", "shard", "target", "token", "whole")
-
-    def __init__(
-        self, owner: tuple[bytes, bytes], token: int, target: DurableTarget, shard: int, offset: DurableOffset
-    ) -> None:
-        self.owner = owner
-        self.token = token
-        self.target = target
-        self.shard = shard
-        self.whole = offset.id
-        self.exact = dict(offset.exact)
-        self.is_given_up = False  # UNSUBSCRIBE sets it
-        self.is_set_back = False  # the log's offset is ahead, and wrong
+    owner: tuple[bytes, bytes]
+    token: int
+    target: DurableTarget
+    shard: int
+    whole: MessageId
+    exact: dict[bytes, MessageId]
+    is_given_up: bool = False  # UNSUBSCRIBE sets it
+    is_set_back: bool = False  # the log's offset is ahead, and wrong
 
     def advance(self, channel: bytes, last: MessageId) -> None:
         if self.target.space != "pattern":
@@ -177,7 +178,8 @@ class DurableConnection:
         for shard, (offset, is_known) in begins.items():
             if is_set_back := bool(known) and not is_known:
                 offset = DurableOffset(min(known))
-            progress = shards[shard] = DurableProgress(self.owner, self.token, target, shard, offset)
+            progress = DurableProgress(self.owner, self.token, target, shard, offset.id, dict(offset.exact))
+            shards[shard] = progress
             if is_set_back:
                 progress.is_set_back = True
                 self.names.want_saved(progress)
@@ -223,3 +225,65 @@ class DurableConnection:
         held = self.session.subscribed.items()
         targets = {DurableTarget(space, name) for space, names in held if space != "bus" for name in names}
         assert self.is_ended or targets == self._progress.keys()
+
+
+class Opening:
+    """A SUBSCRIBE on its way through the log. `opened` begins the subscriptions, and returns what is to be confirmed.
+
+    The channel's shard says how far the name has come, or for a pattern each shard (`DurableOpen`), and remembers the
+    name from then on. SUBSCRIBE is confirmed after that: a majority of the nodes knows what was confirmed.
+    """
+
+    def __init__(
+        self, connection: DurableConnection, targets: Sequence[DurableTarget], pending: PendingReply, opened: Opened
+    ) -> None:
+        self._connection = connection
+        self._backend = connection.session.backend
+        self._session = connection.session
+        self._pending = pending
+        self._opened = opened
+        self._deadline = self._backend.time() + DURABLE_OPEN_S
+        self._begins: dict[DurableTarget, dict[int, Begin]] = {target: {} for target in targets}
+        self._unanswered = 0
+        self._is_over = False
+
+    def start(self) -> None:
+        by_shard: dict[int, list[DurableTarget]] = {}
+        for target in self._begins:
+            is_everywhere = target.space == "pattern"
+            shards = self._backend.view.shards if is_everywhere else (self._backend.shard_of(target.name),)
+            for shard in shards:
+                by_shard.setdefault(shard, []).append(target)
+        self._unanswered = len(by_shard)
+        for shard, targets in sorted(by_shard.items()):
+            self._ask(shard, tuple(targets))
+
+    def _ask(self, shard: int, targets: tuple[DurableTarget, ...]) -> None:
+        if self._is_over or self._session.is_closed:
+            return
+        connection = self._connection
+        command = DurableOpen(*connection.owner, connection.token, connection.names.keep_ms, targets)
+        submit_one(self._backend, shard, command, partial(self._on_result, shard, targets), self._session)
+
+    def _on_result(self, shard: int, targets: tuple[DurableTarget, ...], result: Result) -> None:
+        if self._is_over or self._session.is_closed:
+            return
+        if isinstance(result, NotAccepted | OutcomeUnknown):  # these are transient, and a retry does no harm
+            if not self._connection.names.retry_open(partial(self._ask, shard, targets), self._deadline):
+                self._is_over = True
+                self._session.disconnect(DURABLE_UNAVAILABLE)
+        elif isinstance(result, BusError):
+            self._end(error_reply(result))
+        elif isinstance(result, ErrorReply):
+            self._end(result)
+        else:
+            assert isinstance(result, list)
+            for target, begin in zip(targets, result, strict=True):
+                self._begins[target][shard] = begin
+            self._unanswered -= 1
+            if not self._unanswered:
+                self._end(self._opened(self._begins))
+
+    def _end(self, reply: Reply) -> None:
+        self._is_over = True
+        self._pending.resolve(reply)

@@ -15,10 +15,9 @@ from itertools import islice, product
 from typing import TYPE_CHECKING
 
 from riverbus import limits
-from riverbus.commands import Command, DurableCursor, DurableOffset, DurableSave, DurableTarget
+from riverbus.commands import Command, DurableCursor, DurableSave, DurableTarget
 from riverbus.core.delivery.checkpoints import SPACING_S, Checkpoints
-from riverbus.core.delivery.durable.connection import DurableConnection, DurableProgress
-from riverbus.core.delivery.durable.opening import Opened, Opening
+from riverbus.core.delivery.durable.connection import DurableConnection, DurableProgress, Opened, Opening
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.model.counters import CURSORS_UNSAVED
 from riverbus.core.model.levels import AT_HOME
@@ -125,9 +124,7 @@ class DurableNames(Checkpoints[DurableProgress]):
             if due > now:
                 break
             del self._left[left]
-            progress = DurableProgress(*left, DurableOffset(ID_MIN))
-            progress.is_given_up = True
-            self.want_saved(progress)
+            self.want_saved(DurableProgress(*left, ID_MIN, {}, is_given_up=True))
             self.save_soon()
         if self._left:
             self._plan(self._give_up, max(next(iter(self._left.values())) - now, SPACING_S))

@@ -8,7 +8,6 @@ at one node did not miss it at another.
 
 from __future__ import annotations
 
-from typing import TypedDict
 from zlib import crc32
 
 import msgspec
@@ -67,9 +66,7 @@ class Missed(msgspec.Struct, omit_defaults=True):
     what: str  # one of OUTCOMES
     at_ms: int
     back_ms: int | None = None  # it had left, and came back then
-    why: str = (
-        ""  # this node ended its connection for this reason (core/model/counters.py), or refused it with this error
-    )
+    why: str = ""  # this node ended its connection for this reason (core/model/counters.py), or gave it this error
 
 
 class Sent(msgspec.Struct, omit_defaults=True):
@@ -210,13 +207,9 @@ class Timeline(msgspec.Struct):
     silent: dict[str, str]  # nodes that gave no answer, with the reason
 
 
-class DescribedPortion(TypedDict):
-    """A `Portion`, with its outcome as a sentence."""
+class DescribedPortion(Portion):
+    """With its outcome as a sentence."""
 
-    first: str
-    last: str
-    count: int
-    what: str
     text: str
 
 

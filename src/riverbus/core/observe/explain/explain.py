@@ -1,7 +1,7 @@
 """Answers questions about past messages: the report `explain` (core/delivery/reports.py).
 
 `riverbus explain` asks for it. A `channel` alone is answered by `Newest`, an `id` by `Trip`, and a `subscriber` by
-`Followed`: see answers.py. timeline.py and following.py join the answers of all nodes. A node's answer includes those
+`Followed`: see answers.py. joining.py joins the answers of all nodes. A node's answer includes those
 of its gateways (at_gateway.py).
 """
 

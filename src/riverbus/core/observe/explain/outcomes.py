@@ -7,7 +7,7 @@ applied, unless a note says that it lagged, or its connection ended with bytes t
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from riverbus.core.journal.journal import CaughtUp, EntryOf, GaveUp, Key, Party, RunOf, WasSubscribed
@@ -109,10 +109,6 @@ class Subscriptions:
                     key = (note.space, self._channel, pattern)
                     living = None if note.party.is_web_client else self._registry.by_id.get(note.party.id)
                     self.all.append(Subscription(note.party, key, note.since, note.until, living))
-
-    def keep(self, is_wanted: Callable[[Party], bool]) -> None:
-        """Keeps only the subscriptions of some connections."""
-        self.all = [each for each in self.all if is_wanted(each.party)]
 
     def take_cost(self) -> int:
         """The work since the last call."""

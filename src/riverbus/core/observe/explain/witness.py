@@ -112,7 +112,9 @@ class Witness(ABC):
         """All but the portions, and the subscriptions from which they follow."""
         subscriptions = Subscriptions(self._registry, channel)
         yield from subscriptions.gather()
-        subscriptions.keep(lambda party: subscriber in (party.name, party.shown_id, party.address))
+        subscriptions.all = [
+            it for it in subscriptions.all if subscriber in (it.party.name, it.party.shown_id, it.party.address)
+        ]
         followed = Followed(
             [self._connection(each) for each in subscriptions.all],
             refusals=[self._refusal(each) for each in self._journal.refusals if self._is_of(each, channel, subscriber)],

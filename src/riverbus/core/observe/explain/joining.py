@@ -1,25 +1,29 @@
-"""Joins the nodes' answers about a message into its timeline: its steps in order, and the subscribers that missed it.
+"""Joins the nodes' answers about a message, or about a subscriber, into what /api/explain answers.
 
-This is what /api/explain answers. Each step and each missed delivery has a word for programs (`what`), and a sentence.
+`reports` is what `joined` in core/delivery/reports.py made of these answers. Each step and each outcome has a word for
+programs (`what`), and a sentence.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from riverbus.core.observe.explain import answers
-from riverbus.core.observe.explain.answers import Absent, Missed, SeenEntry, Step, Timeline, Trip, described, digest_of
+from riverbus.core.observe.explain.answers import Absent, DescribedPortion, Missed, Portion, SeenEntry, Step, Trip
 from riverbus.core.observe.explain.witness import id_of
+from riverbus.messages import MessageId
 
-_decode = msgspec.json.Decoder(Trip).decode
+_decode_trip = msgspec.json.Decoder(Trip).decode
+_decode_followed = msgspec.json.Decoder(answers.Followed).decode
 
 
-def timeline_of(channel: str, id_: str, reports: Mapping[str, Any]) -> Timeline:
-    """`reports` is what `joined` in core/delivery/reports.py made of the nodes' answers."""
-    trips = {node: _decode(raw) for node, raw in reports["nodes"].items()}
+def timeline_of(channel: str, id_: str, reports: Mapping[str, Any]) -> answers.Timeline:
+    """A message's steps in order, and the subscribers that missed it."""
+    trips = {node: _decode_trip(raw) for node, raw in reports["nodes"].items()}
     entries = {node: trip.entry for node, trip in trips.items() if trip.entry is not None}
     leader = max([entry.leader for entry in entries.values()], default="")
     steps = _steps(trips, entries, leader)
@@ -35,7 +39,7 @@ def timeline_of(channel: str, id_: str, reports: Mapping[str, Any]) -> Timeline:
     behind += [f"{node}/{name}" for node, trip in trips.items() for name in trip.lagging]
     is_under_way = any(what in trip.delivered for trip in trips.values() for what in answers.PENDING)
     missed = [] if entry is None else list(_absent(trips, first_ms, unsure))
-    return Timeline(
+    return answers.Timeline(
         channel,
         id_,
         bool(entries),
@@ -63,7 +67,7 @@ def _steps(trips: Mapping[str, Trip], entries: Mapping[str, SeenEntry], leader: 
 
     origin = next((node for node, trip in trips.items() if trip.sent is not None), "")
     if origin and (sent := trips[origin].sent) is not None:
-        floor = add(sent.received_ms, origin, "received", f"{described(sent.who)} published it")
+        floor = add(sent.received_ms, origin, "received", f"{answers.described(sent.who)} published it")
         if sent.why:
             floor = add(sent.sent_ms, origin, "waited", f"waited {sent.sent_ms - sent.received_ms} ms: {sent.why}")
         if sent.leader not in (origin, ""):
@@ -89,12 +93,14 @@ def _absent(trips: Mapping[str, Trip], first_ms: int, unsure: Sequence[str]) -> 
     """`unsure` are the nodes that can't say which of their subscribers have the message."""
     had = {digest for trip in trips.values() for digest in trip.had}
     gone = [each for trip in trips.values() for each in trip.missed if each.what == answers.GONE]
-    left: dict[object, int] = {digest_of(each.who): each.at_ms for each in sorted(gone, key=lambda each: each.at_ms)}
+    left: dict[object, int] = {
+        answers.digest_of(each.who): each.at_ms for each in sorted(gone, key=lambda each: each.at_ms)
+    }
     listed: set[object] = set()
     away: dict[object, tuple[str, Missed]] = {}
     for node, trip in trips.items():
         for at, missed in enumerate(trip.missed):
-            digest = digest_of(missed.who) if missed.who.name else (node, at)
+            digest = answers.digest_of(missed.who) if missed.who.name else (node, at)
             if missed.what == answers.REFUSED and missed.at_ms < left.get(digest, 0):
                 continue  # it was subscribed after this refusal, by another connection
             if missed.what not in answers.AWAY:
@@ -181,3 +187,111 @@ def _span(ms: int) -> str:
     if ms < 1000:
         return f"{ms} ms"
     return f"{ms / 1000:.1f} s" if ms < 120_000 else f"{ms // 60_000} min"
+
+
+# --- one subscriber ---------------------------------------------------------------------------------------------------
+
+
+TEXTS = {
+    answers.AT_ONCE: "delivered at once",
+    answers.LATER: "delivered later, from the history: it read slowly, or had been away",
+    answers.UNDER_WAY: "on the way: the client's machine has not confirmed them yet",
+    answers.WAITING: "waiting in the history: it reads slowly",
+    answers.CUT_OFF: "lost with the connection: the client's machine had not confirmed them when it ended",
+    answers.LEFT_BEHIND: "not read before it left: it read slowly",
+    answers.GAP: "dropped from the history before it had read so far: it was notified of the gap",
+    answers.OTHER_KIND: "not for it: SUBSCRIBE gets what PUBLISH sends, SSUBSCRIBE gets SPUBLISH, and nobody XADD",
+    answers.NOT_YET: "not delivered: it was not subscribed",
+    answers.GONE: "not delivered: it was not subscribed",
+    answers.UNKNOWN: "not known: a node that may have served it then has started since, or does not answer",
+}
+
+
+class Answers:
+    """Joins what the nodes know of one subscriber: from when to when it was there, what it got, what it missed and why.
+
+    That takes two questions. The first is answered by each node for all messages that it knows: these are `reports`.
+    Where the answers change, the messages are cut into portions, of which the second question asks for the sizes.
+    """
+
+    def __init__(self, reports: Mapping[str, Any]) -> None:
+        self._followed: dict[str, answers.Followed] = {
+            node: _decode_followed(raw) for node, raw in reports["nodes"].items()
+        }
+        self._silent: dict[str, str] = reports["silent"]
+        portions = [portion for followed in self._followed.values() for portion in followed.portions]
+        self._lasts = sorted(id_of(portion.last) for portion in portions)
+        self.cuts = sorted({id_of(portion.first) for portion in portions} | {last.next() for last in self._lasts})
+
+    def joined(self, channel: str, subscriber: str, counts: Sequence[int]) -> answers.Following:
+        """`counts` are the messages from each of `cuts` up to the next one. Raises ValueError."""
+        self._check_is_one(subscriber)
+        by_node = [
+            ([id_of(portion.first) for portion in followed.portions], followed.portions)
+            for followed in self._followed.values()
+        ]
+        joined: list[DescribedPortion] = []
+        for cut, end, count in zip(self.cuts, self.cuts[1:], counts, strict=False):
+            what = self._best([_at(firsts, portions, cut) for firsts, portions in by_node])
+            last = str(max(cut, self._lasts[bisect_left(self._lasts, end) - 1]))
+            if count and joined and joined[-1].what == what:
+                joined[-1].count += count
+                joined[-1].last = last
+            elif count:
+                joined.append(DescribedPortion(str(cut), last, count, what, TEXTS[what]))
+        nodes = self._followed.items()
+        return answers.Following(
+            channel,
+            subscriber,
+            self._summary(subscriber, joined),
+            {node: followed.connections for node, followed in nodes if followed.connections},
+            joined,
+            {node: followed.refusals for node, followed in nodes if followed.refusals},
+            {node: followed.others for node, followed in nodes if followed.others},
+            self._silent,
+        )
+
+    def _check_is_one(self, subscriber: str) -> None:
+        """Each node counts its clients by itself. So one id may stand for another client at each node."""
+        found = {
+            node: who.address
+            for node, each in self._followed.items()
+            for who in (*each.others, *[one.who for one in each.connections], *[one.who for one in each.refusals])
+            if str(who.id) == subscriber != who.name
+        }
+        if len(found) > 1:
+            clients = ", ".join(f"{address} at node {node}" for node, address in found.items())
+            raise ValueError(f"several clients have the id {subscriber}; name one by its address: {clients}")
+
+    def _best(self, found: Sequence[str]) -> str:
+        sure = [what for what in found if what != answers.UNKNOWN]
+        best = min(sure, key=answers.OUTCOMES.index, default=answers.UNKNOWN)
+        if best in answers.AWAY:
+            return answers.UNKNOWN if len(sure) < len(found) or self._silent else answers.GONE
+        return best
+
+    def _summary(self, subscriber: str, portions: Sequence[Portion]) -> str:
+        followed = self._followed.values()
+        if not portions:
+            return "no message was published here in the time that the nodes remember"
+        if not any(each.connections for each in followed):
+            if any(each.refusals for each in followed):
+                return f"{subscriber} was not allowed to subscribe"
+            if any(each.others for each in followed):
+                return f"{subscriber} is connected, but has not subscribed to this channel"
+            return f"no client of this name or id has subscribed in the time that the nodes remember: {subscriber}"
+        total = sum(each.count for each in portions)
+        delivered = sum(each.count for each in portions if each.what in answers.DELIVERED)
+        return f"{subscriber} got {delivered} of {total} messages"
+
+
+def counts_of(reports: Mapping[str, Any]) -> list[int]:
+    """The answers to the second question. A node that has forgotten messages counts fewer."""
+    counted: list[list[int]] = [msgspec.json.decode(raw, type=list[int]) for raw in reports["nodes"].values()]
+    return [max(counts) for counts in zip(*counted, strict=True)]
+
+
+def _at(firsts: Sequence[MessageId], portions: Sequence[Portion], id_: MessageId) -> str:
+    """A node's answer for a message. It doesn't know those from before its journal."""
+    position = bisect_right(firsts, id_)
+    return portions[position - 1].what if position else answers.UNKNOWN
