@@ -106,7 +106,7 @@ class _Grants:
                     return Denial(KEY, key)
         if not self._all_channels:
             for channel in subjects.channels:
-                if not self.has_channel(channel):
+                if not self._channels.matching(channel):
                     return Denial(CHANNEL, channel)
             for pattern in subjects.patterns:
                 if pattern not in self._literals:
@@ -120,13 +120,10 @@ class _Grants:
     def has_key(self, key: bytes, access: int) -> bool:
         return any(self._access[glob] & access == access for glob in self._keys.matching(key))
 
-    def has_channel(self, channel: bytes) -> bool:
-        return bool(self._channels.matching(channel))
-
     def may_hear(self, space: str, name: bytes) -> bool:
         if self._all_channels:
             return True
-        return name in self._literals if space == "pattern" else self.has_channel(name)
+        return name in self._literals if space == "pattern" else bool(self._channels.matching(name))
 
 
 class Rights:

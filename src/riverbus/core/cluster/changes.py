@@ -8,6 +8,7 @@ membership. So a refused change has changed nothing, and one whose outcome is un
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TypeAlias
 
 import msgspec
@@ -104,6 +105,7 @@ class Change:
             done(outcome)
 
 
+@dataclass(eq=False)
 class MemberFacts:
     """Updates each member's addresses, release and supported levels in the membership.
 
@@ -112,15 +114,12 @@ class MemberFacts:
     with nothing new costs none.
     """
 
-    def __init__(
-        self, members: Members, shard: Shard, agreement: Agreement, change_members: Callable[[Edit, Changed], None]
-    ) -> None:
-        self._members = members
-        self._shard = shard  # it stores the membership
-        self._agreement = agreement
-        self._change_members = change_members
-        self._poll_at = 0.0
-        self._is_changing = False
+    _members: Members
+    _shard: Shard  # it stores the membership
+    _agreement: Agreement
+    _change_members: Callable[[Edit, Changed], None]
+    _poll_at: float = 0.0
+    _is_changing: bool = False
 
     def on_tick(self, now: float) -> None:
         if now < self._poll_at or self._is_changing or not self._shard.replica.is_leader:

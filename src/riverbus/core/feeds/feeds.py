@@ -64,8 +64,6 @@ class HomeNode(Protocol):
 
     def is_unfit(self) -> bool: ...
 
-    def peer_nodes(self) -> Sequence[int]: ...
-
 
 class Feeds:
     ring: Ring
@@ -178,7 +176,7 @@ class Feeds:
     def _notify_nodes(self, question: bytes) -> None:
         """A node that is being removed is no peer any more, and may still lead a shard."""
         leaders = {shard.replica.leader for shard in self._node.shards if not shard.replica.is_leader}
-        nodes = sorted(leaders.union(self._node.peer_nodes()) - {0})
+        nodes = sorted(leaders.union(self._node.members.peers) - {0})
         self._node.questions.ask(nodes, question, self._backend.time() + limits.COMMAND_DEADLINE_S, lambda _: None)
 
     def _led_term(self, replica: Replica) -> int:

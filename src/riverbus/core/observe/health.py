@@ -56,14 +56,10 @@ class Reporting(Clock, Protocol):
     count_watcher: CountWatcher
     noticed: dict[str, str]
 
-    def unready(self) -> list[str]: ...
-
-    def warnings(self) -> dict[str, str]: ...
-
 
 def node_status(engine: Reporting) -> Status:
     """The runtime adds what only it knows, such as the process id."""
-    peers, reasons, warnings = engine.members.peers, engine.unready(), engine.warnings()
+    peers, reasons, warnings = engine.members.peers, why_unready(engine), node_warnings(engine)
     return Status(
         node=engine.settings.node,
         nodes=1 + len(peers),

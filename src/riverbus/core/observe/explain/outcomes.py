@@ -18,7 +18,6 @@ from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, Push
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.journal.journal import Journal
     from riverbus.core.ports.interfaces import ReplyEncoder
     from riverbus.core.sessions.registry import Registry
 
@@ -68,7 +67,7 @@ class Subscriptions:
 
     def __init__(self, registry: Registry, channel: bytes) -> None:
         self._registry = registry
-        self._journal: Journal = registry.journal
+        self._journal = registry.journal
         self._channel = channel
         self.all: list[Subscription] = []
         self._reads: defaultdict[tuple[int, Key], list[CaughtUp]] = defaultdict(list)
