@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from riverbus.cli import output, status
-from riverbus.console.doctor import examine
+from riverbus.console.doctor import Examined, examine
 from riverbus.core.sessions.clients import GapReport
-from riverbus.runtime.admin.checkup import Examined
 from tests.console.healthy import HEALTHY, change
 
 

@@ -21,7 +21,7 @@ import riverbus
 from riverbus.cli import admin_client
 from riverbus.cli.options import TlsFiles
 from riverbus.console import signs
-from riverbus.runtime.admin.checkup import examined
+from riverbus.console.doctor import examined
 from tests.faults.preload import Control, built
 from tests.faults.proxy import Network
 from tests.faults.scenarios import put_behind_proxies

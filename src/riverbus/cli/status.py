@@ -33,8 +33,7 @@ from riverbus.core.model.status import GatewayStatus, ShardStatus, Status
 from riverbus.runtime.config.units import format_bytes
 
 if TYPE_CHECKING:
-    from riverbus.console.doctor import Finding
-    from riverbus.runtime.admin.checkup import Examined
+    from riverbus.console.doctor import Examined, Finding
 
 ADMIN_DEFAULT = "127.0.0.1:9601"
 _COLUMNS = ("shard", "role", "leader", "term", "commit", "applied", "channels", "messages", "bytes")
@@ -152,7 +151,7 @@ def doctor(
 
     The exit code is 0 for a healthy cluster, 1 for one that works and needs care, and 2 if something does not work.
     """
-    from riverbus.runtime.admin.checkup import examined
+    from riverbus.console.doctor import examined
 
     try:
         found = asyncio.run(examined(cluster.about))

@@ -59,7 +59,7 @@ def top(
 
 def _facts_of(cluster: Cluster) -> Facts:
     """Raises NoAnswer."""
-    from riverbus.runtime.admin.checkup import facts_of
+    from riverbus.console.doctor import facts_of
 
     return asyncio.run(facts_of(cluster.about, ROWS))
 

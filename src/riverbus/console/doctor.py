@@ -1,15 +1,21 @@
-"""Judges the facts of a cluster by the table in troubles.py. `riverbus doctor` and the console show the findings."""
+"""Asks all nodes for their facts, and judges these by troubles.py. `riverbus doctor` and the console show it."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import get_args
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Any, get_args
 
 import msgspec
 
-from riverbus.console.facts import Facts
+from riverbus.console.facts import Facts, Machine
 from riverbus.console.signs import Fields, Severity
 from riverbus.console.troubles import TROUBLES
+from riverbus.core.delivery.reports import NO_ANSWER
+from riverbus.core.local.groups import GroupReport
+from riverbus.core.sessions.clients import Busiest, ClientReport, GapReport
+
+About = Callable[[str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]
 
 _SYMPTOMS_OF_FULL_DISK = ("unready", "flush_stalled", "flush_slow", "disk_soon_full", "unwritten", "behind")
 _FIGURES = ("time", "times", "ms", "lag", "share", "used", "most", "free")
@@ -26,6 +32,58 @@ class Finding(msgspec.Struct, frozen=True):
     what: str
     effect: str
     cure: str
+
+
+class _Clients(msgspec.Struct):
+    clients: list[ClientReport]
+
+
+class Examined(msgspec.Struct, frozen=True):
+    """The findings, the worst first; the nodes that answered, and those that did not."""
+
+    findings: list[Finding]
+    nodes: list[str]
+    silent: list[str]
+
+
+async def examined(about: About) -> Examined:
+    """Raises what `about` raises."""
+    facts = await facts_of(about)
+    return Examined(examine(facts), list(facts.machines), facts.silent)
+
+
+async def facts_of(about: About, listed: int = 1) -> Facts:
+    """`listed`: so many of the busiest. Raises BusError: the node that is asked is not ready to ask others."""
+    (machines, silent), (busiest, _), (late, _), (groups, _), (gaps, _) = await asyncio.gather(
+        _ask(about, "machine", {}, Machine),
+        _ask(about, "busiest", {"limit": str(listed)}, Busiest),
+        _ask(about, "clients", {"late": "1"}, _Clients),
+        _ask(about, "groups", {"limit": "1000"}, list[GroupReport]),
+        _ask(about, "gaps", {}, list[GapReport]),
+    )
+    return Facts(
+        silent=[node for node, reason in silent.items() if reason == NO_ANSWER],
+        older=[node for node, reason in silent.items() if reason != NO_ANSWER],
+        machines=machines,
+        busiest=busiest,
+        late={node: report.clients for node, report in late.items()},
+        groups=[group for report in groups.values() for group in report],
+        gaps=[gap for report in gaps.values() for gap in report],
+    )
+
+
+async def _ask(
+    about: About, report_name: str, given: Mapping[str, str], kind: Any
+) -> tuple[dict[str, Any], dict[str, str]]:
+    """By node: the answers, and why there is none. A node whose answer has another form is of another release."""
+    gathered = await about(report_name, given)
+    answers, silent = {}, dict(gathered["silent"])
+    for node, answer in gathered["nodes"].items():
+        try:
+            answers[node] = msgspec.json.decode(msgspec.json.encode(answer), type=kind)
+        except msgspec.ValidationError as error:
+            silent[node] = str(error)
+    return answers, silent
 
 
 def examine(facts: Facts) -> list[Finding]:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from riverbus.cli.admin_client import ask
-from riverbus.runtime.admin.checkup import facts_of
+from riverbus.console.doctor import facts_of
 from riverbus.runtime.admin.machine import full_in_s, is_optimised, lacks_since
 from riverbus.runtime.config.config import load
 from riverbus.runtime.node import Node

@@ -17,6 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from riverbus.console.channels import joined_channels
+from riverbus.console.doctor import examined
 from riverbus.core.cluster.changes import Edit
 from riverbus.core.delivery.reports import name_of_text
 from riverbus.core.model.membership import Refusal as Refused
@@ -26,7 +27,6 @@ from riverbus.core.observe.health import alarming
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown
 from riverbus.runtime.admin.answers import Reload
-from riverbus.runtime.admin.checkup import examined
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.config.config import ConfigError
