@@ -1,4 +1,4 @@
-"""Shares out the files that this process may open, so that clients never take those of the log.
+"""Shares out the files that this process may open, so that clients never take the log's, nor strangers the clients'.
 
 A node that can't open a file of its log stops. So some files are reserved for the log, snapshots, history, other
 nodes and operators. When all others are in use, a port refuses new connections, or closes older ones for them.
@@ -8,8 +8,12 @@ from __future__ import annotations
 
 import resource
 import time
+from collections.abc import Iterator
+from typing import Generic, TypeVar
 
 from riverbus import limits, system
+
+T = TypeVar("T")
 
 RESERVED = 256  # or half of all, where there are few
 _OWN = 40  # about so many files a node has open itself
@@ -66,6 +70,45 @@ class _Room:
 
 
 are_short = _Room().is_used_up  # files belong to the process, whatever runs in it
+
+
+class Newcomers(Generic[T]):
+    """The connections by host (core/access/logins.py `host_of`), in order of arrival.
+
+    They have not authenticated yet, and are limited so that strangers can't keep others out. When there is one too
+    many, the address with the most of them loses its oldest. So a new connection is always accepted, and stays long
+    enough to authenticate.
+    """
+
+    def __init__(self) -> None:
+        self._by_host: dict[str, dict[T, None]] = {}
+        self._hosts: dict[T, str] = {}
+
+    def __len__(self) -> int:
+        return len(self._hosts)
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(list(self._hosts))
+
+    def enter(self, one: T, host: str) -> None:
+        self._hosts[one] = host
+        self._by_host.setdefault(host, {})[one] = None
+
+    def leave(self, one: T) -> None:
+        """The connection has authenticated, or has ended. Idempotent."""
+        host = self._hosts.pop(one, None)
+        if host is not None:
+            of_host = self._by_host[host]
+            del of_host[one]
+            if not of_host:
+                del self._by_host[host]
+
+    def give_up(self) -> T:
+        """Remove the connection that has to make room, and return it. The caller closes it."""
+        crowd = max(self._by_host.values(), key=len)
+        one = next(iter(crowd))
+        self.leave(one)
+        return one
 
 
 def newcomers_max(most: int) -> int:

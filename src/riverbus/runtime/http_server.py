@@ -19,10 +19,9 @@ import msgspec
 from riverbus import limits
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.descriptors import newcomers_max
+from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.http_refusals import HttpRefusal, check_head, head_too_long, unparsable
 from riverbus.runtime.listening import listen_at_first
-from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.tls import Gate, allow_half_close, close_half_closed
 
 REQUEST_DEADLINE_S = 10.0  # for a request's head, from its first byte or the start of the connection

@@ -12,7 +12,7 @@ import pytest
 from riverbus import limits
 from riverbus.commands import Described
 from riverbus.runtime.clients.server import ClientConnection
-from riverbus.runtime.peers.newcomers import Newcomers
+from riverbus.runtime.descriptors import Newcomers
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.table import ROWS, command_of
 from tests.core.fakes import RESP2, RESP3, FakeNode, FakeOutput

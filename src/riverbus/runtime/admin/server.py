@@ -6,7 +6,7 @@ It answers on the admin port, and on a socket in the node's data directory. Toke
 them.
 
 Strangers can't keep health checks out. If there are too many connections, the oldest makes room for a new one
-(peers/newcomers.py). Each turn of the event loop begins at most one request of each kind, and health checks are a kind
+(descriptors.py). Each turn of the event loop begins at most one request of each kind, and health checks are a kind
 of their own.
 """
 

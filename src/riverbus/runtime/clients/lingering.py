@@ -11,8 +11,7 @@ from __future__ import annotations
 import asyncio
 
 from riverbus import limits
-from riverbus.runtime.descriptors import NEWCOMERS_RESERVED, newcomers_max
-from riverbus.runtime.peers.newcomers import Newcomers
+from riverbus.runtime.descriptors import NEWCOMERS_RESERVED, Newcomers, newcomers_max
 
 
 class Lingering:

@@ -26,8 +26,7 @@ from riverbus.runtime.clients.output import ClientSocket, write_each
 from riverbus.runtime.clients.rates import Budget, Rates
 from riverbus.runtime.clients.sockets import end_at_once, hold_for_end
 from riverbus.runtime.config.units import Address, cannot_listen
-from riverbus.runtime.descriptors import are_short
-from riverbus.runtime.peers.newcomers import Newcomers
+from riverbus.runtime.descriptors import Newcomers, are_short
 from riverbus.runtime.security.tls import Certificates, FailureLog, Gate
 from riverbus.runtime.turn import Turn
 from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol

@@ -18,11 +18,10 @@ from riverbus import limits
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.config import Config, client_exposures
 from riverbus.runtime.config.units import cannot_listen
-from riverbus.runtime.descriptors import newcomers_max
+from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, HomeLogin, LoginError, Unfinished
-from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.accounts import read_edge_secrets
 from riverbus.runtime.security.tls import WENT_AWAY, Certificates, Gate
 

@@ -27,13 +27,13 @@ from riverbus.core.model.levels import LEVEL, MEMBERSHIP
 from riverbus.core.model.membership import Membership, fault_of, from_bytes, name_of, node_of, to_bytes
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.units import Address, cannot_listen, words_of
+from riverbus.runtime.descriptors import Newcomers
 from riverbus.runtime.disk.identity import Identity, IdentityError, cluster_id_of
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.peers.connection import Owner, PeerConnection, spawn
 from riverbus.runtime.peers.handshake import Handshake, Judge, hello_of, judge
 from riverbus.runtime.peers.joining import JoinReceiver
 from riverbus.runtime.peers.link import STRANGER, AddressBook, Link, PeerHandler, Troubles, Visitors
-from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.peers.snapshot_transfer import Bulk
 from riverbus.runtime.security.tls import REFUSED, WENT_AWAY, Certificates, Gate
 from riverbus.wire.peers.frame_types import CONTROL, Founded, Frame, Hello, Known, Ping, Pong, Refusal, Refused, Role

@@ -21,8 +21,7 @@ from riverbus import limits
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.users import Tls
-from riverbus.runtime.descriptors import newcomers_max
-from riverbus.runtime.peers.newcomers import Newcomers
+from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.security.accounts import client_context, edge_context, server_context
 
 log = structlog.get_logger("riverbus.tls")
