@@ -22,7 +22,7 @@ import msgspec
 import typer
 
 from riverbus.cli import output
-from riverbus.cli.options import TlsFiles, secret_in, source_of, tls_options, with_options
+from riverbus.cli.options import TlsFiles, secret_in, source_of, with_options
 from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
 from riverbus.runtime.config.units import Address, parse_addresses, parse_duration
@@ -193,7 +193,7 @@ class Cluster:
         return answer if status == 200 else {"nodes": {}, "silent": {}}
 
 
-with_credentials = with_options(with_options(tls_options)(Credentials))
+with_credentials = with_options(with_options(TlsFiles)(Credentials))
 with_cluster = with_options(with_credentials(Cluster))
 
 

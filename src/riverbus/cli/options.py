@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from functools import wraps
 from inspect import Signature, signature
 from pathlib import Path
@@ -65,33 +65,26 @@ def with_options(group: Callable[..., object]) -> Callable[[Callable[..., R]], C
     return decorate
 
 
-class TlsFiles(NamedTuple):
+@dataclass(frozen=True)
+class TlsFiles:
     """The options --tls-ca, --tls-cert and --tls-key. Any of them turns TLS on."""
 
-    ca: Path | None = None
-    cert: Path | None = None
-    key: Path | None = None
+    tls_ca: Annotated[Path | None, typer.Option(help="Use TLS, and trust the authorities in this file.")] = None
+    tls_cert: Annotated[
+        Path | None, typer.Option(help="For nodes that ask for one: the certificate to show, and perhaps its key.")
+    ] = None
+    tls_key: Annotated[Path | None, typer.Option(help="The key of --tls-cert, if it has a file of its own.")] = None
 
     def check(self) -> None:
         """Ends the command if the options don't go together."""
-        if self.key is not None and self.cert is None:
+        if self.tls_key is not None and self.tls_cert is None:
             output.fail("--tls-key goes with --tls-cert", code=output.USAGE)
 
     def context(self) -> ssl.SSLContext | None:
         """Ends the command if one of the files is wrong."""
         self.check()
         with output.usage_errors("TLS: "):
-            return client_context(*self) if any(self) else None
-
-
-def tls_options(
-    tls_ca: Annotated[Path | None, typer.Option(help="Use TLS, and trust the authorities in this file.")] = None,
-    tls_cert: Annotated[
-        Path | None, typer.Option(help="For nodes that ask for one: the certificate to show, and perhaps its key.")
-    ] = None,
-    tls_key: Annotated[Path | None, typer.Option(help="The key of --tls-cert, if it has a file of its own.")] = None,
-) -> TlsFiles:
-    return TlsFiles(tls_ca, tls_cert, tls_key)
+            return client_context(*paths) if any(paths := astuple(self)) else None
 
 
 def source_of(value: str, flag: str, *variables: str) -> str:
@@ -202,8 +195,8 @@ class Login:
         # Without a password the client does not log in, and so acts as the default user.
         logs_in = password or colon or self.user
         credentials = f"{user}:{password}" if logs_in else user
-        if any(self.tls_files):
-            files = zip(("ssl_ca_certs", "ssl_certfile", "ssl_keyfile"), self.tls_files, strict=True)
+        if any(paths := astuple(self.tls_files)):
+            files = zip(("ssl_ca_certs", "ssl_certfile", "ssl_keyfile"), paths, strict=True)
             more = urlencode({name: path for name, path in files if path})
             scheme, query = "rediss", f"{query}&{more}".removeprefix("&")
         ways = f"--password-file{f', {PASSWORD_VARIABLE}' if is_ours else ''} or {_IN_URL}"
@@ -222,7 +215,7 @@ def _target(login: Login, url: Url = URL_DEFAULT) -> Target:
     return login.at(url)
 
 
-with_login = with_options(with_options(tls_options)(Login))
+with_login = with_options(with_options(TlsFiles)(Login))
 with_target = with_options(with_login(_target))
 
 
