@@ -17,7 +17,8 @@ from typer.testing import CliRunner
 from riverbus import system
 from riverbus.cli.main import app
 from riverbus.runtime.config.config import edge_problems, load
-from riverbus.runtime.security.accounts import read_edge_secrets, server_context
+from riverbus.runtime.security.accounts import read_edge_secrets
+from riverbus.runtime.security.tls import server_context
 from tests.runtime.certificates import strict_client
 
 CLUSTER = Path("riverbus-cluster")

@@ -90,7 +90,8 @@ def check(
     """Check a configuration, together with the environment's settings and the files that it names."""
     from riverbus.runtime.config.config import ConfigError, edge_problems, load, node_problems
     from riverbus.runtime.config.doubts import doubts, edge_doubts
-    from riverbus.runtime.security.accounts import edge_context, read_edge_secrets, read_secret, server_context, user_of
+    from riverbus.runtime.security.accounts import read_edge_secrets, read_secret, user_of
+    from riverbus.runtime.security.tls import edge_context, server_context
 
     problems: list[str] = []
     warnings: list[str] = []

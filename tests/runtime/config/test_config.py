@@ -27,7 +27,8 @@ from riverbus.runtime.config.units import (
     parse_duration,
 )
 from riverbus.runtime.config.users import User
-from riverbus.runtime.security.accounts import Accounts, read_secret, server_context
+from riverbus.runtime.security.accounts import Accounts, read_secret
+from riverbus.runtime.security.tls import server_context
 
 
 def problems(text: str, path: Path, **environ: str) -> list[str]:

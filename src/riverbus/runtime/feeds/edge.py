@@ -73,7 +73,7 @@ class EdgeProcess(GatewayDriver, Service):
         config = self.config
         edge_secrets = read_edge_secrets(config.gateway.secret_file)
         self.open()
-        self.certificates.add(self._dialing)
+        self.certificates.opened[self._dialing.name] = self._dialing
         await self._admin.start(config.admin.listen, self.certificates.get("admin.tls"))
         self._manager.start()
         self._use_homes(edge_secrets[0])

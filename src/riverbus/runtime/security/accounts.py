@@ -1,4 +1,4 @@
-"""Reads the configuration's users, the cluster's secret and the certificates, and answers CONFIG GET.
+"""Reads the configuration's users and the secrets of the cluster and its edges, and answers CONFIG GET.
 
 A secret's file must not be readable for other users of the machine. config/passwords.py checks passwords.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import ssl
 import stat
 from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import version
@@ -15,13 +14,12 @@ from json import detect_encoding
 from pathlib import Path
 from resource import RUSAGE_SELF, getrusage
 
-from riverbus import certificates, limits, system
+from riverbus import limits, system
 from riverbus.core.access.rules import RuleError, User, check_names, checked_name, hashed, merged, read_user, text_of
 from riverbus.quoting import shell_word
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.machine import client_memory_of
 from riverbus.runtime.config.passwords import Passwords
-from riverbus.runtime.config.users import ClientTls, Tls
 from riverbus.runtime.config.users import User as ConfiguredUser
 from riverbus.wire.redis.introspection import find
 from riverbus.wire.redis.table import ROWS
@@ -169,39 +167,3 @@ def read_edge_secrets(path: Path | None, cluster_secret: bytes = b"") -> tuple[b
 def _lines_of(data: bytes) -> list[str]:
     """Stripping the file may have cut its last character, a line end, in two."""
     return [line.strip() for line in data.decode(detect_encoding(data), "ignore").splitlines()]
-
-
-def server_context(name: str, tls: Tls) -> ssl.SSLContext:
-    """The TLS context for accepting connections. With `ca` the other side needs a certificate.
-
-    TLS must be on. `name` is that of the configuration's section. Raises ConfigError.
-    """
-    context = _context(name, tls, ssl.PROTOCOL_TLS_SERVER)
-    if tls.ca is not None:
-        is_required = not isinstance(tls, ClientTls) or tls.asks_for_certificates
-        context.verify_mode = ssl.CERT_REQUIRED if is_required else ssl.CERT_OPTIONAL
-    return context
-
-
-def client_context(name: str, tls: Tls) -> ssl.SSLContext:
-    """The TLS context for connecting to another node, with the same certificate. TLS must be on. Raises ConfigError."""
-    return _context(name, tls, ssl.PROTOCOL_TLS_CLIENT)
-
-
-def edge_context(name: str, tls: Tls) -> ssl.SSLContext:
-    """The TLS context with which an edge connects to its homes. It needs no certificate. Raises ConfigError."""
-    try:
-        return certificates.client_context(tls.ca, tls.cert, tls.key)
-    except ValueError as error:
-        raise ConfigError([f"{name}: {error}"]) from None
-
-
-def _context(name: str, tls: Tls, protocol: int) -> ssl.SSLContext:
-    assert tls.cert is not None
-    context = ssl.SSLContext(protocol)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    try:
-        certificates.load(context, tls.cert, tls.key, tls.ca)
-    except ValueError as error:
-        raise ConfigError([f"{name}: {error}"]) from None
-    return context

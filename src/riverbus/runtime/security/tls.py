@@ -18,11 +18,11 @@ import structlog
 from uvloop.loop import SSLProtocol  # type: ignore[attr-defined]
 
 from riverbus import limits
+from riverbus.certificates import client_context, load
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.config import Config, ConfigError
-from riverbus.runtime.config.users import Tls
+from riverbus.runtime.config.users import ClientTls, Tls
 from riverbus.runtime.descriptors import Newcomers, newcomers_max
-from riverbus.runtime.security.accounts import client_context, edge_context, server_context
 
 log = structlog.get_logger("riverbus.tls")
 
@@ -39,6 +39,37 @@ _CONNECT = {
 }
 
 
+def server_context(name: str, tls: Tls) -> ssl.SSLContext:
+    """The TLS context for accepting connections. With `ca` the other side needs a certificate.
+
+    TLS must be on. `name` is that of the configuration's section. Raises ConfigError.
+    """
+    context = _context(name, tls, ssl.PROTOCOL_TLS_SERVER)
+    if tls.ca is not None:
+        is_required = not isinstance(tls, ClientTls) or tls.asks_for_certificates
+        context.verify_mode = ssl.CERT_REQUIRED if is_required else ssl.CERT_OPTIONAL
+    return context
+
+
+def edge_context(name: str, tls: Tls) -> ssl.SSLContext:
+    """The TLS context with which an edge connects to its homes. It needs no certificate. Raises ConfigError."""
+    try:
+        return client_context(tls.ca, tls.cert, tls.key)
+    except ValueError as error:
+        raise ConfigError([f"{name}: {error}"]) from None
+
+
+def _context(name: str, tls: Tls, protocol: int) -> ssl.SSLContext:
+    assert tls.cert is not None
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    try:
+        load(context, tls.cert, tls.key, tls.ca)
+    except ValueError as error:
+        raise ConfigError([f"{name}: {error}"]) from None
+    return context
+
+
 class Certificates:
     """The contexts for new connections. `poll` reads the files again if one of them has changed."""
 
@@ -50,7 +81,8 @@ class Certificates:
         self.context, self.dialing = self._read()
 
     def _read(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        return server_context(self.name, self._tls), client_context(self.name, self._tls)
+        """A node connects to other nodes with the certificate with which it accepts them."""
+        return server_context(self.name, self._tls), _context(self.name, self._tls, ssl.PROTOCOL_TLS_CLIENT)
 
     def poll(self, is_forced: bool = False) -> bool:
         """True if there are new contexts."""
@@ -94,21 +126,17 @@ class NodeCertificates:
         self._config = config
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._opened: dict[str, Certificates] = {}
+        self.opened: dict[str, Certificates] = {}  # more may be added after `open`
 
     def open(self) -> None:
         """Raises ConfigError."""
         sections = self._config.tls_sections
-        self._opened = {name: Certificates(name, tls) for name, tls in sections.items() if tls.is_on}
+        self.opened = {name: Certificates(name, tls) for name, tls in sections.items() if tls.is_on}
         self._timer = self._loop.call_later(limits.CERTIFICATES_POLL_S, self._on_timer)
-
-    def add(self, certificates: Certificates) -> None:
-        """Poll these, too. Call it after `open`."""
-        self._opened[certificates.name] = certificates
 
     def get(self, name: str) -> Certificates | None:
         """None if TLS is off there."""
-        return self._opened.get(name)
+        return self.opened.get(name)
 
     def _on_timer(self) -> None:
         self.poll()
@@ -116,7 +144,7 @@ class NodeCertificates:
 
     def poll(self, is_forced: bool = False) -> None:
         """Use changed files for new connections."""
-        for certificates in self._opened.values():
+        for certificates in self.opened.values():
             certificates.poll(is_forced)
 
     def close(self) -> None:
