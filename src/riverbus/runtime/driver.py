@@ -125,7 +125,7 @@ class Driver(Turning):
         self._opened.push_async_callback(self._close_clients, self.clients)
         self._configure_clients(engine, self.clients)
         if is_available():
-            scripts = ScriptProcess(self.loop, self._take_while_running)
+            scripts = ScriptProcess(self.loop, self.take_while_running)
             engine.registry.script_scheduler.interpreter = scripts
             self._opened.push_async_callback(scripts.close)
         if self.data is not None:

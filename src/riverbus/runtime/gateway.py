@@ -126,8 +126,8 @@ class GatewayDriver(Process):
         """`link` leads to the next home; the last one's must be lost. `received` was read beyond its login."""
         assert self.link is None
         self.link = link
-        link.open(partial(self._take_while_running, self.gateway.on_frame), self._on_link_lost, self.turn.enter)
-        self._take_while_running(self.gateway.on_link_up, link)
+        link.open(partial(self.take_while_running, self.gateway.on_frame), self._on_link_lost, self.turn.enter)
+        self.take_while_running(self.gateway.on_link_up, link)
         if received:
             link.data_received(received)
 

@@ -66,7 +66,7 @@ class Turning(ABC):
             self.fail(error)
             raise
 
-    def _take_while_running(self, act: Callable[..., None], *arguments: object) -> None:
+    def take_while_running(self, act: Callable[..., None], *arguments: object) -> None:
         if self._running is not None:
             self.take(act, *arguments)
 

@@ -88,7 +88,7 @@ class EdgeProcess(GatewayDriver, Service):
 
     def leave(self) -> None:
         """Stop as soon as the clients have left for other edges. A second call stops at once."""
-        self._take_while_running(self.gateway.reporter.on_stop)
+        self.take_while_running(self.gateway.reporter.on_stop)
         if not self._takes_clients or self._draining is not None:
             self.stop()
         else:

@@ -153,17 +153,13 @@ class FeedPort:
         self._linked[link] = login
         feed = engine.feeds.open(link, login.theirs.name, False)
         on_lost = partial(self._on_lost, link, feed.on_closed)
-        link.open(partial(self._take, feed.on_frame), on_lost, self._node.turn.enter)
+        link.open(partial(self._node.take_while_running, feed.on_frame), on_lost, self._node.turn.enter)
         log.info("an edge is linked", edge=login.theirs.name, address=link.address)
         link.data_received(login.rest)
-
-    def _take(self, act: Callable[..., None], *arguments: object) -> None:
-        if self._node.engine is not None:
-            self._node.take(act, *arguments)
 
     def _on_lost(self, link: Link, on_closed: Callable[[], None], reason: str) -> None:
         login = self._linked.pop(link)
         log.info("an edge is gone", edge=login.theirs.name, address=link.address, reason=reason)
         if not self._linked:
             self._is_empty.set()
-        self._take(on_closed)
+        self._node.take_while_running(on_closed)

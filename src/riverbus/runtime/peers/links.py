@@ -205,7 +205,7 @@ class PeerLinks(Owner):
     def refused_certificates(self) -> list[str]:
         """The certificates that this node refuses, and why: of members that it dials, and of hosts that dial it."""
         dialed = [(f"node {name_of(peer)}", self.trouble_with(peer)) for peer in self.identity.others]
-        came = [(str(each["host"]), str(each["reason"])) for each in self.visitors.report()]
+        came = [(each.host, each.reason) for each in self.visitors.present()]
         return [f"{who}: {text.partition(REFUSED)[2]}" for who, text in (*dialed, *came) if REFUSED in text]
 
     def refused_members(self) -> list[str]:
