@@ -76,7 +76,7 @@ class OperatedNode(Driver, Service):
         if self.engine is None or self.links is None or self._snapshot_store is None:
             raise NotAccepted("this node is starting")
         backup = OnlineBackup(
-            self.take, self.engine, self._snapshot_store, self.links.identity.cluster_id, self._guards()
+            self.turn, self.take, self.engine, self._snapshot_store, self.links.identity.cluster_id, self._guards()
         )
         return await backup.begin(self._on_backup)
 

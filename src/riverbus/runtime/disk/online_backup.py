@@ -12,9 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import chain
-from typing import TypeVar
 
 import structlog
 
@@ -26,14 +24,14 @@ from riverbus.core.state.snapshot.trees import archive_of, live_rows
 from riverbus.limits import BACKUP_BYTES_PER_S, BACKUP_STALL_S, BACKUP_WAIT_S
 from riverbus.messages import BusError
 from riverbus.runtime.disk.snapshots import SnapshotStore
+from riverbus.runtime.turn import Turn
 
 log = structlog.get_logger("riverbus.backup")
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False)
 class OnlineBackup:
+    _turn: Turn
     _take: Callable[..., None]  # gives the engine an input, within a turn (runtime/process.py)
     _engine: Engine
     _snapshots: SnapshotStore
@@ -48,12 +46,12 @@ class OnlineBackup:
         """
         give_up_at = self._loop.time() + BACKUP_WAIT_S
         while True:
-            fresh: asyncio.Future[BusError | None] = self._loop.create_future()
-            self._take(self._engine.await_read_index, range(len(self._engine.shards)), partial(_resolve, fresh))
-            if (error := await fresh) is None:  # it takes at least COMMAND_DEADLINE_S to fail
+            try:
+                await self._turn.call(self._take, self._engine.await_read_index, range(len(self._engine.shards)))
                 return self._content(on_whole)
-            if self._loop.time() > give_up_at:
-                raise error
+            except BusError:  # it takes at least COMMAND_DEADLINE_S to fail
+                if self._loop.time() > give_up_at:
+                    raise
 
     async def _content(self, on_whole: Callable[[], None]) -> AsyncGenerator[bytes, None]:
         writer, begun_at, outcome = BackupWriter(), self._loop.time(), "its reader has gone, or this node stops"
@@ -106,10 +104,12 @@ class OnlineBackup:
 
     async def _snapshot_of(self, shard: Shard, writer: BackupWriter) -> tuple[Generator[bytes, None, None], bytes]:
         """The parts of a state of this moment or later, and the first of them. Raises OSError."""
-        taken: asyncio.Future[str | None] = self._loop.create_future()
-        self._take(shard.keeper.take, partial(_resolve, taken))
-        self._take(self._engine.mark, shard.number)  # so the next tick checks the shard even if it was idle
-        if (failure := await taken) is not None:
+
+        def take(done: Callable[[str | None], None]) -> None:
+            shard.keeper.take(done)
+            self._engine.mark(shard.number)  # so the next tick checks the shard even if it was idle
+
+        if (failure := await self._turn.call(self._take, take)) is not None:
             raise OSError(failure)
         while True:
             parts = self._parts(section := shard.section, writer)
@@ -125,8 +125,3 @@ class OnlineBackup:
         head, slices = (sound(self._snapshots.read(section.shard, section.index), section.shard) for _ in range(2))
         rows = live_rows(archive_of(head, self._engine.settings.storage.volume))
         yield from writer.shard(section, chain([next(slices)], slices), rows)
-
-
-def _resolve(future: asyncio.Future[T], outcome: T) -> None:
-    if not future.done():  # its reader may have gone
-        future.set_result(outcome)
