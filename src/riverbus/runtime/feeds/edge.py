@@ -73,7 +73,7 @@ class EdgeProcess(GatewayDriver, Service):
         config = self.config
         edge_secrets = read_edge_secrets(config.gateway.secret_file)
         self.open()
-        self.certificates.add(self._dialing)
+        self.certificates.opened[self._dialing.name] = self._dialing
         await self._admin.start(config.admin.listen, self.certificates.get("admin.tls"))
         self._manager.start()
         self._use_homes(edge_secrets[0])
@@ -88,7 +88,7 @@ class EdgeProcess(GatewayDriver, Service):
 
     def leave(self) -> None:
         """Stop as soon as the clients have left for other edges. A second call stops at once."""
-        self._take_while_running(self.gateway.reporter.on_stop)
+        self.take_while_running(self.gateway.reporter.on_stop)
         if not self._takes_clients or self._draining is not None:
             self.stop()
         else:

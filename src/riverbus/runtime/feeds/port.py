@@ -18,11 +18,10 @@ from riverbus import limits
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.config import Config, client_exposures
 from riverbus.runtime.config.units import cannot_listen
-from riverbus.runtime.descriptors import newcomers_max
+from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.driver import Driver
 from riverbus.runtime.feeds.link import Link
 from riverbus.runtime.feeds.login import NONCE_BYTES, ClientPorts, HomeLogin, LoginError, Unfinished
-from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.security.accounts import read_edge_secrets
 from riverbus.runtime.security.tls import WENT_AWAY, Certificates, Gate
 
@@ -154,17 +153,13 @@ class FeedPort:
         self._linked[link] = login
         feed = engine.feeds.open(link, login.theirs.name, False)
         on_lost = partial(self._on_lost, link, feed.on_closed)
-        link.open(partial(self._take, feed.on_frame), on_lost, self._node.turn.enter)
+        link.open(partial(self._node.take_while_running, feed.on_frame), on_lost, self._node.turn.enter)
         log.info("an edge is linked", edge=login.theirs.name, address=link.address)
         link.data_received(login.rest)
-
-    def _take(self, act: Callable[..., None], *arguments: object) -> None:
-        if self._node.engine is not None:
-            self._node.take(act, *arguments)
 
     def _on_lost(self, link: Link, on_closed: Callable[[], None], reason: str) -> None:
         login = self._linked.pop(link)
         log.info("an edge is gone", edge=login.theirs.name, address=link.address, reason=reason)
         if not self._linked:
             self._is_empty.set()
-        self._take(on_closed)
+        self._node.take_while_running(on_closed)

@@ -27,13 +27,13 @@ from riverbus.core.model.levels import LEVEL, MEMBERSHIP
 from riverbus.core.model.membership import Membership, fault_of, from_bytes, name_of, node_of, to_bytes
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.config.units import Address, cannot_listen, words_of
+from riverbus.runtime.descriptors import Newcomers
 from riverbus.runtime.disk.identity import Identity, IdentityError, cluster_id_of
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.peers.connection import Owner, PeerConnection, spawn
 from riverbus.runtime.peers.handshake import Handshake, Judge, hello_of, judge
 from riverbus.runtime.peers.joining import JoinReceiver
 from riverbus.runtime.peers.link import STRANGER, AddressBook, Link, PeerHandler, Troubles, Visitors
-from riverbus.runtime.peers.newcomers import Newcomers
 from riverbus.runtime.peers.snapshot_transfer import Bulk
 from riverbus.runtime.security.tls import REFUSED, WENT_AWAY, Certificates, Gate
 from riverbus.wire.peers.frame_types import CONTROL, Founded, Frame, Hello, Known, Ping, Pong, Refusal, Refused, Role
@@ -205,7 +205,7 @@ class PeerLinks(Owner):
     def refused_certificates(self) -> list[str]:
         """The certificates that this node refuses, and why: of members that it dials, and of hosts that dial it."""
         dialed = [(f"node {name_of(peer)}", self.trouble_with(peer)) for peer in self.identity.others]
-        came = [(str(each["host"]), str(each["reason"])) for each in self.visitors.report()]
+        came = [(each.host, each.reason) for each in self.visitors.present()]
         return [f"{who}: {text.partition(REFUSED)[2]}" for who, text in (*dialed, *came) if REFUSED in text]
 
     def refused_members(self) -> list[str]:
