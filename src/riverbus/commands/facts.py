@@ -12,8 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import partial
 from operator import attrgetter, itemgetter
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from types import UnionType
+from typing import Any, NamedTuple, TypeAlias, TypeVar, get_type_hints
 
 from riverbus.limits import ELEMENTS_PER_WRITE
 
@@ -81,8 +83,8 @@ def command(
 
     `name` is a function where it depends on the arguments; by default the field `command` has it. `keys` is the
     access to the keys that the command names. Give `subjects` instead if it touches more, or if the access varies.
-    Without `work`, each of its `keys` or `ids` counts as one small write. A field `seed` gets a random number
-    from the node that takes the command.
+    Without `work`, each of its `keys` or `ids` counts as one small write, and the elements of a collection count by
+    `work_of_elements`. A field `seed` gets a random number from the node that takes the command.
     """
 
     def state(kind: CommandType) -> CommandType:
@@ -128,6 +130,8 @@ def _keys_of(kind: Any) -> Callable[[Any], tuple[bytes, ...]]:
 
 
 def _work_by_items(kind: Any) -> Callable[[Any], int] | None:
+    if any(each in kind._fields for each in ("pairs", "fields", "members", "elements")):
+        return work_of_elements
     field = next((each for each in ("keys", "ids") if each in kind._fields), None)
     return None if field is None else lambda it: len(getattr(it, field)) or 1
 
@@ -163,7 +167,16 @@ def name_of(command: Command) -> str:
     return name if isinstance(name, str) else name(command)
 
 
+def types_taken_by(function: Callable[..., Any]) -> tuple[Any, ...]:
+    """The types that its second parameter is annotated with. Tables of functions by command are made from these."""
+    hint = get_type_hints(function)[function.__code__.co_varnames[1]]
+    return hint.__args__ if isinstance(hint, UnionType) else (hint,)
+
+
 # --- what hashes, sets, sorted sets and lists share -------------------------------------------------------------------
+
+collection_write = partial(command, order=Order.WRITE, level=COLLECTIONS)
+collection_read = partial(command, order=Order.READ, level=COLLECTIONS)
 
 
 def has_few_elements(command: Any) -> bool:

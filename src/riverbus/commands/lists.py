@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.commands.bounds import I64, Count, Elements, Name, Value, Word
-from riverbus.commands.facts import COLLECTIONS, EXISTS, READ, WRITE, Order, command, has_few_elements, work_of_elements
+from riverbus.commands.facts import EXISTS, READ, WRITE, collection_read, collection_write, has_few_elements
 
 
-@command(order=Order.WRITE, keys=WRITE, log=190, level=COLLECTIONS, is_plain=has_few_elements, work=work_of_elements)
+@collection_write(keys=WRITE, log=190, is_plain=has_few_elements)
 class ListPush(NamedTuple):
     """LPUSH, RPUSH, LPUSHX and RPUSHX (`command`). Reply: the list's length."""
 
@@ -17,7 +17,7 @@ class ListPush(NamedTuple):
     command: Word = "rpush"
 
 
-@command(order=Order.WRITE, keys=READ | WRITE, log=191, level=COLLECTIONS, frees_space=True, has_limit=True)
+@collection_write(keys=READ | WRITE, log=191, frees_space=True, has_limit=True)
 class ListPop(NamedTuple):
     """LPOP and RPOP (`command`). Reply: an element, or with a `limit` an array."""
 
@@ -26,7 +26,7 @@ class ListPop(NamedTuple):
     command: Word = "lpop"
 
 
-@command("linsert", Order.WRITE, keys=WRITE, log=192, level=COLLECTIONS)
+@collection_write("linsert", keys=WRITE, log=192)
 class LInsert(NamedTuple):
     """Reply: the list's length, or -1 if it lacks the pivot."""
 
@@ -36,14 +36,14 @@ class LInsert(NamedTuple):
     is_after: bool
 
 
-@command("lset", Order.WRITE, keys=WRITE, log=193, level=COLLECTIONS, is_plain=True)
+@collection_write("lset", keys=WRITE, log=193, is_plain=True)
 class LSet(NamedTuple):
     key: Name
     position: I64
     element: Value
 
 
-@command("lrem", Order.WRITE, keys=WRITE, log=194, level=COLLECTIONS, frees_space=True)
+@collection_write("lrem", keys=WRITE, log=194, frees_space=True)
 class LRem(NamedTuple):
     """A `limit` below 0 removes from the end, and 0 removes all."""
 
@@ -52,32 +52,32 @@ class LRem(NamedTuple):
     element: Value
 
 
-@command("ltrim", Order.WRITE, keys=WRITE, log=195, level=COLLECTIONS, frees_space=True)
+@collection_write("ltrim", keys=WRITE, log=195, frees_space=True)
 class LTrim(NamedTuple):
     key: Name
     start: I64
     stop: I64
 
 
-@command("llen", Order.READ, keys=EXISTS, log=196, level=COLLECTIONS)
+@collection_read("llen", keys=EXISTS, log=196)
 class LLen(NamedTuple):
     key: Name
 
 
-@command("lindex", Order.READ, keys=READ, log=197, level=COLLECTIONS)
+@collection_read("lindex", keys=READ, log=197)
 class LIndex(NamedTuple):
     key: Name
     position: I64
 
 
-@command("lrange", Order.READ, keys=READ, log=198, level=COLLECTIONS)
+@collection_read("lrange", keys=READ, log=198)
 class LRange(NamedTuple):
     key: Name
     start: I64
     stop: I64
 
 
-@command("lpos", Order.READ, keys=READ, log=199, level=COLLECTIONS)
+@collection_read("lpos", keys=READ, log=199)
 class LPos(NamedTuple):
     """Reply: an index, or with a `limit` an array. For `limit` and `compared_max`, 0 means all."""
 

@@ -2,27 +2,13 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Annotated, NamedTuple
 
 from riverbus.commands.bounds import I64, NOT_EMPTY, Count, Elements, Name, Pattern, Picks, Value, Word
-from riverbus.commands.facts import (
-    COLLECTIONS,
-    EXISTS,
-    READ,
-    WRITE,
-    Order,
-    Subjects,
-    command,
-    has_few_elements,
-    work_of_elements,
-)
+from riverbus.commands.facts import EXISTS, READ, WRITE, Subjects, collection_read, collection_write, has_few_elements
 from riverbus.limits import ELEMENTS_PER_WRITE
 
 SCORED_PER_WRITE = ELEMENTS_PER_WRITE // 2  # a sorted set has two indexes
-
-_write = partial(command, order=Order.WRITE, level=COLLECTIONS)
-_read = partial(command, order=Order.READ, keys=READ, level=COLLECTIONS)
 
 
 class RangeEnd(NamedTuple):
@@ -32,7 +18,7 @@ class RangeEnd(NamedTuple):
     is_after: bool
 
 
-@_write(
+@collection_write(
     subjects=lambda it: Subjects(((it.key, READ | WRITE if it.command == "zincrby" else WRITE),)),
     log=170,
     is_plain=lambda it: len(it.scored) <= 2 * SCORED_PER_WRITE,
@@ -50,13 +36,13 @@ class ZAdd(NamedTuple):
 ZADD_NX, ZADD_XX, ZADD_GT, ZADD_LT, ZADD_CH, ZADD_INCR = 1, 2, 4, 8, 16, 32
 
 
-@_write("zrem", keys=WRITE, log=171, is_plain=has_few_elements, work=work_of_elements, frees_space=True)
+@collection_write("zrem", keys=WRITE, log=171, is_plain=has_few_elements, frees_space=True)
 class ZRem(NamedTuple):
     key: Name
     members: Elements
 
 
-@_write(keys=WRITE, log=172, frees_space=True)
+@collection_write(keys=WRITE, log=172, frees_space=True)
 class ZRemRange(NamedTuple):
     """ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX (`command`). A part of a long removal has a `limit`."""
 
@@ -67,7 +53,7 @@ class ZRemRange(NamedTuple):
     limit: Count | None = None
 
 
-@_write(keys=READ | WRITE, log=173, frees_space=True, has_limit=True)
+@collection_write(keys=READ | WRITE, log=173, frees_space=True, has_limit=True)
 class ZPop(NamedTuple):
     """ZPOPMIN and ZPOPMAX (`command`). Without a `limit`, the reply is flat in RESP3 too."""
 
@@ -76,24 +62,24 @@ class ZPop(NamedTuple):
     command: Word = "zpopmin"
 
 
-@_read("zcard", keys=EXISTS, log=174)
+@collection_read("zcard", keys=EXISTS, log=174)
 class ZCard(NamedTuple):
     key: Name
 
 
-@_read("zscore", log=175)
+@collection_read("zscore", keys=READ, log=175)
 class ZScore(NamedTuple):
     key: Name
     member: Value
 
 
-@_read("zmscore", log=176, work=work_of_elements)
+@collection_read("zmscore", keys=READ, log=176)
 class ZMScore(NamedTuple):
     key: Name
     members: Elements
 
 
-@_read(log=177)
+@collection_read(keys=READ, log=177)
 class ZRank(NamedTuple):
     """ZRANK and ZREVRANK (`command`)."""
 
@@ -103,7 +89,7 @@ class ZRank(NamedTuple):
     command: Word = "zrank"
 
 
-@_read(log=178)
+@collection_read(keys=READ, log=178)
 class ZCount(NamedTuple):
     """ZCOUNT and ZLEXCOUNT (`command`)."""
 
@@ -113,7 +99,7 @@ class ZCount(NamedTuple):
     command: Word
 
 
-@_read(log=179)
+@collection_read(keys=READ, log=179)
 class ZRange(NamedTuple):
     """ZRANGE and its five older forms (`command`). `low` and `high` are in ascending order, even if it `is_reversed`.
 
@@ -130,7 +116,7 @@ class ZRange(NamedTuple):
     command: Word = "zrange"
 
 
-@_read("zrandmember", log=180)
+@collection_read("zrandmember", keys=READ, log=180)
 class ZRandMember(NamedTuple):
     key: Name
     picks: Picks | None = None
@@ -138,7 +124,7 @@ class ZRandMember(NamedTuple):
     seed: Count = 0
 
 
-@_read("zscan", log=181)
+@collection_read("zscan", keys=READ, log=181)
 class ZScan(NamedTuple):
     key: Name
     cursor: Count
