@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from inspect import getmodule, isfunction
-from types import GeneratorType, UnionType
+from types import GeneratorType
 from typing import Any, get_type_hints
 
 from riverbus import limits
 from riverbus._native import size_of
-from riverbus.commands import Publish, Transaction
+from riverbus.commands import Publish, Transaction, types_taken_by
 from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import cluster, legacy, pubsub, scanning, sweeping
@@ -42,10 +42,9 @@ def _by_type(parameter_count: int) -> dict[type[AnyCommand], Any]:
     for name, function in (item for module in _MODULES for item in vars(module).items()):
         if name[0] == "_" or not isfunction(function) or function.__code__.co_argcount != parameter_count:
             continue
-        first, hint = map(get_type_hints(function).get, function.__code__.co_varnames[:2])
-        if first is not Keyspace:
+        if get_type_hints(function).get(function.__code__.co_varnames[0]) is not Keyspace:
             continue
-        for command in hint.__args__ if isinstance(hint, UnionType) else (hint,):
+        for command in types_taken_by(function):
             if command in CODES:
                 assert table.setdefault(command, function) is function, f"{command.__name__} is carried out twice"
     return table

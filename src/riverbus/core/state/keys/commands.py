@@ -199,16 +199,11 @@ def _rename_growth(estimate: Estimate, command: commands.Rename | commands.Move)
 def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     """The new name has no key. If a stream takes over a channel, its messages go, and its ids are not reused."""
     space.event("n", "new", new_name)
-    if isinstance(key, StringKey):
+    if not isinstance(key, StreamKey):
         space.leave(key)
-        space.adopt(
-            StringKey(new_name, space.store.epoch, space.index, key.first, key.expire_ms, appended=key.appended)
-        )
-        return
-    if isinstance(key, CollectionKey):
-        space.leave(key)
-        space.adopt(type(key)(new_name, space.store.epoch, space.index, key.items, key.charged, key.expire_ms))
-        space.changes.append(("", CREATED, new_name))
+        space.adopt(replace(key, name=new_name, epoch=space.store.epoch, version=space.index))
+        if isinstance(key, CollectionKey):
+            space.changes.append(("", CREATED, new_name))
         return
     store = space.store
     source = store.get(key.log_name)

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from typing import Any, TypeAlias, TypeVar, get_args, get_type_hints
+from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
 from riverbus import limits
 from riverbus._native import Channel
-from riverbus.commands import FACTS, Command, Transaction
+from riverbus.commands import FACTS, Command, Transaction, types_taken_by
 from riverbus.core.state.keys.key import CollectionKey, Group, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 
@@ -30,8 +30,7 @@ class ByType(dict[type, Function]):
     """Functions by the command types that their second parameter is annotated with."""
 
     def register(self, function: Function) -> Function:
-        hint = get_type_hints(function)[function.__code__.co_varnames[1]]
-        for kind in get_args(hint) or (hint,):
+        for kind in types_taken_by(function):
             assert kind not in self, f"{kind.__name__} is registered twice"
             self[kind] = function
         return function
