@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -18,18 +18,16 @@ from riverbus.commands import Hook, HooksSeen, Publish, QueueHooks
 from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.model.rules import NONE
+from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import Result, submit_one
 from riverbus.core.pusher.hooks import wants
+from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import write
+from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.subscribing import CACHE_MISS
 from riverbus.core.pusher.tally import NOTHING, spend
 from riverbus.messages import BusError, Kind, MessageId, NotAccepted
 from riverbus.messages.pusher import ClientEvent, Event, Failure
-
-if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import Backend
-    from riverbus.core.pusher.members import Presence
-    from riverbus.core.pusher.session import WebSession
 
 _REFUSED = 4301
 _RETRY_S = 0.2

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Sequence
 from itertools import chain, islice
-from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.commands import COUNTS, CountSubscribers
@@ -21,11 +20,8 @@ from riverbus.core.ports.queries import LoggedCounts
 from riverbus.core.pusher.hooks import hooks_wanted
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
-from riverbus.messages.pusher import Notice
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.registry import Registry
-    from riverbus.messages.pusher import App
+from riverbus.core.sessions.registry import Registry
+from riverbus.messages.pusher import App, Notice
 
 COUNT = "pusher_internal:subscription_count"
 _LARGE, _LARGE_S = 100, 5.0  # above so many subscribers, a count is sent at most once in so many seconds

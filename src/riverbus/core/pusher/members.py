@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from itertools import groupby, islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -27,19 +27,16 @@ from riverbus import limits
 from riverbus.commands import COUNTS, OCCUPANCY, PresenceMember, PresenceUpdate
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.levels import AT_HOME
-from riverbus.core.model.presence import Present, notified_count
+from riverbus.core.model.presence import MemberChange, Pair, Present, notified_count
+from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.queries import IsPresenceFull, PresenceMembers
 from riverbus.core.pusher import subscribing
 from riverbus.core.pusher.hooks import hooks_wanted
 from riverbus.core.pusher.ports import write
+from riverbus.core.pusher.session import WebSession
+from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError, Message, MessageId, OutcomeUnknown
 from riverbus.messages.pusher import Failure, Join, Notice, decode_json
-
-if TYPE_CHECKING:
-    from riverbus.core.model.presence import MemberChange, Pair
-    from riverbus.core.ports.interfaces import Backend
-    from riverbus.core.pusher.session import WebSession
-    from riverbus.core.sessions.registry import Registry
 
 ADDED, REMOVED = "pusher_internal:member_added", "pusher_internal:member_removed"
 _RETRY_S = 0.2

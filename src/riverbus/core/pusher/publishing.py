@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 
 from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands import Command, Publish, PublishOnce
+from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.model.rules import QUORUM
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import NO_KEYS, Write, ack_of, first_error, split
@@ -30,9 +31,6 @@ from riverbus.messages import (
     RunIds,
 )
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Delivery
 
 OnPublished: TypeAlias = Callable[[list[MessageId] | BusError], None]  # an id per channel; 0-0 if it keeps nothing
 

@@ -16,23 +16,20 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from zlib import crc32
 
 from riverbus import limits
 from riverbus.commands import Command, WebClientLeft, WebClientOpen, WebClientsAt, WebClientsLost
 from riverbus.core.delivery.checkpoints import Checkpoints
 from riverbus.core.model.levels import AT_HOME
+from riverbus.core.model.presence import Mark, WebOffset
 from riverbus.core.ports.queries import AppliedTime, ResumePosition
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
-from riverbus.messages import SEQ_MAX, MessageId
+from riverbus.core.sessions.registry import Registry
+from riverbus.messages import SEQ_MAX, BusError, MessageId
 from riverbus.messages.pusher import Failure
-
-if TYPE_CHECKING:
-    from riverbus.core.model.presence import Mark, WebOffset
-    from riverbus.core.sessions.registry import Registry
-    from riverbus.messages import BusError
 
 _RETRY_MS = 1000
 _OPEN_PINGS_MAX = 4  # a client may stay for ever by answering ping frames alone

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from msgspec.structs import asdict
 
@@ -17,25 +17,21 @@ from riverbus import limits
 from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.access.logins import host_of
 from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
+from riverbus.core.model.presence import MemberChange
+from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher import client_events, subscribing
 from riverbus.core.pusher.client_events import Sightings
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted
 from riverbus.core.pusher.members import Presence
-from riverbus.core.pusher.ports import AppTraffic
+from riverbus.core.pusher.ports import AppTraffic, Handlers, WebEncoder
 from riverbus.core.pusher.resuming import NamedSession, Returns
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, WEB_CLIENTS, Rates, Tally
 from riverbus.core.pusher.users import SignedIn
+from riverbus.core.sessions.registry import Registry
+from riverbus.messages import BusError
 from riverbus.messages.pusher import USER_CHANNEL, App, ClientEvent, Failure, Join, Malformed, Ping, Pong, Quit, SignIn
-
-if TYPE_CHECKING:
-    from riverbus.core.model.presence import MemberChange
-    from riverbus.core.ports.interfaces import Output
-    from riverbus.core.pusher.ports import Handlers, WebEncoder
-    from riverbus.core.sessions.registry import Registry
-    from riverbus.messages import BusError
-
 
 _POLL_S = 1.0
 _MALFORMED = 4302  # the client may go on

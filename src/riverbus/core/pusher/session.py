@@ -7,20 +7,16 @@ reads too slowly reads on from the channels' windows.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.journal.journal import Party
 from riverbus.core.model.counters import WEB_SILENT
+from riverbus.core.ports.interfaces import Output
+from riverbus.core.pusher.ports import WebEncoder, WebSessions
 from riverbus.core.pusher.tally import NOTHING
-from riverbus.messages import Message
+from riverbus.messages import Message, MessageId
 from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames
-
-if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import Output
-    from riverbus.core.pusher.ports import WebEncoder, WebSessions
-    from riverbus.messages import MessageId
 
 _POSTPONED_MAX = 4  # further client events don't wait for a subscription
 

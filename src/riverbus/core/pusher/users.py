@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -19,17 +18,14 @@ from riverbus.commands import Dismiss
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import WEB_UNSIGNED
+from riverbus.core.model.presence import MemberChange
+from riverbus.core.ports.interfaces import Backend, Done
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher.members import Presence, member_of
 from riverbus.core.pusher.ports import write
+from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import is_authorized
-from riverbus.messages.pusher import USER_CHANNEL, Failure, SignIn, decode_json
-
-if TYPE_CHECKING:
-    from riverbus.core.model.presence import MemberChange
-    from riverbus.core.ports.interfaces import Backend, Done
-    from riverbus.core.pusher.session import WebSession
-    from riverbus.messages.pusher import App
+from riverbus.messages.pusher import USER_CHANNEL, App, Failure, SignIn, decode_json
 
 _REFUSED, _TOO_MANY = 4009, 4302
 _USER = b""  # the only member of a user's channel
