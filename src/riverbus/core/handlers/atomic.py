@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from riverbus import commands
 from riverbus.commands import FACTS, Command, Order, Publish, is_plain, names_keys
@@ -26,14 +26,12 @@ from riverbus.core.model.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import ack_of
 from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import needs_node_size, with_node_size
 from riverbus.core.state.keys.estimate import BOUND
 from riverbus.limits import TRANSACTION_BYTES_MAX, TRANSACTION_WORK_MAX
 from riverbus.messages import XADD, ErrorReply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 
 class Operation(NamedTuple):

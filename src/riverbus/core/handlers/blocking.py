@@ -7,17 +7,14 @@ something for that client. Other waiters get their chance if the answer is late.
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import TYPE_CHECKING
 
 from riverbus.commands import Order
 from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.delivery.waiting import BlockedRead, RemoteClient
+from riverbus.core.ports.interfaces import Cancellable
+from riverbus.core.sessions.session import Session
 from riverbus.limits import POP_PRECEDENCE_S
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import Cancellable
-    from riverbus.core.sessions.session import Session
 
 RETRY_S = 0.1  # after an error that is known to have changed nothing
 

@@ -6,27 +6,24 @@ from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from heapq import nsmallest
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, OTHERS, BusChannels, BusErased, Erase, Order, stored_name
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.outbox import error_reply
-from riverbus.core.handlers.reads import expect
+from riverbus.core.handlers.reads import expect, read_shards
 from riverbus.core.local.state import keyspace_of, machine_of, machines_of
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import NOTHING, Steps, Task, slices
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.refusals import ANSWER_TOO_LARGE
 from riverbus.core.ports.queries import AppliedIndex
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.scanning import Page, Scanner
 from riverbus.limits import CHANNELS_LISTED_MAX, TURN_BUDGET_US
-from riverbus.messages import BusError, ErrorReply, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.registry import Registry
-    from riverbus.core.sessions.session import Session
+from riverbus.messages import ErrorReply, Reply
 
 
 class ChannelRow(NamedTuple):
@@ -55,25 +52,16 @@ def bus_channels(session: Session, command: BusChannels) -> Reply:
     pending = expect(session, Order.READ)
 
     def on_answers(answers: list[bytes]) -> None:
-        backend.await_read_index(backend.view.shards, lambda error: on_fresh(answers, error))
-
-    def on_fresh(answers: list[bytes], error: BusError | None) -> None:
-        if session.is_closed:
-            return
-        if error is not None:
-            pending.resolve(error_reply(error))
-        else:
-            others = cluster_query.decode_answers(answers, cluster_query.NameCounts)
-            session.pipeline.answer_with(pending, lambda: _listed(session, command, others))
+        read_shards(session, backend.view.shards, partial(_listed, session, command, answers), pending)
 
     backend.ask_peers(cluster_query.encode(cluster_query.Subscribed(command.pattern)), on_answers)
     return NOTHING
 
 
-def _listed(session: Session, command: BusChannels, others: list[cluster_query.NameCounts]) -> Steps:
+def _listed(session: Session, command: BusChannels, answers: list[bytes]) -> Steps:
     own = yield from cluster_query.subscribed(session.registry, command.pattern)
     subscribers: Counter[bytes] = Counter()
-    for each in (own, *others):
+    for each in (own, *cluster_query.decode_answers(answers, cluster_query.NameCounts)):
         if not each.is_complete:
             return ANSWER_TOO_LARGE
         subscribers.update(dict(zip(each.names, each.counts, strict=True)))

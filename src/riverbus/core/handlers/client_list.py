@@ -7,7 +7,6 @@ blocked or the one that asks, and otherwise the gateway's session. The node name
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -18,11 +17,9 @@ from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_g
 from riverbus.core.handlers.reads import by_inquiring
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.refusals import NO_SUCH_CLIENT
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.messages import OK, ErrorReply, Reply, Verbatim
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.registry import Registry
 
 _LIST, _KILL = "client list", "client kill"
 _PAGE_BYTES = limits.MIB  # of a gateway's lines in one answer

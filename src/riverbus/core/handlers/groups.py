@@ -11,8 +11,6 @@ could be handed out to a consumer that sees only the error of another key.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from riverbus.commands import ChannelGroupCreate, XGroupCreate, XInfoGroups, XReadGroup
 from riverbus.core.handlers.blocking import BlockingWrite
 from riverbus.core.handlers.parts import bounded, by_shard, put_together
@@ -23,12 +21,10 @@ from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.levels import STREAMS_APART
 from riverbus.core.ports.queries import StreamLastId
 from riverbus.core.ports.writes import Write, first_error
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.limits import QUANTUM_US
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, MessageId, OutcomeUnknown, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 
 def create(session: Session, command: XGroupCreate | ChannelGroupCreate) -> Reply:

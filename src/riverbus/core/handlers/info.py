@@ -9,7 +9,6 @@ Like CLIENT LIST, INFO covers the clients of the node's workers and edges. Memor
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
 from msgspec.structs import asdict
 
@@ -17,10 +16,8 @@ from riverbus import limits
 from riverbus.core.model.counters import CLIENTS_MEMORY, Counters
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.status import Status
+from riverbus.core.sessions.registry import Registry
 from riverbus.messages import Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.registry import Registry
 
 REDIS_VERSION = "7.2.5"  # the bus behaves like this version; clients read it to know what they may send
 _OF_STATUS = (

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 from itertools import repeat
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from riverbus import commands
-from riverbus.commands import FACTS
+from riverbus.commands import FACTS, SCORED_PER_WRITE
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
     SEEDED,
@@ -24,6 +24,7 @@ from riverbus.core.handlers.parts import (
     in_turn,
     is_across_shards,
     joined,
+    new_estimate,
     new_seed,
     parts_of,
     put_together,
@@ -36,17 +37,16 @@ from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
 from riverbus.core.model.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.ports.queries import KeyCount, LongRead
 from riverbus.core.ports.writes import first_error
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
 from riverbus.core.state.keys.estimate import IDS_MAX
 from riverbus.core.state.scanning import all_keys, any_key, some_keys
 from riverbus.core.state.streams.deliveries import measure
-from riverbus.limits import READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
+from riverbus.limits import COLLECTION_ELEMENTS_MAX, READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply
 
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
-
 _TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
+_PART_MEMBERS = WRITE_ITEMS_MAX * SCORED_PER_WRITE  # of a sorted set, removed by one operation
 
 
 # --- of one shard -----------------------------------------------------------------------------------------------------
@@ -100,6 +100,30 @@ def xtrim(session: Session, command: commands.XTrim) -> Reply:
     shard = session.backend.shard_of(command.key)
     parts = repeat((shard, part), _TRIMMED_MAX // part.trim.limit)
     return write_by_plan(session, command, in_turn(parts, until_below=part.trim.limit), is_alone=True)
+
+
+def zremrange(session: Session, command: commands.ZRemRange) -> Reply:
+    """It is atomic if it would fit into a transaction. A million members at once would stall every node."""
+    if session.pipeline.execution is not None or new_estimate(session).add((command,)):
+        return write_to(session, None, command)
+    shard = session.backend.shard_of(command.key)
+    parts = ((shard, part) for part in _parts_by_rank(command))
+    return write_by_plan(session, command, in_turn(parts, until_below=_PART_MEMBERS), is_alone=True)
+
+
+def _parts_by_rank(command: commands.ZRemRange) -> Iterator[commands.ZRemRange]:
+    """A rank that is counted across the range moves by what earlier parts have removed."""
+    low, high = command.low, command.high
+    for _ in range(COLLECTION_ELEMENTS_MAX // _PART_MEMBERS):
+        yield command._replace(low=low, high=high, limit=_PART_MEMBERS)
+        if isinstance(low.at, int) and low.at < 0:
+            if low.at >= -_PART_MEMBERS:
+                return
+            low = low._replace(at=low.at + _PART_MEMBERS)
+        if isinstance(high.at, int) and high.at >= 0:
+            if high.at < _PART_MEMBERS:
+                return
+            high = high._replace(at=high.at - _PART_MEMBERS)
 
 
 def read(session: Session, command: Any) -> Reply:

@@ -10,7 +10,7 @@ before it is done. In a transaction it stays whole.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from xxhash import xxh3_64_intdigest
 
@@ -21,15 +21,13 @@ from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL, LONG_NAMES
 from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
 from riverbus.core.model.refusals import CROSS_SHARD
 from riverbus.core.ports.writes import ack_of, first_error
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, with_node_size
 from riverbus.core.state.admission import refusal_of
 from riverbus.core.state.keys.estimate import BOUND, Estimate
 from riverbus.core.state.operations import refusal_at
 from riverbus.limits import WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 LOOKUP_US = 5  # to look up a stored entry for a bound, and again when the write is weighed
 SEEDED = frozenset(kind for kind in FACTS if hasattr(kind, "seed"))

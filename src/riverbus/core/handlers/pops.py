@@ -10,7 +10,7 @@ A gateway is probed for that, and the reply waits for its answer: a reply that w
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from riverbus import limits
 from riverbus.commands import ListMove, PopFirst, PutBack, keys_of, split_name, stored_name
@@ -22,12 +22,10 @@ from riverbus.core.model.counters import POP_UNDELIVERED
 from riverbus.core.model.refusals import CROSS_SHARD
 from riverbus.core.ports.queries import KeySummary, StoredKey
 from riverbus.core.ports.writes import Result, Write
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.operations import refusal_at
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, NotAccepted, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 
 def pop(session: Session, command: PopFirst | ListMove) -> Reply:

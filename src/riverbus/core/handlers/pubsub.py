@@ -8,25 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from riverbus import commands
 from riverbus.commands import DurableTarget
 from riverbus.core.delivery import cluster_query
+from riverbus.core.delivery.durable.connection import DurableConnection
+from riverbus.core.delivery.durable.opening import Begin
 from riverbus.core.delivery.subscriber import SUBSCRIPTION_US
 from riverbus.core.handlers.parts import parts_of
 from riverbus.core.handlers.reads import answer_after, answer_later, expect
 from riverbus.core.loop.steps import NOTHING, Steps, Task
 from riverbus.core.model import refusals
 from riverbus.core.model.rules import NONE
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.limits import DURABLE_TARGETS_MAX, QUANTUM_US, SUBSCRIPTIONS_PER_SESSION_MAX
 from riverbus.messages import ErrorReply, MessageId, Push, Reply, Several
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.durable.connection import DurableConnection
-    from riverbus.core.delivery.durable.opening import Begin
-    from riverbus.core.sessions.session import Session
 
 _SUBSCRIBED = {"channel": b"subscribe", "pattern": b"psubscribe", "shard": b"ssubscribe"}
 _UNSUBSCRIBED = {"channel": b"unsubscribe", "pattern": b"punsubscribe", "shard": b"sunsubscribe"}

@@ -7,7 +7,6 @@ It must be safe to repeat, because it begins again when it has missed the cache 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from riverbus._native import NotYet
 from riverbus.commands import Command, Order
@@ -16,11 +15,8 @@ from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, Made, Steps, Task
 from riverbus.core.ports.queries import KeyVersion
 from riverbus.core.sessions.long_replies import lookups
+from riverbus.core.sessions.session import Session
 from riverbus.messages import BusError, Reply, Several, Status
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
-
 
 Produce = Callable[[], Reply]
 NO_KEY = Status("none")
@@ -71,10 +67,11 @@ def read_keys(session: Session, keys: Sequence[bytes], produce: Produce) -> Repl
     return read_shards(session, map(session.backend.shard_of, keys), produce)
 
 
-def read_shards(session: Session, shards: Iterable[int], produce: Produce) -> Reply:
-    """Answers with `produce()` once the local replicas of these shards are fresh."""
-    pending = PendingReply(session.pipeline.owner, Order.READ)
-    session.pipeline.expect(pending)
+def read_shards(
+    session: Session, shards: Iterable[int], produce: Produce, reserved: PendingReply | None = None
+) -> Reply:
+    """Answers with `produce()` once the local replicas of these shards are fresh. `reserved` is from `expect`."""
+    pending = expect(session, Order.READ) if reserved is None else reserved
 
     def done(error: BusError | None) -> None:
         if session.is_closed:

@@ -7,8 +7,6 @@ GET and LIST read behind a barrier, so every node gives the same answer.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from riverbus.commands import (
     BusRuleGet,
     BusRuleList,
@@ -24,12 +22,10 @@ from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import COMMANDED, CONFIGURED, DEFAULT, RULES_SHARD, ChannelRule, commanded_to_bytes
 from riverbus.core.ports.queries import LatestRules
 from riverbus.core.ports.writes import first_error
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, write_by_plan
 from riverbus.limits import PATTERN_BYTES_MAX
 from riverbus.messages import ErrorReply, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 _NO_APP = ErrorReply("ERR there is no app with this id")
 _TOO_LONG = ErrorReply(f"ERR with the app's prefix, the pattern is longer than {PATTERN_BYTES_MAX} bytes")

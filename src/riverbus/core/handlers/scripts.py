@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from riverbus.commands import Eval, ScriptExists, ScriptFlush, ScriptKill, ScriptLoad
 from riverbus.core.delivery import cluster_query
 from riverbus.core.handlers.reads import expect
@@ -11,10 +9,8 @@ from riverbus.core.handlers.scripting.batches import run_scripts
 from riverbus.core.handlers.scripting.sources import fetch
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.refusals import NO_SCRIPT_RUNS
+from riverbus.core.sessions.session import Session
 from riverbus.messages import OK, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 
 def evaluate(session: Session, command: Eval | ScriptLoad) -> Reply:

@@ -6,8 +6,6 @@ includes whatever its connection was answered. It does not count this node, nor 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from riverbus import commands
 from riverbus.commands import Order
 from riverbus.core.delivery import cluster_query
@@ -17,14 +15,12 @@ from riverbus.core.handlers.reads import after_reports, answer_later, read_keys
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.model.refusals import MONITOR_IN_EXEC, UNBLOCKED
+from riverbus.core.ports.interfaces import Cancellable
 from riverbus.core.ports.queries import AppliedIndex, KeyBytes
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import ALIASES, SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import Cancellable
-    from riverbus.core.sessions.session import Session
 
 _ASK_AGAIN_S = 0.05
 

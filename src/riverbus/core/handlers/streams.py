@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from riverbus._native import Channel, Excerpt, NotYet
 from riverbus.commands import NEWEST, BusLen, ChannelRange, Order, Pairs, Type, XLen, XRange, XRead
@@ -24,6 +23,7 @@ from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, LazyArray, Steps, Task, streamed
 from riverbus.core.model.rules import APART
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, lookups
+from riverbus.core.sessions.session import Session
 from riverbus.core.state.channels.history import View, visible_length
 from riverbus.core.state.replies import WRONG_TYPE
 from riverbus.limits import BYTES_PER_US, SHORT_REPLY_BYTES
@@ -40,10 +40,6 @@ from riverbus.messages import (
     MessageId,
     Reply,
 )
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
-
 
 _Tail = tuple[bytes, View, MessageId]  # a stream that has entries above this id
 _Starts = tuple[MessageId, ...]

@@ -7,9 +7,9 @@ functions of keys.py serve all such commands.
 from __future__ import annotations
 
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, get_args, get_type_hints
+from typing import Any
 
-from riverbus.commands import FACTS, Order
+from riverbus.commands import FACTS, Order, types_taken_by
 from riverbus.core.handlers import (
     channels,
     client_list,
@@ -21,15 +21,12 @@ from riverbus.core.handlers import (
     rules,
     scripts,
     server,
-    sorted_sets,
     streams,
     topology,
     transactions,
     users,
 )
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.pipeline import Handler
+from riverbus.core.sessions.pipeline import Handler
 
 FAMILIES = (
     connection,
@@ -37,7 +34,6 @@ FAMILIES = (
     pubsub,
     channels,
     client_list,
-    sorted_sets,
     streams,
     groups,
     keys,
@@ -66,8 +62,7 @@ def _carried_out_by(function: FunctionType) -> list[type]:
     types = list(function.__annotations__.values())
     if function.__name__.startswith("_") or types[::2] != ["Session", "Reply"]:
         return []
-    command = list(get_type_hints(function, localns={"Session": object}).values())[1]
-    return [each for each in get_args(command) or (command,) if each in FACTS]
+    return [each for each in types_taken_by(function) if each in FACTS]
 
 
 def _usual(command: Any, order: Order) -> Handler:

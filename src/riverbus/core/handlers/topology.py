@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from riverbus.commands import Cluster, ClusterKeys, ClusterKeySlot, Role, Sentinel
 from riverbus.core.handlers.reads import read_shards
@@ -17,12 +17,10 @@ from riverbus.core.local.state import keyspace_of, read_time_ms
 from riverbus.core.loop.steps import Steps
 from riverbus.core.model.slots import slot_of, slots_of
 from riverbus.core.ports.interfaces import NodeAddress, Topology
+from riverbus.core.sessions.session import Session
 from riverbus.core.state.scanning import Page, Scanner, key_names
 from riverbus.limits import SLOTS
 from riverbus.messages import ErrorReply, Reply, Status, Verbatim
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 
 class Leading(NamedTuple):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import islice, repeat
-from typing import TYPE_CHECKING
 
 from riverbus import commands, limits
 from riverbus.commands import Command, Order, count_of, in_database, name_of
@@ -17,12 +16,10 @@ from riverbus.core.handlers.scripting.batches import SCRIPTS, one_by_one, run_sc
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model import refusals
 from riverbus.core.ports.writes import Result, messages_in
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import Execution, QueuedTransaction, aborted, exec_refused, judged
 from riverbus.core.sessions.writing import Plan, follow
 from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, NotAccepted, Reply, Several, reply_bytes
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 NOT_BEGUN = error_reply(NotAccepted("an earlier part of the transaction, in another shard, has failed"))
 

@@ -8,7 +8,6 @@ GETUSER read behind a barrier, so every node gives the same answer. Each node ha
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from riverbus import commands
 from riverbus.core.access.replicated import DEFAULT
@@ -28,12 +27,10 @@ from riverbus.core.delivery.outbox import PendingReply, error_reply
 from riverbus.core.handlers.reads import expect, read_shards
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.refusals import LOGINS_BUSY, WRONG_PASS
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.limits import ACL_NAME_BYTES_MAX, PASSWORD_BYTES_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 _DEFAULT_STAYS = ErrorReply("ERR The 'default' user cannot be removed")
 
