@@ -7,7 +7,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import ZAdd, is_plain
-from riverbus.core.handlers import sorted_sets
+from riverbus.core.handlers import keys as key_handlers
 from riverbus.core.state.operations import DamagedEntry
 from tests.core.fakes import ask, error_text
 from tests.core.handlers.test_admission import assert_refused_whole, connect, each_form, fill, multi, nouns
@@ -129,7 +129,7 @@ def test_a_pop_above_the_limit_refuses_its_whole_transaction(run, monkeypatch):
 
 def test_a_long_removal_runs_in_parts_with_the_same_result(monkeypatch):
     monkeypatch.setattr(limits, "TRANSACTION_WORK_MAX", 0)
-    monkeypatch.setattr(sorted_sets, "_PART_MEMBERS", 4)
+    monkeypatch.setattr(key_handlers, "_PART_MEMBERS", 4)
     random = Random(1)
     for _ in range(150):
         client, by = filled(20), random.choice(["RANK", "RANK", "SCORE"])
