@@ -18,14 +18,14 @@ from riverbus.commands import NEWEST, BusLen, ChannelRange, Order, Pairs, Type, 
 from riverbus.core.delivery.outbox import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_keys
-from riverbus.core.local.state import machine_of
+from riverbus.core.local.state import machine_of, read_time_ms
 from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, LazyArray, Steps, Task, streamed
 from riverbus.core.model.rules import APART
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, lookups
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.channels.history import View, visible_length
-from riverbus.core.state.replies import WRONG_TYPE
+from riverbus.core.state.streams.inspection import log_to_read
 from riverbus.limits import BYTES_PER_US, SHORT_REPLY_BYTES
 from riverbus.messages import (
     ID_MAX,
@@ -70,27 +70,21 @@ def _history(session: Session, name: bytes, after: MessageId | None = None) -> V
 
     None if the stream is absent, has expired, or never had an id above `after`. It reads no message.
     """
-    view = machine_of(session.registry, name).stream_view(name)
-    if view is None or not view.channel.is_explicit or view.cut_ms >= 0:  # only a flushed stream has a cut
-        if query(session, name, Type(name)) != NO_KEY:
-            return WRONG_TYPE
-        if view is None or view.channel.is_explicit:
-            return None
-    channel = view.channel
+    machine = machine_of(session.registry, name)
+    channel = log_to_read(machine.keyspace, name, read_time_ms(session.registry, session.backend.shard_of(name)))
+    if not isinstance(channel, Channel):
+        return channel
     has_news = after is None or after < (channel.last_ms, channel.last_seq)
-    return view if has_news and not _has_expired(session, channel) else None
-
-
-def _has_expired(session: Session, channel: Channel) -> bool:
-    """A stream expires by this node's clock, before an entry frees it."""
-    backend, stream = session.backend, channel.stream
-    return stream is not None and 0 <= stream.expire_ms <= backend.time_ms(backend.shard_of(channel.name))
+    return View(channel, machine.store.cut_ms(channel, machine.time_ms)) if has_news else None
 
 
 def _channel_history(session: Session, name: bytes) -> View | None:
-    view = machine_of(session.registry, name).view(name)
-    is_gone = view is None or (view.channel.is_explicit and view.cut_ms >= 0) or _has_expired(session, view.channel)
-    return None if is_gone else view
+    """A stream expires by this node's clock, before an entry frees it."""
+    backend, view = session.backend, machine_of(session.registry, name).view(name)
+    if view is None or (stream := view.channel.stream) is None:
+        return view
+    is_flushed = view.cut_ms >= 0  # only a flushed stream has a cut
+    return None if is_flushed or 0 <= stream.expire_ms <= backend.time_ms(backend.shard_of(name)) else view
 
 
 def xrange(session: Session, command: XRange | ChannelRange) -> Reply:

@@ -58,7 +58,7 @@ class _Room:
             raise _TooLarge
 
 
-def _log(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | None:
+def log_to_read(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | None:
     """The channel that has the messages of this name; an error if the key has another type."""
     key = space.see(name, now_ms)
     if key is not None and not isinstance(key, StreamKey):
@@ -92,7 +92,7 @@ def _entries(messages: Iterator[Message], room: _Room) -> list[Reply]:
 
 
 def xrange(space: Keyspace, command: XRange, now_ms: int) -> Reply:
-    channel = _log(space, command.channel, now_ms)
+    channel = log_to_read(space, command.channel, now_ms)
     if not isinstance(channel, Channel):
         return channel or []
     if command.limit == 0:
@@ -104,7 +104,7 @@ def xrange(space: Keyspace, command: XRange, now_ms: int) -> Reply:
 
 
 def xlen(space: Keyspace, command: XLen, now_ms: int) -> Reply:
-    channel = _log(space, command.channel, now_ms)
+    channel = log_to_read(space, command.channel, now_ms)
     if not isinstance(channel, Channel):
         return channel or 0
     return space.length_of(channel)
@@ -119,7 +119,7 @@ def _range_after(name: bytes, after: MessageId | str, limit: int | None) -> XRan
 
 def xread(space: Keyspace, command: XRead, now_ms: int) -> Reply:
     """Does not wait for messages. `$` stands for the last message of now, so it gives nothing."""
-    channels = [_log(space, name, now_ms) for name in command.channels]
+    channels = [log_to_read(space, name, now_ms) for name in command.channels]
     for channel in channels:
         if isinstance(channel, ErrorReply):
             return channel
@@ -226,7 +226,7 @@ def _group_head(level: int, key: StreamKey, channel: Channel, group: Group) -> M
 
 def _described(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply:
     """The channel that XINFO describes: a stream, or another channel that has messages."""
-    channel = _log(space, name, now_ms)
+    channel = log_to_read(space, name, now_ms)
     if not isinstance(channel, Channel):
         return channel or replies.NO_SUCH_KEY
     return channel if channel.is_explicit or space.length_of(channel) else replies.NO_SUCH_KEY
