@@ -24,7 +24,7 @@ from tests.core.churn import RESP2, RESP3, Node
 from tests.faults.churn import request
 
 CALLS_MAX = 145
-FILES_MAX = 25
+FILES_MAX = 26
 
 PACKAGE = str(Path(riverbus.__file__).parent) + os.sep
 

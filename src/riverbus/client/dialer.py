@@ -35,7 +35,6 @@ class Dialer(Protocol):
 
     async def dial(self, on_push: PushHandler | None = None) -> Connection:
         """A connection to the next node that has said HELLO. Raises ConnectionError or BusError."""
-        ...
 
     async def close(self) -> None: ...
 

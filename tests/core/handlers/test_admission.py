@@ -102,15 +102,16 @@ def test_a_size_a_rule_or_a_second_shard_refuses_all(run, line, why):
 
 @pytest.fixture
 def low_limits(monkeypatch):
+    lines = "XGROUP CREATE d g 0 MKSTREAM", "XGROUP CREATECONSUMER d g ann", f"SET b {'x' * 10_000}"
+    client = connect("SET a 1", *lines, memory=10**9)
     for module, name, value in [
         ("streams.groups", "GROUPS_PER_STREAM_MAX", 1),
         ("streams.groups", "CONSUMERS_PER_GROUP_MAX", 1),
-        ("keys.strings", "MESSAGE_BYTES_MAX", 10_000),
+        ("keys.commands", "MESSAGE_BYTES_MAX", 10_000),
     ]:
         monkeypatch.setattr(limits, name, value)
         monkeypatch.setattr(f"riverbus.core.state.{module}.{name}", value)
-    lines = "XGROUP CREATE d g 0 MKSTREAM", "XGROUP CREATECONSUMER d g ann", f"SET b {'x' * 10_000}"
-    return connect("SET a 1", *lines, memory=10**9)
+    return client
 
 
 @each_form

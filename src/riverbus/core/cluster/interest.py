@@ -16,21 +16,19 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Literal
 
 import msgspec
 
 from riverbus import limits
 from riverbus._native import BadMessage
+from riverbus.core.consensus.members import Members
+from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.remote import Count, cost_of
+from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.model.levels import CLUSTER_COUNTS
+from riverbus.core.ports.interfaces import Links
 from riverbus.messages.peer import Piece, SubscriberCounts, Watch, WatchCounts
-
-if TYPE_CHECKING:
-    from riverbus.core.consensus.members import Members
-    from riverbus.core.delivery.fanout import Fanout
-    from riverbus.core.delivery.subscriber import Delivery
-    from riverbus.core.ports.interfaces import Links
 
 _Space = Literal["channel", "pattern", "shard", "bus"]
 _Subscribers = Annotated[int, msgspec.Meta(ge=0, lt=2**32)]

@@ -9,21 +9,17 @@ A turn's messages travel to each peer as one `Relay` frame, in the form that a l
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from riverbus import limits
 from riverbus._native import Run
 from riverbus.commands import Command
+from riverbus.core.consensus.members import Members
+from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.model.counters import RELAY_DROPPED
+from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.writes import Write, hand_out
 from riverbus.core.state.entries import CODEC, DamagedEntry, UnknownEntry, decode_batch
 from riverbus.messages import Kind, Repeated, Reply, Several
 from riverbus.messages.peer import Relay
-
-if TYPE_CHECKING:
-    from riverbus.core.consensus.members import Members
-    from riverbus.core.delivery.subscriber import Delivery
-    from riverbus.core.ports.interfaces import Links
 
 _FRAMING_BYTES = 16  # of a message in a batch, at most
 _KINDS = (Kind.PUBLISH, Kind.SPUBLISH)

@@ -13,14 +13,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from riverbus.commands import Command
+from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.ports.writes import Result, submit_one
 from riverbus.messages import BusError
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Delivery
 
 SPACING_S = 0.01  # between flushes, as when connections end one after the other
 _REOPEN_S = 0.1

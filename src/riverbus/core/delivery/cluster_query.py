@@ -13,11 +13,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from heapq import merge
 from itertools import count, groupby
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
 from riverbus.core.delivery.reports import NodeReport
+from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.glob import Glob
@@ -25,9 +26,6 @@ from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.queries import AppliedIndex
 from riverbus.limits import ANSWER_BYTES_MAX, ASK_BACKLOG_BYTES_MAX
 from riverbus.messages.peer import Answer, Ask
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Delivery
 
 Answered = Callable[[Mapping[int, bytes]], None]  # takes the answers by process, in order of arrival
 

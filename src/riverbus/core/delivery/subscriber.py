@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections import deque
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from riverbus import limits
+from riverbus.commands import Command
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.delivery.outbox import Outbox
@@ -23,11 +24,8 @@ from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import HISTORY_UNREADABLE, REPLIES_UNREAD, TOO_MANY_CURSORS, Counters
 from riverbus.core.model.known_scripts import KnownScripts
+from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder
 from riverbus.messages import ErrorReply
-
-if TYPE_CHECKING:
-    from riverbus.commands import Command
-    from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder
 
 LAST_WORDS_S = 1.0  # a dropped client has so long to read its error; then its unread output is freed
 SUBSCRIPTION_US = {"channel": 10, "pattern": 30, "shard": 10, "bus": 10}  # the cost to begin or end one

@@ -28,11 +28,9 @@ class Waiting(Protocol):
 
     def give_up(self) -> None:
         """The connection is gone."""
-        ...
 
     def unblock(self, reply: Reply) -> None:
         """Ends the read with this reply, unless a better one is on its way (CLIENT UNBLOCK)."""
-        ...
 
 
 class RemoteClient(Protocol):
@@ -43,7 +41,6 @@ class RemoteClient(Protocol):
 
     def probe(self, done: Callable[[], None]) -> float:
         """Calls `done` once `is_gone` is up to date. Returns since when the gateway owes an answer."""
-        ...
 
 
 class BlockedRead(ABC):

@@ -10,30 +10,27 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from riverbus import limits
 from riverbus._native import BadMessage, Run, Runs
 from riverbus.commands import PublishOnce, PublishRun, WebClientOpen
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.delivery.fanout import DELIVERED
+from riverbus.core.delivery.fanout import DELIVERED, Fanout
 from riverbus.core.delivery.remote import CountedPatterns, CountTable
 from riverbus.core.delivery.subscriber import SPACES, SUBSCRIPTION_US
+from riverbus.core.feeds.ring import Item, Ring, RingEntry, Views
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.levels import ORDERED_FEED
 from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.queries import ChangedChannels, PresenceMembers
 from riverbus.core.ports.results import BatchResult
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.replies import Deferred
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, feed
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.fanout import Fanout
-    from riverbus.core.feeds.ring import Item, Ring, RingEntry, Views
-    from riverbus.core.ports.interfaces import Backend
-    from riverbus.core.sessions.registry import Registry
 
 
 class Watches(CountTable):

@@ -9,13 +9,15 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.commands import Answered, Command
 from riverbus.core.access.rules import bytes_of, text_of
 from riverbus.core.model.counters import REPLIES_UNREAD
+from riverbus.core.ports.interfaces import ReplyEncoder
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.messages import ErrorReply
 from riverbus.messages.feed import (
@@ -31,10 +33,6 @@ from riverbus.messages.feed import (
     TakenOver,
     Unparsed,
 )
-
-if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import ReplyEncoder
-    from riverbus.core.sessions.registry import Registry
 
 Parse: TypeAlias = Callable[[list[bytes], bool, bool], Command]  # arguments; is the client logged in; is it monitored
 PROBE = 0  # other questions are numbered from 1

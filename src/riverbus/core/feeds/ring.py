@@ -12,21 +12,19 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 
 from riverbus import limits
 from riverbus._native import Runs
 from riverbus.core.access.replicated import encode_users
+from riverbus.core.access.rules import User
 from riverbus.core.model.levels import ORDERED_FEED
 from riverbus.core.model.rules import rules_to_bytes
 from riverbus.core.ports.results import BatchResult
+from riverbus.core.pusher.service import PusherService
 from riverbus.messages.feed import Ephemeral, OffsetsLost, Position, PresenceUpdated, UserDismissed, UsersChanged, View
-
-if TYPE_CHECKING:
-    from riverbus.core.access.rules import User
-    from riverbus.core.pusher.service import PusherService
 
 Item: TypeAlias = list[Runs] | Ephemeral | PresenceUpdated | UserDismissed | OffsetsLost | UsersChanged
 

@@ -12,29 +12,24 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from riverbus import limits
 from riverbus._native import NotYet, Volume
 from riverbus.commands import Command, PresenceMember, PresenceUpdate, Publish, PublishOnce, PublishRun
-from riverbus.core.gateway.home import NO_HOME
+from riverbus.core.consensus.reach import Deadline
+from riverbus.core.gateway.home import NO_HOME, HomeLink
 from riverbus.core.loop.cold_reads import ColdReads, DiskStuck
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.presence import MemberChange, Present
+from riverbus.core.ports.interfaces import Clock
+from riverbus.core.pusher.service import PusherService
+from riverbus.core.sessions.session import Session
 from riverbus.core.state.presence import FrozenRoom, PresenceState
-from riverbus.messages import ErrorReply, NotAccepted
-from riverbus.messages.feed import FindStreams, PresenceUpdated, ReadMembers, Room
-
-if TYPE_CHECKING:
-    from riverbus.core.consensus.reach import Deadline
-    from riverbus.core.gateway.home import HomeLink
-    from riverbus.core.ports.interfaces import Clock
-    from riverbus.core.pusher.service import PusherService
-    from riverbus.core.sessions.session import Session
-    from riverbus.messages import BusError
-    from riverbus.messages.feed import Request
+from riverbus.messages import BusError, ErrorReply, NotAccepted
+from riverbus.messages.feed import FindStreams, PresenceUpdated, ReadMembers, Request, Room
 
 _AHEAD = 256  # pipelined publishes that one request is for
 

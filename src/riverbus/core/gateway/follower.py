@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from riverbus._native import BadMessage
 from riverbus.core.access.replicated import DEFAULT, AclState
 from riverbus.core.access.rules import User
 from riverbus.core.feeds.cursor import before
+from riverbus.core.gateway.fetches import Rooms
+from riverbus.core.gateway.history import RemoteHistory
 from riverbus.core.model.counters import EPHEMERAL_UNREAD, EVENTS_UNREAD
+from riverbus.core.sessions.registry import Registry
 from riverbus.messages import MessageId
 from riverbus.messages.feed import Ephemeral, Fed, FedRun, Passed, Position, Skipped, UsersChanged, View, Withheld
-
-if TYPE_CHECKING:
-    from riverbus.core.gateway.fetches import Rooms
-    from riverbus.core.gateway.history import RemoteHistory
-    from riverbus.core.sessions.registry import Registry
 
 
 class Follower:

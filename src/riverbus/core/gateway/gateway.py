@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -23,6 +23,7 @@ from riverbus.core.consensus.reach import Deadline
 from riverbus.core.consensus.tickets import RightsCheck
 from riverbus.core.gateway.fetches import HomeReads, KnownStreams, Rooms
 from riverbus.core.gateway.follower import Follower, HomeAccess
+from riverbus.core.gateway.forwarding import Forwarding
 from riverbus.core.gateway.history import RemoteHistory
 from riverbus.core.gateway.home import NO_HOME, HomeLink
 from riverbus.core.gateway.registry import GatewayRegistry, Reporter
@@ -42,10 +43,7 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.core.turn.base import CoreBase
 from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
 from riverbus.messages.feed import answer_of
-
-if TYPE_CHECKING:
-    from riverbus.core.gateway.forwarding import Forwarding
-    from riverbus.messages.pusher import App
+from riverbus.messages.pusher import App
 
 _decode = msgspec.msgpack.Decoder(list[feed.ToGateway]).decode
 _NO_PULSE = feed.Pulse([], [], [0], [(0, "", 0)], False, False, is_cut_off=True)

@@ -11,21 +11,17 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import msgspec
 
 from riverbus import limits
-from riverbus.core.gateway.fetches import HomeReads, Leases, Remote
-from riverbus.core.ports.interfaces import ReadResult
+from riverbus.core.gateway.fetches import HomeReads, KnownStreams, Leases, Remote
+from riverbus.core.gateway.home import HomeLink
+from riverbus.core.ports.interfaces import Backend, ReadResult
 from riverbus.messages import Message, MessageId
 from riverbus.messages.feed import FedRun, ReadHistory
-
-if TYPE_CHECKING:
-    from riverbus.core.gateway.fetches import KnownStreams
-    from riverbus.core.gateway.home import HomeLink
-    from riverbus.core.ports.interfaces import Backend
 
 _Answer = tuple[MessageId, MessageId, ReadResult | None, list[Message]]
 _Key = tuple[bytes, MessageId | None, int, int]  # the fields of `ReadHistory`

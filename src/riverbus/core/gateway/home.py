@@ -11,18 +11,16 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from itertools import chain, count
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from riverbus import limits
+from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.loop.steps import slices
 from riverbus.core.model.levels import LEVEL
+from riverbus.core.ports.interfaces import FeedLink
 from riverbus.messages import feed
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.fanout import Fanout
-    from riverbus.core.ports.interfaces import FeedLink
 
 Name = tuple[str, bytes]  # with its space
 NO_HOME = "this gateway has no home in reach"

@@ -3,34 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from riverbus import limits
 from riverbus.commands import Command
 from riverbus.core.delivery.reports import Given
+from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.gateway.forwarding import Forwarding
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.gateway.placement import OWN_COMMANDS
 from riverbus.core.gateway.session import GatewaySession
 from riverbus.core.handlers.table import HANDLERS
+from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.model.counters import Totals, growth
 from riverbus.core.model.levels import LOST_EDGES
 from riverbus.core.model.status import Usage
+from riverbus.core.ports.interfaces import Backend
+from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.command_logs import Monitors
 from riverbus.core.sessions.gateways import REPORT_NOW, Gauges, Report
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.registry import Registry
+from riverbus.core.sessions.session import Session
 from riverbus.messages import ErrorReply, Reply, Status
 from riverbus.messages.feed import AskCluster, Monitored, Reported
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.loop.cold_reads import ColdReads
-    from riverbus.core.ports.interfaces import Backend
-    from riverbus.core.pusher.service import PusherService
-    from riverbus.core.sessions.session import Session
 
 _CHANGED = ErrorReply("ERR the connection's user has changed while this command waited; retry is safe")
 _SLOW_MAX = 512  # entries for SLOWLOG in one report, of up to 5 kB each

@@ -7,23 +7,21 @@ sent again (core/consensus/route.py).
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from riverbus.commands import Command, Publish, WebClientOpen
 from riverbus.core.consensus.route import BaseRoute, refusal_of
+from riverbus.core.consensus.tickets import RightsCheck
+from riverbus.core.delivery.subscriber import Delivery
+from riverbus.core.gateway.home import HomeLink
 from riverbus.core.journal.journal import RUN
 from riverbus.core.model.presence import WebOffset
 from riverbus.core.ports.writes import Result, Write, payloads_of
 from riverbus.core.state.entries import OF_GATEWAY
 from riverbus.messages import ErrorReply, MessageId, Repeated, RunIds
 from riverbus.messages.feed import Outcome, Submit
-
-if TYPE_CHECKING:
-    from riverbus.core.consensus.tickets import RightsCheck
-    from riverbus.core.delivery.subscriber import Delivery
-    from riverbus.core.gateway.home import HomeLink
 
 _RESEND_S = 0.3  # far above a commit's time
 

@@ -18,18 +18,16 @@ from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from struct import Struct
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import msgspec
 
+from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.ports.writes import Write
 from riverbus.limits import JOURNAL_PAGE_BYTES, JOURNAL_REFUSALS_MAX
 from riverbus.messages import MessageId
 from riverbus.messages.feed import FedRun
-
-if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import ReplyEncoder
 
 RUN = Struct("<qQQIIB")  # the channel's hash, the first id, messages, bytes of their payloads, kind
 _HASH = Struct("<q")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 from heapq import nlargest
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -18,11 +18,9 @@ from riverbus.core.local.state import LocalState
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.ports.interfaces import Backend
 from riverbus.core.state.channels.history import pieces_from
 from riverbus.core.state.keys.key import StreamKey
-
-if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import Backend
 
 EXAMINED_PER_S = 20_000
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from riverbus import commands, limits
 from riverbus.commands import Command, Publish, in_database, is_plain, stored_name
@@ -16,11 +16,9 @@ from riverbus.core.consensus.prefetch import FetchRounds
 from riverbus.core.local.state import LocalState
 from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch, Wake, waiting_for
 from riverbus.core.loop.steps import Task
+from riverbus.core.sessions.session import Session
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
 from riverbus.messages import BusError
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 _NEED_THEIR_KEY = (
     commands.BusAck,

@@ -6,20 +6,18 @@ Each has two users, the real world and the simulated one, or is the seam between
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, overload
+from typing import Any, NamedTuple, Protocol, overload
 
 import msgspec
 
 from riverbus.commands import Command, Eval
+from riverbus.core.access.users import Access
 from riverbus.core.model.status import Status
+from riverbus.core.ports.queries import Answer, Query
+from riverbus.core.ports.view import ClusterView
 from riverbus.core.ports.writes import Write
 from riverbus.messages import BusError, ErrorReply, Message, MessageId, Reply
 from riverbus.messages.peer import PeerMessage
-
-if TYPE_CHECKING:
-    from riverbus.core.access.users import Access
-    from riverbus.core.ports.queries import Answer, Query
-    from riverbus.core.ports.view import ClusterView
 
 
 class ReplyEncoder(Protocol):

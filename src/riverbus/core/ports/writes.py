@@ -35,7 +35,6 @@ class Client(Protocol):
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
         """Judges a command that was submitted before its user's rights changed."""
-        ...
 
 
 class Write(msgspec.Struct, eq=False):

@@ -20,7 +20,6 @@ from collections.abc import Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -30,12 +29,9 @@ from riverbus.core.model.counters import HOOK_REFUSED
 from riverbus.core.model.glob import Glob
 from riverbus.core.ports.queries import QueuedHooks
 from riverbus.core.pusher.ports import Poster, write
+from riverbus.core.sessions.registry import Registry
+from riverbus.messages import BusError
 from riverbus.messages.pusher import App, Webhook
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.registry import Registry
-    from riverbus.messages import BusError
-
 
 EVENTS = (
     "channel_occupied",

@@ -34,11 +34,9 @@ class WebEncoder(ReplyEncoder, Protocol):
 
     def keepalive(self) -> bytes:
         """The transport's own keepalive: a WebSocket ping frame, or a comment in an event stream."""
-        ...
 
     def fail(self, failure: Failure) -> bytes:
         """The error, and the end of the connection if the code asks for it."""
-        ...
 
 
 class Poster(Protocol):
@@ -46,7 +44,6 @@ class Poster(Protocol):
 
     def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
         """`done` is called once, in a turn and within HOOK_ANSWER_S: was the answer one of 200 to 299?"""
-        ...
 
 
 class AppTraffic(Struct):

@@ -12,14 +12,11 @@ behind clients that send thousands. The others go on in turns, when their shard 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from riverbus.commands import Order
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.ports.interfaces import Backend, Cancellable
-    from riverbus.core.sessions.inflight import InFlight
+from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.ports.interfaces import Backend, Cancellable
+from riverbus.core.sessions.inflight import InFlight
 
 
 class Admission:

@@ -9,21 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from riverbus.commands import FACTS, AclDelUser, AclSetUser, Command, DurableSave, SettingsChange, split_name
+from riverbus.core.access.rules import User
+from riverbus.core.access.users import Users
+from riverbus.core.delivery.durable.names import DurableNames
+from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.model.counters import EVENTS_UNREAD
+from riverbus.core.ports.results import AppliedEntry, BatchResult, Event
+from riverbus.core.sessions.settings import NodeSettings
 from riverbus.messages import PUBLISH
-
-if TYPE_CHECKING:
-    from riverbus.core.access.rules import User
-    from riverbus.core.access.users import Users
-    from riverbus.core.delivery.durable.names import DurableNames
-    from riverbus.core.delivery.subscriber import Delivery
-    from riverbus.core.ports.results import AppliedEntry, BatchResult, Event
-    from riverbus.core.sessions.settings import NodeSettings
-    from riverbus.messages.pusher import App
-
+from riverbus.messages.pusher import App
 
 _FOLLOWED = frozenset(kind for kind, facts in FACTS.items() if facts.is_followed)
 

@@ -13,8 +13,8 @@ at once, but never while a write of it is under way: it must learn how that writ
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING
 
+from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.limits import (
     CLIENT_MEMORY_BYTES_DEFAULT,
     CLIENT_MEMORY_CHECK_S,
@@ -25,9 +25,6 @@ from riverbus.limits import (
     MIB,
     SESSION_INFLIGHT_BYTES_MAX,
 )
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
 
 
 class ClientMemory:

@@ -14,7 +14,7 @@ from functools import partial
 from heapq import nlargest
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -31,6 +31,7 @@ from riverbus.core.delivery.reports import (
     shown,
     text_of,
 )
+from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.membership import name_of
@@ -38,9 +39,6 @@ from riverbus.core.model.rules import ChannelRule
 from riverbus.core.ports.queries import SubscriberLag
 from riverbus.limits import SUBSCRIBERS_SHOWN_MAX
 from riverbus.messages import MessageId
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Delivery, Subscriber
 
 _RATES_S_MIN, _RATES_S_MAX = 1.0, 60.0  # the shortest and the longest time over which rates are measured
 _CHANNELS_SHOWN = 5

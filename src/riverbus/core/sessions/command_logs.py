@@ -13,16 +13,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from riverbus.commands import FACTS, Command, Traced, name_of, plain_name
+from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.model.counters import MONITOR_SLOW
+from riverbus.core.sessions.settings import NodeSettings
 from riverbus.messages import Reply, Status
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.sessions.settings import NodeSettings
-
 
 _ESCAPES = {ord("\\"): "\\\\", ord('"'): '\\"', 10: "\\n", 13: "\\r", 9: "\\t", 7: "\\a", 8: "\\b"}
 _QUOTED = [_ESCAPES.get(byte, chr(byte) if 32 <= byte < 127 else f"\\x{byte:02x}") for byte in range(256)]

@@ -12,23 +12,21 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 import msgspec
 
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.cluster_query import Answered
 from riverbus.core.delivery.reports import NO_ANSWER, Inquiry, NodeReport, ask_gateways
+from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import Counters, LostHistory, Totals
 from riverbus.core.model.levels import LOST_EDGES
 from riverbus.core.model.status import GatewaysStatus, GatewayStatus, LostEdge, SessionsStatus, Usage, summed
+from riverbus.core.ports.interfaces import FeedLink
 from riverbus.core.sessions.command_logs import Slow, Slowlog
 from riverbus.limits import GATEWAYS_MAX
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Delivery
-    from riverbus.core.ports.interfaces import FeedLink
 
 _ROUND_S = 1.0
 REPORT_NOW = "report"  # asks a gateway for its figures: it sends `Reported`, and then answers

@@ -8,13 +8,9 @@ But while a shard has no leader, the waiting commands are dropped: their client 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.ports.interfaces import Backend
 from riverbus.limits import HUNG_UP_S
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.ports.interfaces import Backend
 
 
 class HungUp:

@@ -8,14 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Reversible
 from itertools import takewhile
-from typing import TYPE_CHECKING
 
 from riverbus._native import size_of
 from riverbus.commands import Command, Order, touched_by
+from riverbus.core.delivery.outbox import PendingReply
 from riverbus.limits import SESSION_READS_PENDING_MAX
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.outbox import PendingReply
 
 # An enum lookup takes as long as a call.
 _FREE, _WRITE, _AFTER_WRITES, _READ = Order.FREE, Order.WRITE, Order.AFTER_WRITES, Order.READ

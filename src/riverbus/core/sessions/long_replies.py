@@ -13,15 +13,18 @@ from functools import partial
 from inspect import GEN_SUSPENDED, getgeneratorstate
 from itertools import chain
 from types import GeneratorType
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from riverbus import limits
 from riverbus.commands import Command, Pairs, touched_by
+from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import LazyArray, Steps, Task, Wrap, slices
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.ports.interfaces import Backend, Cancellable
 from riverbus.core.ports.queries import LookUp
+from riverbus.core.sessions.client_memory import ClientMemory
 from riverbus.limits import BYTES_PER_US, QUANTUM_US
 from riverbus.messages import (
     BusError,
@@ -37,11 +40,6 @@ from riverbus.messages import (
     Several,
 )
 
-if TYPE_CHECKING:
-    from riverbus.core.delivery.outbox import PendingReply
-    from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.sessions.client_memory import ClientMemory
-
 CHUNK_BYTES = QUANTUM_US * BYTES_PER_US
 _SHAPES: dict[Wrap, str] = {Members: "set", Fields: "map"}
 
@@ -54,7 +52,6 @@ class BoundedEncoder(Protocol):
 
     def encode_within(self, reply: Reply, bytes_max: int) -> bytes | None:
         """None if the reply takes more bytes."""
-        ...
 
 
 class KeyFetcher(Protocol):
@@ -62,7 +59,6 @@ class KeyFetcher(Protocol):
         self, uses: list[tuple[bytes, Any]], done: Callable[[], object], refused: Callable[[BusError], object]
     ) -> None:
         """Each name comes with a command, or with None if only its key is needed. It may call back at once."""
-        ...
 
 
 class ReplyHost(Protocol):

@@ -6,15 +6,11 @@ stops or dies, `+switch-master` is published for each name, as a Sentinel does.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from riverbus.core.delivery.fanout import Fanout
+from riverbus.core.ports.interfaces import Backend, NodeAddress
+from riverbus.core.sessions.settings import NodeSettings
 from riverbus.limits import MASTER_NAMES_MAX
 from riverbus.messages import PUBLISH
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.fanout import Fanout
-    from riverbus.core.ports.interfaces import Backend, NodeAddress
-    from riverbus.core.sessions.settings import NodeSettings
 
 
 class Masters:

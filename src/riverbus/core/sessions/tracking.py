@@ -10,16 +10,13 @@ Source: https://redis.io/docs/latest/develop/reference/client-side-caching/
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from riverbus.commands import FACTS, Command, Eval, Exec, Multi, Order, Select, XRead, in_database, name_of, touched_by
 from riverbus.commands.databases import plain_name
+from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.delivery.waiting import BlockedRead, BlockedReads
 from riverbus.limits import CACHED_KEYS_MAX
 from riverbus.messages import Push
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
 
 _KEY_COST = 600  # the bytes that a cached key takes, without its name
 

@@ -66,7 +66,6 @@ class Warming(KeyFetcher, Protocol):
 
         The task raises DiskStuck if the command has to be refused.
         """
-        ...
 
 
 def is_allowed_now(session: Session, command: Command) -> bool:

@@ -31,7 +31,6 @@ class PeerHandler(Protocol):
 
     def on_bootstrapped(self) -> None:
         """The cluster is founded, and the directory says so: Raft may run. This is called once."""
-        ...
 
     def on_up(self, peer: int) -> None: ...
 
@@ -41,15 +40,12 @@ class PeerHandler(Protocol):
 
     def on_refused(self, code: Refusal, reason: str, fatal: bool) -> None:
         """Another node refuses this one. If `fatal`, it always will, so the process has to stop."""
-        ...
 
     def on_membership(self, membership: Membership) -> None:
         """A peer knows of changes of the members."""
-        ...
 
     def on_join_request(self, theirs: Hello, request: JoinRequest, answer: Callable[[Known | Waits], None]) -> None:
         """A node wants to be let in, or has another address. Call `answer` once."""
-        ...
 
 
 class Link:

@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import islice, product
-from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.commands import Command, DurableCursor, DurableSave, DurableTarget
 from riverbus.core.delivery.checkpoints import SPACING_S, Checkpoints
 from riverbus.core.delivery.durable.connection import DurableConnection, DurableProgress, Opened, Opening
 from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.model.counters import CURSORS_UNSAVED
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.ports.queries import CursorCount
@@ -31,9 +31,6 @@ from riverbus.limits import (
     DURABLE_SAVE_BYTES_TARGET,
 )
 from riverbus.messages import ID_MIN, ErrorReply
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Delivery, Subscriber
 
 PREFIX = b"durable:"
 BAD_NAME = ErrorReply(f"ERR a durable name is 'durable:' and 1 to {DURABLE_NAME_BYTES_MAX} characters")

@@ -10,7 +10,6 @@ publishes last. It is cut instead if that would reorder the writes of a connecti
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus.commands import Command, Eval, Order, Publish, ScriptLoad, keys_of, stored_name
@@ -25,12 +24,10 @@ from riverbus.core.model.levels import STAMPS
 from riverbus.core.model.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
 from riverbus.core.ports.writes import messages_in
 from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply, reply_bytes
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 SCRIPTS = (Eval, ScriptLoad)  # the commands that need the interpreter
 

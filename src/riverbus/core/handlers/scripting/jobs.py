@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -11,11 +10,9 @@ from riverbus import limits
 from riverbus.commands import Command, Eval
 from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.model.refusals import NO_SCRIPT_RUNS
+from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import Execution
 from riverbus.messages import ErrorReply, Reply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 Answer = Callable[[Reply], None]
 

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from riverbus.commands import Eval, ScriptLoad
 from riverbus.core.delivery import cluster_query
 from riverbus.core.model.known_scripts import KnownScripts
 from riverbus.core.model.refusals import NO_SCRIPT
 from riverbus.core.ports.interfaces import Script
+from riverbus.core.sessions.session import Session
 from riverbus.messages import ErrorReply
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.session import Session
 
 _FLAGS = frozenset({b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"})
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -22,11 +22,9 @@ from riverbus.core.observe.explain import answers
 from riverbus.core.observe.explain.answers import Followed, Newest, Portion, RefusedTo, Trip, Who
 from riverbus.core.observe.explain.outcomes import OutcomeRange, Standing, Subscription, Subscriptions
 from riverbus.core.observe.explain.witness import NEWEST, Witness, id_of, keep_nearest
+from riverbus.core.sessions.registry import Registry
 from riverbus.limits import EXPLAINED_MAX
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.registry import Registry
 
 REPORT = "explain gateway"
 

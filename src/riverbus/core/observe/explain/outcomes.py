@@ -8,18 +8,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.journal.journal import CaughtUp, EntryOf, GaveUp, Key, Party, RunOf, WasSubscribed
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.glob import Glob
 from riverbus.core.observe.explain import answers
+from riverbus.core.ports.interfaces import ReplyEncoder
+from riverbus.core.sessions.registry import Registry
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, Push
-
-if TYPE_CHECKING:
-    from riverbus.core.delivery.subscriber import Subscriber
-    from riverbus.core.ports.interfaces import ReplyEncoder
-    from riverbus.core.sessions.registry import Registry
 
 SPACES: dict[int, tuple[str, ...]] = {
     Kind.PUBLISH: ("channel", "pattern", "bus"),

@@ -5,7 +5,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING
 
 from riverbus.core.delivery.reports import shown, text_of
 from riverbus.core.journal.journal import WAITS, EntryPage, Party, RunOf, WasRefused
@@ -15,11 +14,9 @@ from riverbus.core.model.membership import name_of
 from riverbus.core.observe.explain import answers
 from riverbus.core.observe.explain.answers import Connection, Followed, Missed, RefusedTo, Sent, Trip, Who, digest_of
 from riverbus.core.observe.explain.outcomes import SPACES, Standing, Subscription, Subscriptions
+from riverbus.core.sessions.registry import Registry
 from riverbus.limits import EXPLAINED_MAX
 from riverbus.messages import MessageId
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.registry import Registry
 
 NEWEST = 20
 Judge = Callable[[Subscriptions, Subscription, Standing], tuple[str, int]]
