@@ -78,7 +78,7 @@ class LoneEngine:
             engine.on_log()
             engine.do_work()
         engine.registry.flush()
-        while engine.registry.receivers:
+        while engine.registry.connections.receivers:
             engine.registry.flush()
 
     def _begin(self) -> None:

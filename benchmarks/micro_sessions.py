@@ -156,7 +156,7 @@ def delivering(subscribers: int, messages: int, patterns: int = 0, size: int = 1
             registry.end_turn()
             middle = time.perf_counter()
             registry.flush()
-            while registry.receivers:
+            while registry.connections.receivers:
                 registry.flush()
             spent[0] += middle - start
             spent[1] += time.perf_counter() - middle

@@ -46,6 +46,7 @@
 mod batch;
 mod channel;
 mod collections;
+mod connections;
 mod errors;
 mod history;
 mod ids;
@@ -125,5 +126,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("CHUNK_COST", channel::CHUNK_COST)?;
     module.add_function(wrap_pyfunction!(channel::record::channel_of_record, module)?)?;
     module.add_function(wrap_pyfunction!(history::rows::catalog_partition, module)?)?;
+    connections::register(module)?;
     history::register(module)
 }

@@ -77,7 +77,7 @@ impl Run {
         Ok(Run { channel, kind, count: count.try_into()?, body_bytes, data, layout: Layout::Packed(0) })
     }
 
-    fn payloads<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
+    pub fn payloads<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
         match self.layout {
             Layout::Packed(at) => split(py, self.data.as_bytes(py), at, self.count as usize, 0, None),
             Layout::Whole(_) => PyList::new(py, [&self.data]),

@@ -6,6 +6,7 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar, final, overload
 
 from riverbus._native_channels import *  # noqa: F403
 from riverbus._native_channels import Channel, ChannelStore, Excerpt, _Open
+from riverbus._native_connections import *  # noqa: F403
 from riverbus._native_history import *  # noqa: F403
 from riverbus.commands import Command, Publish, Trim, XAdd
 from riverbus.core.state.keys.keyspace import Keyspace

@@ -257,7 +257,9 @@ class FakeNode(LoneNode):
         registry, due_at = self.engine.registry, self.engine.timers.next_at()
         is_held = any(self.queues) or self.waiting_reads or self.questions
         is_due = due_at is not None and due_at <= self.now
-        return bool(is_held or is_due or registry.dirty or registry.receivers or self.has_log_work)
+        return bool(
+            is_held or is_due or registry.connections.replied or registry.connections.receivers or self.has_log_work
+        )
 
     def settle(self) -> None:
         """Turn after turn, until nothing but a client or the clock can bring more."""
@@ -301,7 +303,7 @@ class FakeClient:
 
     def send(self, *commands: Command) -> None:
         """Hand commands to the session, and end the turn."""
-        self.session.handle(commands)
+        self.node.registry.receive([self.session], [list(commands)])
         self.node.end_turn()
 
     def do(self, *commands: Command) -> Any:

@@ -20,7 +20,7 @@ LARGE = "x" * MIB
 
 def send(node: Node, client: Client, data: bytes) -> None:
     node.turn(lambda: client.send(data))
-    while client.session.pipeline.has_backlog or client.session.pipeline.inflight.commands:
+    while client.session.pipeline.has_backlog or client.session.commands_in_flight:
         node.turn()
 
 
@@ -161,7 +161,7 @@ def test_large_strings_that_one_entry_answers_with_are_encoded_in_several_turns(
     client.do(SetString(b"k", LARGE.encode()))
     client.session.handle([GetEx(b"k")] * 20)
     node.commit()
-    assert client.session.outbox.reply_bytes < 10 * MIB
+    assert client.session.reply_bytes < 10 * MIB
     node.settle()
     assert client.read() == [LARGE.encode()] * 20
 

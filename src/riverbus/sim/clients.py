@@ -214,9 +214,9 @@ class SimConnection(SimSocket):
         self._protocol.authenticated = self.session.is_authenticated  # as runtime/clients/server.py does
 
     def on_sent(self, data: bytes) -> None:
-        self.session.handle(self._protocol.receive_data(data))
+        self.node.receive(self.session, self._protocol.receive_data(data))
         while self._protocol.has_more:
-            self.session.handle(self._protocol.receive_data(b""))
+            self.node.receive(self.session, self._protocol.receive_data(b""))
 
     def on_received(self, data: bytes) -> None:
         self._reader.feed(data)

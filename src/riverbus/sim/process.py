@@ -15,9 +15,11 @@ from random import Random
 from typing import Protocol
 
 from riverbus._native import HistoryDamaged, LogError, RaftError
+from riverbus.commands import Command
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.engine import Engine
 from riverbus.core.gateway.gateway import Gateway
+from riverbus.core.sessions.session import Session
 from riverbus.sim.clock import Clock
 from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
 
@@ -56,6 +58,7 @@ class SimProcess(ABC):
         self.has_turn = False
         self._timer_at: float | None = None
         self._missed: list[Callable[[], None]] = []  # events that came while paused
+        self._received: dict[Session, list[Command]] = {}  # like one poll of all sockets
         self._turn_event = self._timer_event = _nothing  # the events of this boot, for the heap of events
 
     def __str__(self) -> str:
@@ -139,7 +142,7 @@ class SimProcess(ABC):
     def _end_boot(self) -> None:
         assert self.is_alive
         self.is_alive = self.is_paused = False
-        self._missed = []
+        self._missed, self._received = [], {}
         connections, self.connections = self.connections, []
         for connection in connections:
             connection.on_node_gone()
@@ -204,8 +207,9 @@ class SimProcess(ABC):
         return core
 
     def _end_turn(self) -> None:
-        self.has_turn = False
         core = self._begin_turn()
+        self._take_received(core)
+        self.has_turn = False
         next_at = core.end_turn(core.registry.flush)
         self._start_io()
         self.turns += 1
@@ -247,9 +251,18 @@ class SimProcess(ABC):
 
         self.while_running(event)
 
+    def receive(self, session: Session, commands: list[Command]) -> None:
+        self._received.setdefault(session, []).extend(commands)
+
+    def _take_received(self, core: Engine | Gateway) -> None:
+        if received := self._received:
+            self._received = {}
+            core.registry.receive(list(received), list(received.values()))
+
     def on_hang_up(self, session: Subscriber) -> None:
         def event() -> None:
             core = self.input()
+            self._take_received(core)
             if not session.is_closed:
                 core.registry.hung_up.on_lost(session)
 

@@ -12,9 +12,8 @@ import pytest
 from msgspec import msgpack
 
 from riverbus import limits
-from riverbus._native import BadMessage
+from riverbus._native import BadMessage, Connection
 from riverbus.core.cluster.interest import CountSender, CountWatcher
-from riverbus.core.delivery.outbox import Outbox
 from riverbus.core.delivery.remote import cost_of
 from riverbus.core.delivery.subscriber import SPACES, Delivery
 from riverbus.core.model.levels import CLUSTER_COUNTS
@@ -46,7 +45,9 @@ class Node:
 
     def subscribe(self, space, *names):
         for name in names:
-            self.held.append((space, name, Outbox(None, SimpleNamespace(key="resp2"))))
+            subscriber = Connection()
+            subscriber.encoder = SimpleNamespace(key="resp2")
+            self.held.append((space, name, subscriber))
             self.fanout.subscribe(*self.held[-1])
 
     def unsubscribe(self, at=-1):

@@ -249,13 +249,13 @@ def test_a_blocked_subscriber_costs_a_cursor_and_catches_up(node: FakeNode) -> N
     for at in range(50):
         publisher.do(publish(b"c", b"%d" % at))
     assert slow.output.data == b""
-    assert slow.session.outbox.unsent == []
+    assert not slow.session.has_output
     slow.session.on_writable()
     node.settle()
     assert [item[2] for item in slow.read()] == [b"%d" % at for at in range(50)]
     publisher.do(publish(b"c", b"live"))
     assert slow.read() == [[b"message", b"c", b"live"]]
-    assert slow.session.outbox.inbox is slow.session.outbox.unsent
+    assert not slow.session.is_lagging
     assert node.registry.counters.delivered_messages == 51
 
 
@@ -370,7 +370,7 @@ def test_what_a_snapshot_does_not_even_remember_is_a_gap(make_node, monkeypatch:
     node.replace_state(0, other.machines[0])
     node.settle()
     assert sorted(item[-1].split(b" ")[0] for item in client.read()) == [b"a", b"a", b"a*"]
-    assert client.session.outbox.inbox is client.session.outbox.unsent
+    assert not client.session.is_lagging
 
 
 def test_unsubscribing_while_behind_is_counted(node: FakeNode) -> None:

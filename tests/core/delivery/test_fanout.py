@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import tracemalloc
-from collections import deque
 from collections.abc import Sequence
 from typing import cast
 
@@ -11,15 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from riverbus._native import Run, Runs
+from riverbus._native import Connection, Run, Runs
 from riverbus.core.delivery import fanout as fanout_module
-from riverbus.core.delivery.fanout import Fanout
-from riverbus.core.delivery.outbox import Outbox
-from riverbus.core.delivery.subscriber import Subscriber
-from riverbus.core.delivery.waiting import BlockedReads
-from riverbus.core.loop.run_queue import RunQueue
-from riverbus.core.model.counters import Counters
-from riverbus.core.sessions.session import Session
+from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.state.entries import decode_batch
 from riverbus.messages import Kind, MessageId, Reply
 from tests.core.state.batches import BatchBuilder
@@ -48,32 +41,31 @@ class CountingEncoder:
         raise NotImplementedError
 
 
-class Member:
+class Member(Connection):
     """As much of a session as fan-out touches."""
 
-    def __init__(self, encoder: CountingEncoder) -> None:
-        self.outbox = Outbox(cast(Session, self), encoder)
+    def __init__(self, hall: Hall, encoder: CountingEncoder) -> None:
+        self.attach(hall.connections)
+        self.encoder = encoder
 
     def lines(self) -> list[str]:
-        self.outbox.is_dirty = False
-        return [line.partition(" ")[2] for line in self.outbox.take().decode().splitlines()]
+        return [line.partition(" ")[2] for line in self.take().decode().splitlines()]
 
 
 class Hall:
     """A fan-out with members, and runs that follow each other."""
 
     def __init__(self) -> None:
-        self.counters = Counters()
-        self.dirty: deque[Subscriber] = deque()
-        self.blocked = BlockedReads(RunQueue())
-        self.fanout = Fanout(self.counters, self.dirty, self.blocked)
+        delivery = Delivery(None)
+        self.counters, self.connections = delivery.counters, delivery.connections
+        self.blocked, self.fanout = delivery.blocked, delivery.fanout
         self.encoder = CountingEncoder("one")
         self.ms = 1
 
     def member(self, *subscriptions: tuple[str, bytes], encoder: CountingEncoder | None = None) -> Member:
-        member = Member(encoder or self.encoder)
+        member = Member(self, encoder or self.encoder)
         for space, name in subscriptions:
-            self.fanout.subscribe(space, name, member.outbox)
+            self.fanout.subscribe(space, name, member)
         return member
 
     def run(self, channel: bytes, *payloads: bytes, kind: int = Kind.PUBLISH, seq: int = 0) -> int:
@@ -94,11 +86,11 @@ def test_bytes_are_made_once_for_all_subscribers_of_a_protocol(hall: Hall) -> No
     assert hall.run(b"c", b"1", b"2") == 7
     hall.fanout.spill()
     assert (len(hall.encoder.calls), len(other.calls)) == (1, 1)
-    assert members[0].outbox.unsent[0] is members[4].outbox.unsent[0]
-    for member in members + strangers:
+    assert members[0].take() is members[4].take()
+    for member in members[1:4] + strangers:
         assert member.lines() == ["channel c - 1-0 12"]
     assert hall.counters.delivered_messages == 14
-    assert len(hall.dirty) == 7
+    assert hall.connections.receivers == 7
 
 
 def test_runs_of_one_channel_are_joined_until_another_comes(hall: Hall) -> None:
@@ -107,7 +99,7 @@ def test_runs_of_one_channel_are_joined_until_another_comes(hall: Hall) -> None:
     hall.run(b"c", b"2", seq=1)
     hall.run(b"nobody", b"x")
     hall.run(b"c", b"3", seq=2)
-    assert member.outbox.unsent == []
+    assert not member.has_output
     hall.run(b"d", b"4")
     hall.run(b"c", b"5", seq=3)
     hall.fanout.spill()
@@ -137,7 +129,7 @@ def test_ids_of_joined_runs_are_right_for_bus_subscribers(hall: Hall) -> None:
     hall.run(b"c", b"4")
     hall.fanout.spill()
     assert member.lines() == ["bus c - 1-0 123", "bus c - 5-0 4"]
-    assert len(hall.dirty) == 1
+    assert hall.connections.receivers == 1
 
 
 def test_subscriptions_change_between_runs_never_within(hall: Hall) -> None:
@@ -145,7 +137,7 @@ def test_subscriptions_change_between_runs_never_within(hall: Hall) -> None:
     hall.run(b"c", b"1")
     late = hall.member(("channel", b"c"))
     hall.run(b"c", b"2", seq=1)
-    hall.fanout.unsubscribe("channel", b"c", early.outbox)
+    hall.fanout.unsubscribe("channel", b"c", early)
     hall.run(b"c", b"3", seq=2)
     hall.fanout.spill()
     assert early.lines() == ["channel c - 1-0 1", "channel c - 1-1 2"]
@@ -167,7 +159,7 @@ def test_nothing_is_remembered_of_channels_that_nobody_hears(hall: Hall) -> None
     member = hall.member(("channel", b"c"))
     for at in range(1000):
         assert hall.run(b"%d" % at, b"x") == 0
-    hall.fanout.unsubscribe("channel", b"c", member.outbox)
+    hall.fanout.unsubscribe("channel", b"c", member)
     assert hall.fanout.sizes() == {"channel": 0, "pattern": 0, "shard": 0, "bus": 0}
     assert not hall.fanout._globs._young
 
@@ -184,7 +176,7 @@ events = st.one_of(
 @given(st.lists(events, max_size=30))
 def test_everyone_gets_exactly_what_is_meant_for_them_in_order(plan: list[tuple[str, object, object, object]]) -> None:
     hall = Hall()
-    members = [Member(CountingEncoder("one" if at % 2 else "two")) for at in range(4)]
+    members = [Member(hall, CountingEncoder("one" if at % 2 else "two")) for at in range(4)]
     held: list[dict[tuple[str, bytes], None]] = [{} for _ in members]
     expected: list[list[tuple[str, bytes, bytes]]] = [[] for _ in members]
     number = 0
@@ -193,10 +185,10 @@ def test_everyone_gets_exactly_what_is_meant_for_them_in_order(plan: list[tuple[
             at, space, name = cast(tuple[int, str, bytes], tuple(rest))
             if (space, name) in held[at]:
                 del held[at][space, name]
-                hall.fanout.unsubscribe(space, name, members[at].outbox)
+                hall.fanout.unsubscribe(space, name, members[at])
             else:
                 held[at][space, name] = None
-                hall.fanout.subscribe(space, name, members[at].outbox)
+                hall.fanout.subscribe(space, name, members[at])
             continue
         channel, kind, count = cast(tuple[bytes, int, int], tuple(rest))
         payloads = [b"<%d>" % (number + at) for at in range(count)]
@@ -261,7 +253,8 @@ def test_the_runs_of_a_batch_are_delivered_as_if_each_came_alone(
 ) -> None:
     alone, together = Hall(), Hall()
     members = [(alone.member(*sorted(each)), together.member(*sorted(each))) for each in subscribed]
-    alone.blocked.waiting[b"a"] = together.blocked.waiting[b"a"] = {}
+    for hall in (alone, together):
+        hall.blocked.waiting.add("a reader", [b"a"], float("inf"))
     for ms, batch in enumerate(batches, 1):
         builder, alone.ms = BatchBuilder(1), ms
         for at, (channel, kind, count) in enumerate(batch):
@@ -276,6 +269,7 @@ def test_the_runs_of_a_batch_are_delivered_as_if_each_came_alone(
         lines = [line.split() for pair in members for line in [*pair[side].lines(), "end of one member 0"]]
         got = [(words[:3], payload) for words in lines for payload in words[4]]
         sums = hall.counters.delivered_messages, hall.fanout.traffic.busiest(1.0, 9)
-        return got, [words for words in lines if words[0] == "bus"], sums, hall.blocked.woken, hall.fanout.first_out
+        woken = hall.blocked.waiting.take_marked()
+        return got, [words for words in lines if words[0] == "bus"], sums, woken, hall.fanout.first_out
 
     assert outcome(together, 1) == outcome(alone, 0)

@@ -78,7 +78,7 @@ class Home(LoneNode):
             moved = [each.turn() for each in self.gateways]
             self.end_turn()
             queues = [self.registry, *(each.registry for each in self.gateways)]
-            is_busy = any(moved) or self.has_log_work or any(each.queue or each.receivers for each in queues)
+            is_busy = any(moved) or self.has_log_work or any(each.queue or each.connections.receivers for each in queues)
             quiet = 0 if is_busy else quiet + 1
             if quiet > 4:
                 self.engine.invariants()

@@ -73,7 +73,7 @@ def test_replies_and_messages_keep_their_order_behind_what_waits_for_the_log(nod
     assert client.read() == []
     node.settle()
     assert client.read() == [
-        1, 1, [b"message", b"live.a", b"2"], 1, [b"message", b"live.a", b"3"], [b"message", b"kept", b"1"],
+        1, 1, 1, [b"message", b"live.a", b"2"], [b"message", b"live.a", b"3"], [b"message", b"kept", b"1"],
     ]  # fmt: skip
 
 

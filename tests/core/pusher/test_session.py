@@ -128,7 +128,7 @@ def test_a_page_whose_socket_is_full_holds_no_events_and_reads_them_later(make_n
         say(node, "news", number)
         node.settle()
     assert page.take() == []
-    assert not page.session.outbox.unsent
+    assert not page.session.has_output
     page.session.on_writable()
     node.settle()
     assert page.take() == [("said", str(number)) for number in range(100)]

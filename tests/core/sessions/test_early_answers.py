@@ -161,4 +161,3 @@ def test_a_connection_that_was_too_full_to_be_read_goes_on_when_its_publishes_ar
     assert not client.session.wants_read
     hand_out([waiter], [0], [1], node.registry.counters)
     assert client.session.wants_read
-    assert client.session.is_resumable

@@ -166,7 +166,7 @@ def test_only_what_is_about_the_same_names_waits(make_node, commands: list[Comma
     node = make_node()
     client = node.connect()
     client.session.handle(commands)
-    assert client.session.pipeline.inflight.commands == count
+    assert client.session.commands_in_flight == count
     assert client.session.pipeline.has_backlog == (count < len(commands))
     node.settle()
     assert len(client.read()) == len(commands)

@@ -66,7 +66,7 @@ def test_transactions_that_only_write_are_under_way_together(node: FakeNode, cli
     for _ in range(3):
         client.send(Multi(), *[one for one in pair if one.key in keys], Exec())
     assert not client.session.pipeline.has_backlog
-    assert client.session.pipeline.inflight.commands == 3
+    assert client.session.commands_in_flight == 3
     client.send(GetString(b"c"), GetString(b"a"))
     assert client.session.pipeline.has_backlog, "the last one has to see what was written"
     node.settle()

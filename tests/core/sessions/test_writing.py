@@ -70,7 +70,7 @@ def outcome_of(lines: Sequence[str], cluster: str) -> list[object]:
     registry, counters = engine.registry, engine.registry.counters
     registry.invariants()
     engine.invariants()
-    assert not any(session.pipeline.inflight.names for session in registry.by_id.values())
+    assert not any(session.writes_in_flight or session.reads_in_flight for session in registry.by_id.values())
     assert not engine.shards[0].route.pending_bytes
     askers = [
         sent and sent[1]

@@ -221,7 +221,11 @@ class BaseRoute(ABC):
         checked_before = self._rights.checked_before
         while queue:
             write = queue[0]
-            if (client := write.client) is not None and not write.is_held:
+            if (client := write.client) is None and write.tickets is not None and not write.is_held:
+                if write.tickets.has_changed_since(write.submitted_at):
+                    queue.extendleft(reversed(self._singles(queue.popleft())))
+                    continue
+            elif client is not None and not write.is_held:
                 if client.is_closed:
                     self.pending_bytes -= queue.popleft().charge_bytes
                     write.fail(NotAccepted("the connection was closed before the command was proposed"))
@@ -417,8 +421,7 @@ class BaseRoute(ABC):
         self._note_refusals(write)
 
     def _note_refusals(self, write: Write) -> None:
-        by = 0 if write.client is None else write.client.id
-        for command, result in zip(write.commands, write.results, strict=True):
+        for by, command, result in zip(write.senders(), write.commands, write.results, strict=True):
             if isinstance(result, BusError) and (payloads := payloads_of(command)):
                 self._journal.refuse(by, "publish", command[:1], str(result), len(payloads))
 

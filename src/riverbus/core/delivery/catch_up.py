@@ -1,7 +1,7 @@
 """A slow subscriber holds no copies: for each channel in which it lags, it holds the id after which it reads on.
 
-A session lags while its socket is full, and until all its cursors have caught up. Its `CatchUp` then replaces its
-inbox, so that the fan-out loop needs no test. Messages that arrive meanwhile (*hits*) go to `on_hit` after that loop:
+A session lags while its socket is full, and until all its cursors have caught up. Fan-out then gives the messages
+that arrive for it (*hits*) to `on_hit`:
 - if the channel has a cursor, nothing is done: the message will be read from the history;
 - if the socket is full, a cursor is made just before the message;
 - otherwise the message is delivered, as to any other subscriber.
@@ -40,11 +40,10 @@ KINDS = {
 class CatchUp:
     """The cursors of one session. The object is made when it is first needed."""
 
-    __slots__ = ("_cursors", "_hits", "_noted", "_pattern_cursors", "_session", "_sleeping", "_task")
+    __slots__ = ("_cursors", "_noted", "_pattern_cursors", "_session", "_sleeping", "_task")
 
-    def __init__(self, session: Subscriber, hits: list[tuple[CatchUp, bytes]]) -> None:
+    def __init__(self, session: Subscriber) -> None:
         self._session = session
-        self._hits = hits  # the list belongs to the fan-out, which settles it at the end of its loop
         self._cursors: dict[Key, MessageId] = {}
         self._sleeping: dict[Key, MessageId] = {}  # cursors ahead of their channel's last id
         self._noted: dict[Key, CaughtUp] = {}  # the latest note of each cursor that has more to read
@@ -73,9 +72,6 @@ class CatchUp:
         """Does the session lag in more channels than it may?"""
         return self._pattern_cursors > limits.BEHIND_CURSORS_MAX
 
-    def append(self, data: bytes) -> None:
-        self._hits.append((self, data))
-
     def on_hit(self, key: Key, first: MessageId, last: MessageId, data: bytes) -> bool:
         """Settle one delivery, of the messages from `first` to `last`. True if it was delivered."""
         session = self._session
@@ -93,7 +89,7 @@ class CatchUp:
         """Delivers the bytes, unless the socket is full."""
         if self._session.is_blocked:
             return False
-        self._session.outbox.stream.append(data)
+        self._session.deliver(data)
         return True
 
     def fall_behind(self, key: Key, after: MessageId) -> None:
@@ -170,7 +166,6 @@ class CatchUp:
         session = self._session
         space, channel, pattern = key
         after = self._cursors.pop(key)
-        encoder, stream = session.outbox.encoder, session.outbox.stream
         if result.gap_until is not None:
             session.counters.drop(RESTORE_GAP if result.is_at_restore else WINDOW_PASSED, session.label)
             if not result.is_at_restore:
@@ -178,7 +173,7 @@ class CatchUp:
             self._write_gap(key, after, result.gap_until)
         size = 0
         for _, first, payloads in result.runs:
-            stream.append(encoder.deliver(space, channel, pattern, first, payloads))
+            session.deliver(session.encoder.deliver(space, channel, pattern, first, payloads))
             session.counters.delivered_messages += len(payloads)
             size += sum(map(len, payloads))
         if result.more:
@@ -226,8 +221,7 @@ class CatchUp:
             session.counters.gaps.append(LostHistory(backend.time(), channel, needed_ms, session.label))
 
     def _write_gap(self, key: Key, after: MessageId, until: MessageId) -> None:
-        outbox = self._session.outbox
-        outbox.stream.append(outbox.encoder.gap(*key, after, until))
+        self._session.deliver(self._session.encoder.gap(*key, after, until))
 
     def report_forgotten(self, pattern: bytes, shard: int, after: MessageId, until: MessageId) -> None:
         """Reports a gap for a pattern: channels that the shard has forgotten may have lost messages."""

@@ -2,20 +2,20 @@
 
 `Session` (core/sessions/session.py) is a subscriber that also sends commands. A subscriber keeps up as long as its
 socket does. Else it reads what it missed from the channels' windows, by cursors (catch_up.py).
+
+Its base is the crate's `Connection`, which has its output and its commands in flight (_native_connections.pyi).
 """
 
 from __future__ import annotations
 
-from collections import deque
 from itertools import islice
-from math import inf
 from typing import Protocol
 
 from riverbus import limits
+from riverbus._native import Connection, Connections
 from riverbus.commands import Command
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.delivery.fanout import Fanout
-from riverbus.core.delivery.outbox import Outbox
 from riverbus.core.delivery.reports import Reports
 from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.journal.journal import Journal, Party, WasSubscribed
@@ -38,15 +38,14 @@ class Delivery:
     def __init__(self, backend: Backend, reads: ColdReads | None = None) -> None:
         self.backend = backend
         self.counters = Counters()
-        self.dirty: list[Subscriber] = []  # these have output, or a new state; see Subscriber.take_output
-        self.receivers: deque[Subscriber] = deque()  # these have messages to write; one publish may add any number
+        self.connections = Connections(limits)
         self.queue = RunQueue(reads)
         self.reads = self.queue.reads
-        self.blocked = BlockedReads(self.queue)
+        self.blocked = BlockedReads(self.queue, backend)
         self.scripts = KnownScripts()
         self.reports = Reports(self.reads.report)
         self.journal = Journal()
-        self.fanout = Fanout(self.counters, self.receivers, self.blocked)
+        self.fanout = Fanout(self.counters, self.blocked)
         self._is_turn_asked = False
 
     def spawn(self, task: Task[None]) -> None:
@@ -80,10 +79,9 @@ class DurableName(Protocol):
     def give_back(self) -> None: ...
 
 
-class Subscriber:
+class Subscriber(Connection):
     """The delivering half of a connection. `registry` is what it shares with the others."""
 
-    output: Output
     __slots__ = (
         "_has_task",
         "_party",
@@ -93,31 +91,19 @@ class Subscriber:
         "catch_up",
         "counters",
         "durable",
-        "id",
-        "is_blocked",
-        "is_closed",
-        "is_closing",
-        "is_held_back",
         "is_resumable",
         "name",
-        "outbox",
-        "output",
-        "published",
-        "published_bytes",
         "registry",
-        "rights_changed_at",
         "subscribed",
-        "taken_bytes",
         "user",
-        "wants_room",
     )
 
     def __init__(self, registry: Delivery, id_: int, output: Output, encoder: ReplyEncoder, address: str) -> None:
         self.registry = registry
         self.backend = registry.backend
         self.counters = registry.counters
-        self.id = id_
-        self.output = output
+        self.attach(registry.connections)
+        self.id, self.output, self.encoder = id_, output, encoder
         self.address = address
         self.name = b""
         self.user = "default"
@@ -125,32 +111,16 @@ class Subscriber:
         self.subscribed: dict[str, dict[bytes, int]] = {space: {} for space in SPACES}
         self.catch_up: CatchUp | None = None
         self.durable: DurableName | None = None
-        self.is_closing = False  # it is closed once all is answered, and nothing more is carried out
-        self.is_closed = False  # nothing is owed to it any more
-        self.is_blocked = False  # its socket is full
         self.is_resumable = False  # something has happened that its work waited for
         self._has_task = False
-        self.is_held_back = False  # it holds much, and clients' memory is short (core/sessions/client_memory.py)
-        self.wants_room = False  # something waits until what it was sent is written
-        self.taken_bytes = 0  # the bytes of all output so far
-        self.published = self.published_bytes = 0  # counts all messages that were accepted so far
-        self.rights_changed_at = -inf
         self._unread_bytes = 0
         self._party: Party | None = None
-        self.outbox = Outbox(self, encoder)
 
     # --- called by the socket's owner ---------------------------------------------------------------------------------
 
-    @property
-    def is_dirty(self) -> bool:
-        return self.outbox.is_dirty
-
     def take_output(self) -> bytes:
-        """The bytes to write now, perhaps none. It is called once a turn for each subscriber in `Delivery.dirty`."""
-        outbox = self.outbox
-        outbox.is_dirty = False
-        data = outbox.take()
-        self.taken_bytes += len(data)
+        """The bytes to write now, perhaps none. For most connections, `Registry.flush` needs only `take`."""
+        data = self.take()
         if self.durable is not None:
             self.durable.on_taken()
         if self.is_blocked:
@@ -165,7 +135,7 @@ class Subscriber:
     @property
     def close_after_flush(self) -> bool:
         """True: close the socket once what was taken is written (QUIT, a protocol error)."""
-        return self.is_closing and self.outbox.is_settled
+        return self.is_closing and self.is_settled
 
     def on_blocked(self) -> None:
         """The socket's buffer is above OUTBOX_HIGH_BYTES: from here on deliveries become cursors."""
@@ -187,13 +157,12 @@ class Subscriber:
             self.durable.on_closed()
         if self.is_closed:
             return
-        self.is_closed = True
         if self.registry.journal.is_on:
             self._note_end()
+        self.drop_output()
         self.on_end()
         if self.catch_up is not None:
             self.catch_up.clear()
-        self.outbox.clear()
         if self.registry.queue.left > 0:
             self.registry.queue.advance(self._leave_channels())
         self.registry.spawn(self._dispose())
@@ -203,18 +172,18 @@ class Subscriber:
         is_known = self.is_subscriber or (self._party is not None and self.output.acknowledged_bytes() > 0)
         party = self.party
         if is_known:
-            party.unconfirmed, party.encoder = self.unconfirmed_bytes, self.outbox.encoder
+            party.unconfirmed, party.encoder = self.unconfirmed_bytes, self.encoder
         party.ended = self.registry.journal.moment
         self.registry.journal.note(party)
 
     def subscribe(self, space: str, name: bytes) -> None:
         if name not in self.subscribed[space]:
-            self.registry.fanout.subscribe(space, name, self.outbox)
+            self.registry.fanout.subscribe(space, name, self)
             self.subscribed[space][name] = self.registry.journal.moment
 
     def unsubscribe(self, space: str, name: bytes) -> None:
         if name in self.subscribed[space]:
-            self.registry.fanout.unsubscribe(space, name, self.outbox)
+            self.registry.fanout.unsubscribe(space, name, self)
             self._note_left(space, name, self.subscribed[space].pop(name))
             if self.durable is not None and not self.durable.is_ended:
                 self.durable.forget(space, name)
@@ -233,10 +202,10 @@ class Subscriber:
             return
         held = [(space, name) for space, names in self.subscribed.items() for name in names]
         for space, name in held:
-            fanout.unsubscribe(space, name, self.outbox)
-        self.outbox.encoder = encoder
+            fanout.unsubscribe(space, name, self)
+        self.encoder = encoder
         for space, name in held:
-            fanout.subscribe(space, name, self.outbox)
+            fanout.subscribe(space, name, self)
 
     def unsubscribe_all(self) -> bool:
         """Ends subscriptions without confirmations. Returns False if there are more.
@@ -261,7 +230,7 @@ class Subscriber:
         for space, names in self.subscribed.items():
             while names:
                 name, since = names.popitem()
-                self.registry.fanout.unsubscribe(space, name, self.outbox)
+                self.registry.fanout.unsubscribe(space, name, self)
                 self._note_left(space, name, since)
                 yield SUBSCRIPTION_US[space]
 
@@ -274,7 +243,6 @@ class Subscriber:
         if self.durable is not None:
             self.durable.release()
         self.catch_up = self.durable = None
-        del self.outbox
 
     def disconnect(self, reason: str | None) -> None:
         """Drops the client now. `reason` names a counter; it is None if somebody asked for this (CLIENT KILL)."""
@@ -291,7 +259,7 @@ class Subscriber:
             return
         self.count_drop(reason)
         self.on_closed()
-        self.output.write(self.outbox.encoder.encode(last_words))
+        self.output.write(self.encoder.encode(last_words))
         self.output.close()
         self.backend.schedule(self.backend.time() + LAST_WORDS_S, self.output.abort)
 
@@ -310,11 +278,6 @@ class Subscriber:
         self.party.why = reason
 
     # --- the end of a turn --------------------------------------------------------------------------------------------
-
-    def mark_dirty(self) -> None:
-        if not self.outbox.is_dirty and not self.is_closed:
-            self.outbox.is_dirty = True
-            self.registry.dirty.append(self)
 
     def want_resume(self) -> None:
         """Asks the run queue to call `resume`."""
@@ -354,20 +317,20 @@ class Subscriber:
 
     def _serve(self, catch_up: CatchUp) -> None:
         """Writes a bounded part of what its cursors have to read."""
-        if catch_up.has_work and not self.outbox.is_holding and not self.is_closing:
+        if catch_up.has_work and not self.is_holding and not self.is_closing:
             self.registry.fanout.spill()
             may_go_on = catch_up.serve()
             self.registry.queue.spend(600)
             if may_go_on and catch_up.has_work:
                 self.want_turn()
         if catch_up.is_empty:
-            self.outbox.inbox = self.outbox.stream
+            self.is_lagging = False
 
     def need_catch_up(self) -> CatchUp:
         """From here on deliveries go by cursors, where there are some."""
         if self.catch_up is None:
-            self.catch_up = CatchUp(self, self.registry.fanout.hits)
-        self.outbox.inbox = self.catch_up
+            self.catch_up = CatchUp(self)
+        self.is_lagging = True
         return self.catch_up
 
     # --- state --------------------------------------------------------------------------------------------------------
@@ -399,7 +362,7 @@ class Subscriber:
     def unconfirmed_bytes(self) -> int:
         """The bytes of output, sent or not, that are not known to have arrived at the client's machine."""
         under_way = max(0, self.taken_bytes - self.output.acknowledged_bytes())
-        return under_way + sum(map(len, self.outbox.unsent))
+        return under_way + self.output_bytes
 
     @property
     def manner(self) -> tuple[str, float]:
@@ -409,7 +372,7 @@ class Subscriber:
     @property
     def held_bytes(self) -> int:
         """About how much memory it makes the node hold, but for its subscriptions."""
-        return self.outbox.reply_bytes + self.output.held_bytes()
+        return self.reply_bytes + self.output.held_bytes()
 
     @property
     def is_writing(self) -> bool:

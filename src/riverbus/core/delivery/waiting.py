@@ -9,12 +9,15 @@ elements that their key has.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from math import inf
 from typing import Protocol
 
+from riverbus._native import Runs, WaitQueues
 from riverbus.core.delivery.claims import Claims
 from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import Task
+from riverbus.core.ports.interfaces import Backend, Cancellable
 from riverbus.core.ports.results import CREATED, ERASED, Event
 from riverbus.messages import Reply
 
@@ -46,8 +49,9 @@ class RemoteClient(Protocol):
 class BlockedRead(ABC):
     """Waits for a change of any of its `channels`."""
 
-    __slots__ = ("channels",)
+    __slots__ = ("channels", "ticket")
     channels: tuple[bytes, ...]
+    ticket: int  # in the queues. 0 once it has left them
     group: bytes | str | None = None  # a consumer group, or the type that it pops. None: it takes nothing from others
     is_blocked = True  # a client waits for the answer
     is_asking = False  # it has a write under way, which will see the change
@@ -56,53 +60,65 @@ class BlockedRead(ABC):
     def wake(self, shared: dict[Hashable, Reply]) -> None:
         """Answers and leaves the queue, or goes on waiting. `shared` caches replies for those woken with it."""
 
+    def on_timeout(self) -> None:  # noqa: B027 - only those with a deadline need it
+        """Its deadline has come."""
+
     def supply(self, key: bytes, arrived: int) -> int:
         """How many waiters of its group may get something from the key, to which so many messages have come."""
         return arrived
 
 
 class BlockedReads:
-    """`waiting` is empty whenever nobody waits, so that the hot path tests only that."""
+    """The crate has the queues and the deadlines (native/src/connections/waiting.rs)."""
 
-    def __init__(self, queue: RunQueue) -> None:
+    def __init__(self, queue: RunQueue, backend: Backend) -> None:
         self._queue = queue
-        self.waiting: dict[bytes, dict[BlockedRead, None]] = {}
-        # The keys that have a task, with their new messages. None: no change since the task last ran.
-        self.woken: dict[bytes, int | None] = {}
-        self.count = 0  # the number of blocked clients
-        self.tracked = 0  # the number of cached keys
+        self._backend = backend
+        self.waiting: WaitQueues[BlockedRead] = WaitQueues()
+        self.tracked = 0  # the number of waiters that are cached keys
         self.claims = Claims()
+        self.is_waking = False  # a task of the run queue takes the marked keys
         self._is_serving = False
+        self._timer: Cancellable | None = None
+        self._timer_at = inf  # not later than any deadline
 
-    def add(self, read: BlockedRead) -> None:
-        self.count += read.is_blocked
-        self.tracked += not read.is_blocked
-        for channel in read.channels:
-            self.waiting.setdefault(channel, {})[read] = None
+    @property
+    def count(self) -> int:
+        """The number of blocked clients."""
+        return self.waiting.waiter_count - self.tracked
 
-    def remove(self, read: BlockedRead) -> None:
-        self.count -= read.is_blocked
-        self.tracked -= not read.is_blocked
-        for channel in read.channels:
-            if read in (reads := self.waiting.get(channel, {})):  # a key may be named twice
-                del reads[read]
-                if not reads:
-                    del self.waiting[channel]
+    def add(self, read: BlockedRead, deadline: float = inf) -> None:
+        read.ticket = self.waiting.add(read, read.channels, deadline)
+        if deadline < self._timer_at:
+            self._set_timer(deadline)
+
+    def _set_timer(self, at: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at, self._timer = at, None if at == inf else self._backend.schedule(at, self._on_timer)
+
+    def _on_timer(self) -> None:
+        now = max(self._backend.time(), self._timer_at)
+        while (read := self.waiting.take_late(now)) is not None:
+            read.on_timeout()
+        self._set_timer(self.waiting.next_deadline)
+
+    def on_runs(self, runs: Runs) -> None:
+        if self.waiting.mark_runs(runs) and not self.is_waking:
+            self._begin_waking()
 
     def on_run(self, channel: bytes, count: int = 1) -> None:
         """`count` messages came to the channel, or the reads that they woke did not take them."""
-        if channel in self.waiting:
-            if channel not in self.woken:
-                self._queue.add(self._wake(channel))
-            self.woken[channel] = (self.woken.get(channel) or 0) + count
+        if self.waiting.mark(channel, count) and not self.is_waking:
+            self._begin_waking()
 
     def serve(self, key: bytes) -> None:
         """The key has elements. If the turn has time, its waiters pop them now: before the pusher's next command."""
-        if key in self.woken or self._is_serving or self._queue.left <= 0:
+        if self.waiting.is_marked(key) or self._is_serving or self._queue.left <= 0:
             self.on_run(key, 0)
             return
-        self.woken[key], self._is_serving = 0, True
-        if not self._queue.advance(task := self._wake(key)):
+        self._is_serving = True
+        if not self._queue.advance(task := self._wake([(0, key, self.waiting.waiters_of(key))])):
             self._queue.add(task)
         self._is_serving = False
 
@@ -117,34 +133,49 @@ class BlockedReads:
 
     def wake_all(self) -> None:
         """The state was replaced: whatever they wait for may have come with it."""
-        for key in self.waiting:
+        for key in self._keys_of(self.waiting.waiters()):
             self.on_run(key, _EVERYONE)
 
-    def _wake(self, key: bytes) -> Task[None]:
-        while (count := self.woken[key]) is not None:
-            self.woken[key] = None
-            reads = self.waiting.get(key, {})
+    def _begin_waking(self) -> None:
+        self.is_waking = True
+        self._queue.add(self._wake_marked())
+
+    def _wake_marked(self) -> Task[None]:
+        yield from self._wake(iter(self.waiting.take_marked, None))
+        self.is_waking = False
+
+    def _wake(self, marked: Iterable[tuple[int, bytes, list[BlockedRead]]]) -> Task[None]:
+        queue = self._queue
+        for count, key, reads in marked:
             shared: dict[Hashable, Reply] = {}
             left: dict[bytes | str, int] = {}  # by group: messages that no waiter was woken for
-            for read in list(reads):
-                if read not in reads or read.is_asking:
+            for read in reads:
+                if not read.ticket or read.is_asking:
                     continue
                 if (group := read.group) is not None:
                     left[group] = (left[group] if group in left else read.supply(key, count)) - 1
                     if left[group] < 0:
                         continue
                 read.wake(shared)
-                yield 5 + 5 * len(read.channels)
-        del self.woken[key]
+                queue.left -= 5 + 5 * len(read.channels)
+                if queue.left <= 0:
+                    yield 0
 
     def keys(self) -> int:
         """Keys for which a blocked client waits."""
-        return sum(any(read.is_blocked for read in reads) for reads in self.waiting.values())
+        return len(self._keys_of([read for read in self.waiting.waiters() if read.is_blocked]))
 
     def group_keys(self) -> int:
         """Keys for which some group's consumer waits."""
-        return sum(any(type(read.group) is bytes for read in reads) for reads in self.waiting.values())
+        return len(self._keys_of([read for read in self.waiting.waiters() if type(read.group) is bytes]))
+
+    @staticmethod
+    def _keys_of(reads: list[BlockedRead]) -> dict[bytes, None]:
+        return {key: None for read in reads for key in read.channels}
 
     def invariants(self) -> None:
-        assert all(self.waiting.values())
-        assert self.count == len({read for reads in self.waiting.values() for read in reads if read.is_blocked})
+        reads = self.waiting.waiters()
+        assert all(read.ticket for read in reads)
+        assert self.count == sum(read.is_blocked for read in reads)
+        assert len(self.waiting) == len(self._keys_of(reads))
+        assert self._timer_at <= self.waiting.next_deadline

@@ -272,7 +272,7 @@ class Feeds:
     def end_turn(self) -> None:
         """Call it after the registry's, when the node's own subscribers have all that was applied."""
         has_entries = self._offered_until != self.ring.next
-        if not (has_entries or self.has_news or self.awake or self.registry.dirty):
+        if not (has_entries or self.has_news or self.awake or self.registry.connections.replied):
             return  # the view changes only by an entry, by a command that is answered, or by a reload
         unread = self._offered_until = self.ring.next
         view = self.views.current() if self.linked else None

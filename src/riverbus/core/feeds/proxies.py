@@ -72,6 +72,7 @@ def adopt(session: Session, state: ClientState) -> None:
 class ProxySession(Session):
     __slots__ = ()
     is_proxy = True
+    may_be_direct = False
     output: Proxy
 
     def take_output(self) -> bytes:
@@ -181,8 +182,7 @@ class Proxy:
 
 
 def _has_settled(session: Session) -> bool:
-    pipeline, outbox = session.pipeline, session.outbox
-    return pipeline.is_idle and outbox.is_settled and not pipeline.inflight.writes and not outbox.unsent
+    return session.pipeline.is_idle and session.is_settled and not session.writes_in_flight and not session.has_output
 
 
 @dataclass(eq=False)
@@ -217,6 +217,7 @@ class Proxies:
         id_ = registry.next_id() if client in registry.by_id or client < limits.GATEWAY_CLIENT_IDS else client
         addresses, opened_at = (opening.address, opening.local_address), registry.backend.time() - opening.age_s
         proxy.session = registry.by_id[id_] = ProxySession(registry, id_, proxy, self._encoders, *addresses, opened_at)
+        proxy.session.watches_output = True
 
     def run(self, proxy: Proxy, batch: Commands) -> None:
         """With subscriptions the feed must be live: the gateway delivers them up to here."""

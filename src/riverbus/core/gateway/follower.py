@@ -34,7 +34,7 @@ class Follower:
             journal.add_fed(fed.shard, fed.runs)
         if self._history.known:
             self._history.on_runs(fed.runs)
-        self._registry.fanout.on_selected(fed.runs)
+        self._registry.fanout.deliver_listed(fed.runs)
 
     def on_withheld(self, withheld: Withheld) -> None:
         for channel, first, last in withheld.runs:

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Literal
 from riverbus import limits
 from riverbus.commands import PUBLISH_NAMES, Answered, Command, Order, Publish, Traced
 from riverbus.core.access.rules import bytes_of
-from riverbus.core.delivery.outbox import PendingReply
 from riverbus.core.feeds.proxies import adopt, state_of
 from riverbus.core.gateway.placement import bare, is_repeatable, may_block
 from riverbus.core.model.counters import HOME_LOST
@@ -44,7 +43,7 @@ class Forwarder:
     used_at: float = 0.0
     repeatable: list[Command] = field(default_factory=list)  # the batch under way, while another home could run it
     _gathered: bytearray | None = None  # its replies so far. None: they are passed on at once
-    _slot: PendingReply | None = None  # messages wait behind it
+    _slot: int | None = None  # messages wait behind it
 
     @property
     def needs_home(self) -> bool:
@@ -59,9 +58,9 @@ class Forwarder:
             self.repeatable = batch
             self._gathered = None if len(batch) == 1 or any(map(may_block, commands)) else bytearray()
         elif session.is_subscriber and not may_block(commands[0]):
-            self._slot = PendingReply(None, Order.FREE)
-            session.pipeline.reserve(self._slot)
-            session.outbox.hold_behind(self._slot)
+            self._slot = session.reserve()
+            session.begin(Order.FREE, 1, 0, ())
+            session.hold_behind(self._slot)
 
     def on_output(self, data: bytes, is_last: bool) -> None:
         if self._gathered is not None:
@@ -70,16 +69,16 @@ class Forwarder:
                 return
             data, self._gathered = bytes(self._gathered), None
         if data and not self.session.is_closed:
-            outbox, self.repeatable = self.session.outbox, []
+            session, self.repeatable = self.session, []
             self.received_bytes += len(data)
-            outbox.add(data) if self._slot is None else outbox.add_ahead(data)
+            session.add_reply(data) if self._slot is None else session.add_ahead(data)
 
     def end_batch(self) -> None:
         session, slot = self.session, self._slot
         self.is_busy, self.repeatable, self._gathered, self._slot = False, [], None, None
         if slot is not None and not session.is_closed:
-            session.pipeline.inflight.remove(slot)
-            session.outbox.fill(slot, b"")
+            session.end(Order.FREE, 1, 0, ())
+            session.fill(slot, b"")
             session.want_turn()  # it may have to catch up
 
 

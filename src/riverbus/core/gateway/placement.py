@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from riverbus import commands, limits
 from riverbus.commands import FACTS, Command, Order
 from riverbus.core.delivery.durable.names import PREFIX
-from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.messages import XADD
 
 SUBSCRIBING = frozenset((commands.Subscribe, commands.BusSubscribe))

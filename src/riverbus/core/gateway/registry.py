@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Command
+from riverbus.commands import Command, Publish
 from riverbus.core.delivery.reports import Given
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.gateway.forwarding import Forwarding
@@ -39,6 +39,7 @@ class GatewayRegistry(Registry):
     def __init__(self, backend: Backend, reads: ColdReads, origin: int, home: HomeLink) -> None:
         handlers = {kind: handler if kind in OWN_COMMANDS else _not_here for kind, handler in HANDLERS.items()}
         super().__init__(backend, handlers, None, reads)
+        self.take_directly([Publish])
         self.home = home
         home.watch_for(self.fanout)
         self.forwarding = Forwarding(self.home)

@@ -26,7 +26,7 @@ from riverbus.core.gateway.placement import (
     runs_at_gateway,
 )
 from riverbus.core.model.counters import CLIENTS_MEMORY
-from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.session import Session, client_line
 from riverbus.messages import ErrorReply, NotAccepted
 from riverbus.messages.feed import Denied, Sync
@@ -44,13 +44,13 @@ class GatewaySession(Session):
     __slots__ = ("_held", "_is_hung_up", "_is_syncing", "_line", "_line_bytes", "forwarding", "home")
     registry: GatewayRegistry
 
-    def __init__(self, *known: Any, **more: Any) -> None:
-        super().__init__(*known, **more)
-        self.home, self.forwarding = self.registry.home, self.registry.forwarding
+    def __init__(self, registry: GatewayRegistry, *known: Any) -> None:
+        self.home, self.forwarding = registry.home, registry.forwarding
         self._line: list[Command] = []
         self._line_bytes = 0
         self._held: list[Name] = []  # watched for the subscriptions that are about to begin
         self._is_syncing = self._is_hung_up = False
+        super().__init__(registry, *known)
 
     @property
     def _forwarder(self) -> Forwarder | None:
@@ -65,20 +65,29 @@ class GatewaySession(Session):
         """Some of its commands wait in the line, or for the proxy."""
         return bool(self._line) or ((forwarder := self._forwarder) is not None and forwarder.is_busy)
 
+    @property
+    def may_be_direct(self) -> bool:  # type: ignore[override]
+        forwarder = self._forwarder
+        return not self._line and (forwarder is None or not (forwarder.is_busy or forwarder.is_pinned))
+
     # --- commands ---------------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
-        forwarder = self.forwarding.by_client.get(self.id)
-        is_free = not self._line and (forwarder is None or not (forwarder.is_busy or forwarder.is_pinned))
-        if is_free and _PUBLISHES.issuperset(map(type, commands)):
+        if self.may_be_direct and _PUBLISHES.issuperset(map(type, commands)):
             Session.handle(self, commands)
         elif commands and not self.is_closed and not self.is_closing:
             self.active_at = self.backend.time()
             self._line += commands
             self._line_bytes += sum(map(command_bytes, commands))
+            self.is_direct = False
             self._route()
 
     def _route(self) -> None:
+        self._take_line()
+        if not self.is_closed:
+            self.pipeline.update_direct()
+
+    def _take_line(self) -> None:
         if not self.is_closed:
             self.pipeline.is_awaited = False
         while self._line and not (self._is_syncing or self.is_closing or self.is_closed):
@@ -88,7 +97,7 @@ class GatewaySession(Session):
             is_pinned = forwarder is not None and forwarder.is_pinned and type(command) is not Malformed
             if not is_pinned and self._starts_at_once(command):
                 self._run_here(self._count_of(self._starts_at_once))
-            elif not (self.pipeline.is_idle and self.outbox.is_settled):
+            elif not (self.pipeline.is_idle and self.is_settled):
                 self.pipeline.is_awaited = True
                 return
             elif not is_pinned and type(command) in SUBSCRIBING:
@@ -191,7 +200,7 @@ class GatewaySession(Session):
     def repeat(self, commands: list[Command]) -> None:
         """Their home is lost. They go to the next one, before all that waits."""
         if not self.is_closing:
-            self._line[:0] = commands
+            self._line[:0], self.is_direct = commands, False
             self._line_bytes += sum(map(command_bytes, commands))
             self.want_turn()
 

@@ -25,7 +25,7 @@ from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.core.model.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import ack_of
-from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import needs_node_size, with_node_size
@@ -99,7 +99,7 @@ def _of_plain_writes(session: Session, queued: Sequence[Command]) -> Operation |
         return None
     if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in queued):
         return None
-    if needs_node_size(session):
+    if needs_node_size(session.registry):
         queued = [with_node_size(session, command) for command in queued]
     transaction = commands.Transaction((), tuple(queued))
     is_small = Publish not in map(type, queued) or new_estimate(session).add(queued)

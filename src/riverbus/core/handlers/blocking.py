@@ -7,11 +7,11 @@ something for that client. Other waiters get their chance if the answer is late.
 from __future__ import annotations
 
 from abc import abstractmethod
+from math import inf
 
 from riverbus.commands import Order
-from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.delivery.waiting import BlockedRead, RemoteClient
-from riverbus.core.ports.interfaces import Cancellable
 from riverbus.core.sessions.session import Session
 from riverbus.limits import POP_PRECEDENCE_S
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply
@@ -25,24 +25,24 @@ class BlockingCommand(BlockedRead):
     Later commands of the connection wait for its reply. It is never part of a transaction.
     """
 
-    __slots__ = ("_deadline", "_pending", "_session", "_timer")
+    __slots__ = ("_deadline", "_pending", "_session")
 
     def __init__(self, session: Session, keys: tuple[bytes, ...], order: Order, timeout_ms: int | None) -> None:
-        self.channels = keys
+        self.channels, self.ticket = keys, 0
         self._session = session
-        self._deadline = session.backend.time() + timeout_ms / 1000 if timeout_ms else None
-        self._timer: Cancellable | None = None
+        self._deadline = session.backend.time() + timeout_ms / 1000 if timeout_ms else inf
         self._pending = PendingReply(session.pipeline, order)
-        session.pipeline.expect_alone(self._pending)
+        session.pipeline.expect(self._pending, is_alone=True)
 
     def block(self) -> None:
         session = self._session
         session.blocked_read = self
-        session.registry.blocked.add(self)
-        if self._deadline is not None:
-            self._timer = session.backend.schedule(self._deadline, self.unblock)
+        session.registry.blocked.add(self, self._deadline)
         if self._pending.refusal is not None:
             self.unblock(self._pending.refusal)
+
+    def on_timeout(self) -> None:
+        self.unblock()
 
     def unblock(self, reply: Reply = NULL_ARRAY) -> None:
         self.give_up()
@@ -51,10 +51,8 @@ class BlockingCommand(BlockedRead):
     def give_up(self) -> None:
         session = self._session
         if session.blocked_read is self:
-            session.blocked_read = None
-            session.registry.blocked.remove(self)
-            if self._timer is not None:
-                self._timer.cancel()
+            session.registry.blocked.waiting.remove(self.ticket)
+            session.blocked_read, self.ticket = None, 0
 
 
 class BlockingWrite(BlockingCommand):
@@ -164,5 +162,5 @@ class BlockingWrite(BlockingCommand):
         for key in self.channels:
             if self.supply(key, 1) > 0:
                 registry.blocked.on_run(key)
-        if registry.blocked.woken:
+        if registry.blocked.is_waking:
             registry.ask_for_turn()

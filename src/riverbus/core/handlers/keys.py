@@ -30,7 +30,7 @@ from riverbus.core.handlers.parts import (
     put_together,
     together,
 )
-from riverbus.core.handlers.reads import read_keys, read_shards
+from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
 from riverbus.core.loop.steps import Steps
 from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
@@ -132,7 +132,7 @@ def read(session: Session, command: Any) -> Reply:
     shard = backend.shard_of(key)
     if type(command) in SEEDED:
         command = command._replace(seed=new_seed(session))
-    return read_keys(session, (key,), lambda: backend.query(shard, LongRead(command)))
+    return read_shards(session, (shard,), partial(backend.query, shard, LongRead(command)))
 
 
 # --- of several -------------------------------------------------------------------------------------------------------

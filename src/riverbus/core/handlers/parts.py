@@ -15,7 +15,7 @@ from typing import Any
 from xxhash import xxh3_64_intdigest
 
 from riverbus.commands import FACTS, Answered, Command, MGet, Pairs, Transaction, keys_of, needs_one_shard
-from riverbus.core.delivery.outbox import error_reply
+from riverbus.core.delivery.replies import error_reply
 from riverbus.core.local.state import machine_of, machines_of
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL, LONG_NAMES
 from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name

@@ -15,7 +15,7 @@ from typing import Any
 from riverbus import limits
 from riverbus.commands import ListMove, PopFirst, PutBack, keys_of, split_name, stored_name
 from riverbus.core.delivery.claims import Claim
-from riverbus.core.delivery.outbox import error_reply
+from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.blocking import RETRY_S, BlockingWrite
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.counters import POP_UNDELIVERED
@@ -209,7 +209,7 @@ class BlockingPop(BlockingWrite):
             summary = self._summary(key) if key in registry.blocked.waiting else None
             if summary is not None and summary.length > registry.blocked.claims.elements[key]:
                 registry.blocked.serve(key)
-        if registry.blocked.woken:
+        if registry.blocked.is_waking:
             registry.ask_for_turn()
 
 

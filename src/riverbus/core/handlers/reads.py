@@ -7,16 +7,17 @@ It must be safe to repeat, because it begins again when it has missed the cache 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 from riverbus._native import NotYet
 from riverbus.commands import Command, Order
-from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, Made, Steps, Task
 from riverbus.core.ports.queries import KeyVersion
 from riverbus.core.sessions.long_replies import lookups
 from riverbus.core.sessions.session import Session
-from riverbus.messages import BusError, Reply, Several, Status
+from riverbus.messages import Reply, Several, Status
 
 Produce = Callable[[], Reply]
 NO_KEY = Status("none")
@@ -25,17 +26,14 @@ NO_KEY = Status("none")
 def expect(session: Session, order: Order = Order.FREE, *, is_alone: bool = False) -> PendingReply:
     """Reserves the slot of the present command's reply. With `is_alone`, later commands wait until it is resolved."""
     pending = PendingReply(session.pipeline.owner, order)
-    if is_alone:
-        session.pipeline.expect_alone(pending)
-    else:
-        session.pipeline.expect(pending)
+    session.pipeline.expect(pending, is_alone)
     return pending
 
 
 def answer_later(session: Session, order: Order = Order.FREE, *, is_alone: bool = False) -> Callable[[Produce], None]:
     """Like `expect`. Returns the function that answers with a `produce`, unless the client has left by then."""
     pending = expect(session, order, is_alone=is_alone)
-    return lambda produce: None if session.is_closed else session.pipeline.answer_with(pending, produce)
+    return partial(session.pipeline.answer_with, pending)
 
 
 def answer_after(session: Session, command: Command, read: Callable[[], Made], act: Callable[[Made], Reply]) -> Reply:
@@ -72,16 +70,7 @@ def read_shards(
 ) -> Reply:
     """Answers with `produce()` once the local replicas of these shards are fresh. `reserved` is from `expect`."""
     pending = expect(session, Order.READ) if reserved is None else reserved
-
-    def done(error: BusError | None) -> None:
-        if session.is_closed:
-            return
-        if error is not None:
-            pending.resolve(error_reply(error))
-        else:
-            session.pipeline.answer_with(pending, produce)
-
-    session.backend.await_read_index(shards, done)
+    session.backend.await_read_index(shards, partial(session.pipeline.answer_with, pending, produce))
     return NOTHING
 
 

@@ -33,6 +33,7 @@ _ALLOWED = frozenset(
 
 class _SentinelSession(Session):
     __slots__ = ()
+    may_be_direct = False
 
     def handle(self, commands: Sequence[Command]) -> None:
         super().handle([each for command in commands for each in _screened(command)])

@@ -9,7 +9,7 @@ from __future__ import annotations
 from riverbus import commands
 from riverbus.commands import Order
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.reads import after_reports, answer_later, read_keys
 from riverbus.core.loop.steps import NOTHING
@@ -183,7 +183,7 @@ class Waiter:
 
     def begin(self) -> None:
         session = self._session
-        session.pipeline.expect_alone(self._pending)
+        session.pipeline.expect(self._pending, is_alone=True)
         if session.pipeline.execution is None:
             session.blocked_read = self
             if self._command.timeout_ms:

@@ -15,7 +15,7 @@ from functools import partial
 
 from riverbus._native import Channel, Excerpt, NotYet
 from riverbus.commands import NEWEST, BusLen, ChannelRange, Order, Pairs, Type, XLen, XRange, XRead
-from riverbus.core.delivery.outbox import error_reply
+from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_keys
 from riverbus.core.local.state import machine_of, read_time_ms
@@ -276,7 +276,7 @@ class TailReader(BlockingCommand):
             self.unblock(streamed(reply))
 
     def wake(self, shared: dict[Hashable, Reply]) -> None:
-        encoder = self._session.outbox.encoder
+        encoder = self._session.encoder
         request = (self.channels, self._starts, self._command.limit, encoder.key)
         if (reply := shared.get(request)) is None:
             reply = _read(self._session, self._command, self._starts, is_woken=True)

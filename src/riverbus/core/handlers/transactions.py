@@ -7,7 +7,7 @@ from itertools import islice, repeat
 
 from riverbus import commands, limits
 from riverbus.commands import Command, Order, count_of, in_database, name_of
-from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.handlers.atomic import Operation, atomic_plan
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import first_refusal, long_name_refusal, put_together

@@ -23,7 +23,7 @@ from riverbus.core.access.rules import (
     text_of,
 )
 from riverbus.core.access.users import USERS_SHARD
-from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.handlers.reads import expect, read_shards
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.refusals import LOGINS_BUSY, WRONG_PASS

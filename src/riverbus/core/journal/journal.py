@@ -16,7 +16,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from itertools import islice
+from itertools import chain
 from struct import Struct
 from typing import NamedTuple, TypeAlias
 
@@ -328,12 +328,9 @@ class Journal:
         waited_ms = sent[0] // _MS - int(writes[0].submitted_at * 1000)
         if waited_ms < _LATE_MS:
             waited_ms = 0
-        asked = [0 if write.client is None else write.client.id for write in writes]
-        if len(messages) > len(writes):
-            left = iter(messages)
-            messages = [sum(islice(left, len(write.commands))) for write in writes]
-        counts = () if messages.count(1) == len(messages) else messages
-        packed = _encode((asked, counts, [write.submitted_at for write in writes] if waited_ms else ()))
+        asked = list(chain.from_iterable(map(Write.senders, writes)))
+        submitted = [write.submitted_at for write in writes for _ in write.commands] if waited_ms else ()
+        packed = _encode((asked, () if messages.count(1) == len(messages) else messages, submitted))
         page.sent.frombytes(_pack_sent(first, *sent, waited_ms, len(page.parts), len(packed)))
         page.parts += packed
         if len(page.parts) > JOURNAL_PAGE_BYTES:

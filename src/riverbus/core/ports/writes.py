@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, compress, repeat
+from operator import itemgetter
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from riverbus._native import size_of
+from riverbus._native import Tickets, size_of
 from riverbus.commands import FACTS, Command, Publish, PublishOnce, PublishRun, ShardOf, XAdd, count_of
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.rules import MEMORY, NONE, QUORUM, ChannelRule
@@ -28,10 +29,12 @@ class Client(Protocol):
     """The connection that waits for a write. Once it is closed, what is neither proposed nor answered is dropped."""
 
     id: int
-    is_closed: bool
     published: int
     published_bytes: int
     rights_changed_at: float
+
+    @property
+    def is_closed(self) -> bool: ...
 
     def refusal_of(self, command: Command) -> ErrorReply | None:
         """Judges a command that was submitted before its user's rights changed."""
@@ -52,6 +55,7 @@ class Write(msgspec.Struct, eq=False):
     size: int = 0
     shards: Sequence[int] | None = None  # of each command. None: that of its first key
     grace_s: float = 0.0  # a sent write waits for its outcome until this age, even if the node is cut off
+    tickets: Tickets | None = None  # for plain writes of connections. `client` is None if they are of several
 
     results: Sequence[Result] = ()
     may_have_errors: bool = False
@@ -62,6 +66,12 @@ class Write(msgspec.Struct, eq=False):
     submitted_at: float = 0.0
     charge_bytes: int = 0
     extra_work: int = 0  # beyond that of plain commands
+
+    def senders(self) -> list[int]:
+        """The id of each command's client, or 0."""
+        if self.tickets is not None:
+            return self.tickets.ids()
+        return [0 if self.client is None else self.client.id] * len(self.commands)
 
     def hold(self, results: Sequence[Result]) -> None:
         self.results, self.is_held = results, True
@@ -81,7 +91,9 @@ def hand_out(writes: Iterable[Write], results: Sequence[Result], messages: Seque
     for write in writes:
         start, end = end, end + len(write.commands)
         write.results, write.may_have_errors, write.is_final = results[start:end], has_errors, True
-        if (client := write.client) is not None and (count := totals[end] - totals[start]):
+        if write.tickets is not None:
+            write.tickets.count_published(messages[start:end])
+        elif (client := write.client) is not None and (count := totals[end] - totals[start]):
             client.published += count
             client.published_bytes += (
                 sum(map(size_of, compress(write.commands, messages[start:end]))) if is_mixed else write.size
@@ -152,16 +164,24 @@ def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | E
 
 
 def split_by_shard(write: Write, shard_of: ShardOf) -> dict[int, Write]:
+    if write.tickets is not None:  # a plain write has its one name first, and DEL has it in a tuple
+        names = [name if type(name) is bytes else name[0] for name in map(itemgetter(0), write.commands)]
+        return split(write, list(map(shard_of, names)))
     return split(write, write.shards or [shard_of(FACTS[type(each)].keys_of(each)[0]) for each in write.commands])
 
 
 def split(write: Write, labels: Sequence[Label]) -> dict[Label, Write]:
-    """A write for each label, with the commands that have it. `write` is done when all of them are."""
+    """A write for each label, with the commands that have it.
+
+    `write` is done when all of them are. But parts with tickets are answered each on its own.
+    """
     if labels.count(labels[0]) == len(labels):
         return {labels[0]: write}
     positions: dict[Label, list[int]] = {}
     for at, label in enumerate(labels):
         positions.setdefault(label, []).append(at)
+    if write.tickets is not None:
+        return {label: _picked(write, some, write.tickets.pick(some)) for label, some in positions.items()}
     done = _Parts(write, [None] * len(labels), len(positions), len(positions)).on_part
     parts = {}
     for label, some in positions.items():
@@ -169,6 +189,13 @@ def split(write: Write, labels: Sequence[Label]) -> dict[Label, Write]:
         count, size = write.plain_count and sum(map(count_of, commands)), sum(map(size_of, commands))
         parts[label] = Write(commands, done, write.client, some, write.ack, count, size, is_held=write.is_held)
     return parts
+
+
+def _picked(write: Write, positions: list[int], tickets: Tickets) -> Write:
+    commands, client = list(map(write.commands.__getitem__, positions)), tickets.only_connection
+    part = Write(commands, write.done, client, write.slot, write.ack, tickets.count, tickets.size)
+    part.tickets, part.is_held = tickets, write.is_held
+    return part
 
 
 class _Parts(msgspec.Struct):

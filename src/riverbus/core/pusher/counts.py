@@ -85,9 +85,8 @@ class SubscriberCounts:
     def _send(self, channel: bytes, count: int) -> None:
         self._registry.fanout.spill()
         frames: dict[str, bytes] = {}
-        for (space, _, _), outboxes in self._registry.fanout.receiving([channel]):
-            for outbox in outboxes if space == "bus" else ():
-                session = outbox.session
+        for (space, _, _), sessions in self._registry.fanout.receiving([channel]):
+            for session in sessions if space == "bus" else ():
                 if not isinstance(session, WebSession) or session.is_blocked:
                     continue
                 if (frame := frames.get(session.encoder.key)) is None:

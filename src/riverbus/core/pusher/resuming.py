@@ -107,9 +107,9 @@ class NamedSession(WebSession):
             return
         is_late = self.is_blocked or self.is_joining or (self.catch_up is not None and not self.catch_up.is_empty)
         self.asked.append(None if is_late or self.is_returning else (self.returns.mark, self.backend.time()))
-        is_empty = not self.outbox.unsent
+        is_empty = not self.has_output
         super().ping()
-        self.quiet_bytes = self.taken_bytes + self.outbox.unsent_bytes if is_empty else -1
+        self.quiet_bytes = self.taken_bytes + self.ready_reply_bytes if is_empty else -1
 
     def on_pong(self) -> None:
         if self.asked and (asked := self.asked.popleft()) is not None:
@@ -126,7 +126,7 @@ class NamedSession(WebSession):
             return True
         if self.is_blocked or self.is_returning or (self.catch_up is not None and not self.catch_up.is_empty):
             return False
-        if not self.outbox.unsent and self.taken_bytes == self.quiet_bytes:
+        if not self.has_output and self.taken_bytes == self.quiet_bytes:
             self._come_to(self.returns.mark, self.asked_at)
         else:
             self.ping()

@@ -13,7 +13,7 @@ from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.journal.journal import Party
 from riverbus.core.model.counters import WEB_SILENT
 from riverbus.core.ports.interfaces import Output
-from riverbus.core.pusher.ports import WebEncoder, WebSessions
+from riverbus.core.pusher.ports import AppTraffic, WebEncoder, WebSessions
 from riverbus.core.pusher.tally import NOTHING
 from riverbus.messages import Message, MessageId
 from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames
@@ -24,9 +24,10 @@ _POSTPONED_MAX = 4  # further client events don't wait for a subscription
 class WebSession(Subscriber):
     """Made by `PusherService.open`. The socket's owner calls `handle`, and the methods of any subscriber."""
 
+    encoder: WebEncoder
+    traffic: AppTraffic
     __slots__ = (
         "app",
-        "encoder",
         "encoders",
         "heard_at",
         "is_joining",
@@ -42,7 +43,6 @@ class WebSession(Subscriber):
         "signed_in",
         "socket_id",
         "sockets",
-        "traffic",
         "watched",
     )
 
@@ -61,7 +61,6 @@ class WebSession(Subscriber):
         super().__init__(pusher.registry, id_, output, encoders[0], address)
         self.pusher = pusher
         self.encoders = encoders
-        self.encoder = encoders[0]
         self.app = app
         self.traffic = pusher.traffic[app.id]
         self.socket_id = socket_id
@@ -127,8 +126,7 @@ class WebSession(Subscriber):
     def give_ids(self) -> None:
         """From now on events carry their ids."""
         if self.encoder is not self.encoders[1]:
-            self.encoder = self.encoders[1]
-            self.write_with(self.encoder)
+            self.write_with(self.encoders[1])
 
     def poll(self, now: float) -> None:
         """Called every WEB_POLL_S. Pings a silent client, and disconnects it if it does not answer."""
@@ -171,24 +169,11 @@ class WebSession(Subscriber):
 
     def send(self, frame: bytes) -> None:
         if not self.is_closed and not self.is_closing:
-            self.outbox.add(frame)
-            self.mark_dirty()
+            self.add_reply(frame)
 
-    def take_output(self) -> bytes:
-        outbox = self.outbox
-        unsent = outbox.unsent
-        if len(unsent) == 1 and type(unsent[0]) is bytes and not self.is_blocked and not self.wants_room:
-            output = unsent.pop()  # the usual case without further calls, which are a twentieth of a delivery
-            outbox.is_dirty, outbox.unsent_bytes, size = False, 0, len(output)
-            self.taken_bytes += size
-            self.traffic.sent_bytes += size
-            return output
-        for at, data in enumerate(unsent):
-            if type(data) is SparingFrames:
-                unsent[at] = data.without(self.sockets)
-        output = super().take_output()
-        self.traffic.sent_bytes += len(output)
-        return output
+    def own_part(self, frames: SparingFrames) -> bytes:
+        """`take` calls it."""
+        return frames.without(self.sockets)
 
     def on_writable(self) -> None:
         super().on_writable()

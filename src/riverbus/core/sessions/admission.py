@@ -16,7 +16,6 @@ from collections.abc import Callable
 from riverbus.commands import Order
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.ports.interfaces import Backend, Cancellable
-from riverbus.core.sessions.inflight import InFlight
 
 
 class Admission:
@@ -26,10 +25,8 @@ class Admission:
         self._backend = backend
         self.line: dict[Subscriber, int] = {}
 
-    def holds_back(self, session: Subscriber, inflight: InFlight, names: tuple[bytes, ...]) -> bool:
-        """Must a write of these names wait? Only asked while some shard is full."""
-        if not inflight.commands:
-            return False
+    def holds_back(self, session: Subscriber, names: tuple[bytes, ...]) -> bool:
+        """Must a write of these names wait? Ask only for a session with commands under way."""
         backend = self._backend
         for key in names:
             if (shard := backend.shard_of(key)) in backend.view.full_shards:

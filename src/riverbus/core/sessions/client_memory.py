@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from itertools import islice
 
+from riverbus._native import size_of
+from riverbus.commands import Command
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.limits import (
     CLIENT_MEMORY_BYTES_DEFAULT,
@@ -25,6 +27,11 @@ from riverbus.limits import (
     MIB,
     SESSION_INFLIGHT_BYTES_MAX,
 )
+
+
+def command_bytes(command: Command) -> int:
+    """About how much memory a command that waits to be carried out holds."""
+    return 256 + size_of(command, 32)
 
 
 class ClientMemory:

@@ -384,8 +384,7 @@ def _listeners_here(node: Delivery, channel: bytes) -> Listeners:
     found = Listeners()
     for (space, _, pattern), members in node.fanout.receiving([channel]):
         found.count += len(members)
-        for outbox in islice(members, SUBSCRIBERS_SHOWN_MAX - len(found.some)):
-            it = outbox.session
+        for it in islice(members, SUBSCRIBERS_SHOWN_MAX - len(found.some)):
             who = it.party.shown_id, text_of(it.name), it.address, shown(it.user)
             is_behind = it.catch_up is not None and not it.catch_up.is_empty
             found.some.append(Listener(*who, space, None if pattern is None else text_of(pattern), is_behind))

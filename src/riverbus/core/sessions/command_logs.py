@@ -68,8 +68,7 @@ class Monitors:
             if session.is_blocked:
                 session.disconnect(MONITOR_SLOW)
             else:
-                session.outbox.stream.append(session.outbox.encoder.encode(line))
-                session.mark_dirty()
+                session.deliver(session.encoder.encode(line))
 
 
 class Slow(NamedTuple):

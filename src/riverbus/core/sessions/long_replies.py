@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 from riverbus import limits
 from riverbus.commands import Command, Pairs, touched_by
-from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import LazyArray, Steps, Task, Wrap, slices
@@ -87,7 +87,6 @@ class LongReplies:
         "_backend",
         "_host",
         "_is_parked",
-        "_outbox",
         "_overdue",
         "_pipeline",
         "_queue",
@@ -103,7 +102,6 @@ class LongReplies:
         self._session = session
         self._pipeline = pipeline
         self._backend = session.backend
-        self._outbox = session.outbox
         self._queue = session.registry.queue
         self.tasks: list[Task[None]] = []
         self.held_bytes = 0  # of the first reply, so far
@@ -116,7 +114,7 @@ class LongReplies:
     def is_congested(self) -> bool:
         """True: large replies had better wait until some are written. What is held behind them doesn't count."""
         session = self._session
-        return session.is_blocked or session.is_held_back or self._outbox.unsent_bytes > limits.OUTBOX_HIGH_BYTES
+        return session.is_blocked or session.is_held_back or session.ready_reply_bytes > limits.OUTBOX_HIGH_BYTES
 
     def may_advance(self) -> bool:
         return not self._is_parked and (self._overdue > 0 or not self.is_congested)
@@ -188,7 +186,7 @@ class LongReplies:
             reply = yield from fetching(reads.volume, produce, lookups(self._backend, pending.asked))
             if type(reply) is GeneratorType:
                 reply = yield from reply
-            encoder: BoundedEncoder = self._outbox.encoder  # type: ignore[assignment]
+            encoder: BoundedEncoder = self._session.encoder  # type: ignore[assignment]
             reply = yield from StreamingEncoder(encoder, self._pipeline.room_bytes, self._on_size).encode(reply)
         except OSError as error:
             reply = reads.report(error)

@@ -2,18 +2,18 @@
 
 A command starts at once if the commands that it must follow (`Order`) are done. Otherwise it and all behind it go to
 the backlog, which resumes at the end of a turn, never while an entry is being applied. Writes don't wait for each
-other: many are in flight, and their slots in the outbox keep the replies in order. The connection's state (not logged
-in, a RESP2 subscriber, in MULTI, CLIENT REPLY OFF) is checked only while `_is_plain` is false, so most commands cost
-little. `has_room` says when to stop reading the socket.
+other: many are in flight, and their slots keep the replies in order. The connection's state (not logged in, a RESP2
+subscriber, in MULTI, CLIENT REPLY OFF) is checked only while `_is_plain` is false. A plain connection without a backlog
+`is_direct`: the crate then sees which of its writes and reads may start (`Registry.receive`).
 
-core/handlers/ carries the commands out, and core/delivery/outbox.py holds their replies. long_replies.py makes the
-replies that take more than one quantum.
+core/handlers/ carries the commands out. long_replies.py makes the replies that take more than one quantum.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import chain
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -36,15 +36,15 @@ from riverbus.commands import (
     touched_by,
 )
 from riverbus.core.delivery.claims import DeferredRead
-from riverbus.core.delivery.outbox import Owner, PendingReply
+from riverbus.core.delivery.replies import Owner, PendingReply, error_reply
 from riverbus.core.loop.cold_reads import STUCK_REPLY, DiskStuck
 from riverbus.core.loop.steps import NOTHING, Task
 from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
-from riverbus.core.sessions.inflight import InFlight, command_bytes
+from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
 from riverbus.core.sessions.writing import start_batch
-from riverbus.messages import ErrorReply, Push, Reply, Several
+from riverbus.messages import BusError, ErrorReply, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
@@ -73,7 +73,7 @@ class Pipeline:
         "_handlers",
         "_is_plain",
         "_long",
-        "_outbox",
+        "_pending",
         "_queue",
         "_rights",
         "_session",
@@ -81,9 +81,7 @@ class Pipeline:
         "_warming",
         "command_name",
         "execution",
-        "inflight",
         "is_awaited",
-        "is_closed",
         "is_muted",
         "owner",
         "reply_mode",
@@ -93,7 +91,6 @@ class Pipeline:
         self._session = session
         self._backend = session.backend
         self._admission = session.registry.admission
-        self._outbox = session.outbox
         self._handlers = session.registry.handlers
         self._commands = session.counters.commands
         self._claims = session.registry.blocked.claims.newest
@@ -112,16 +109,15 @@ class Pipeline:
         self.is_muted = False  # the present command is not answered
         self.owner: Owner = self  # gets the reply of the present command: this pipeline, or an EXEC
         self.execution: Execution | None = None
-        self.inflight = InFlight(session.outbox.waiting)
+        self._pending: dict[PendingReply, None] = {}
         self.is_awaited = False  # the session has commands of its own that wait for its replies
-        self.is_closed = False  # a copy of the session's flag
         self.reply_mode = "on"  # on | off | skip (the next reply)
 
     def has_room(self) -> bool:
         """True if it takes more commands."""
         return (
-            self.inflight.commands + len(self._backlog) < limits.SESSION_INFLIGHT_COMMANDS_MAX
-            and self.inflight.bytes + self._backlog_bytes < limits.SESSION_INFLIGHT_BYTES_MAX
+            self._session.commands_in_flight + len(self._backlog) < limits.SESSION_INFLIGHT_COMMANDS_MAX
+            and self._session.bytes_in_flight + self._backlog_bytes < limits.SESSION_INFLIGHT_BYTES_MAX
             and self._session not in self._admission.line
         )
 
@@ -144,7 +140,7 @@ class Pipeline:
     def held_bytes(self) -> int:
         """The memory of the commands that are under way or wait."""
         executed = 0 if self.execution is None else self.execution.held_bytes
-        return self.inflight.bytes + self._backlog_bytes + executed + self._long.held_bytes
+        return self._session.bytes_in_flight + self._backlog_bytes + executed + self._long.held_bytes
 
     def update_plain(self) -> None:
         """Call it after any change that decides whether a command is carried out, queued or answered."""
@@ -158,28 +154,33 @@ class Pipeline:
             and not session.registry.pause.is_on
             and not (session.protocol == 2 and session.is_subscriber)
         )
+        self.update_direct()
+
+    def update_direct(self) -> None:
+        session = self._session
+        session.is_direct = self._is_plain and not self._backlog and session.tracking is None and session.may_be_direct
 
     # --- commands in ------------------------------------------------------------------------------------------------
 
-    def handle(self, commands: Sequence[Command]) -> bool:
-        """Returns False if all replies wait for the cluster, so that there is nothing to write or check now."""
-        is_more, at, end = False, 0, len(commands)
+    def handle(self, commands: Sequence[Command]) -> None:
+        session, at, end = self._session, 0, len(commands)
         while at < end and not self._backlog and (count := self._start(commands[at], commands, at + 1)):
-            is_more = is_more or FACTS[type(commands[at])].order not in (_WRITE, _READ)
             at += count
-        if at < end and not self._session.is_closing:
+        if at < end and not session.is_closing:
             self._backlog += commands[at:]
             self._backlog_bytes += sum(map(command_bytes, commands[at:]))
-        return is_more or at < end or bool(self._outbox.unsent) or not self._is_plain
+            session.is_direct = False
+        if not session.is_direct:
+            session.mark_dirty()
 
     def _start(self, asked: Command, behind: Sequence[Command], at: int) -> int:
         """Carries out a command, perhaps with some from `behind[at]` on. Returns how many; 0 if it must wait."""
-        session, outbox, inflight = self._session, self._outbox, self.inflight
+        session = self._session
         if session.is_closing:
             return 1
         if self._exclusive is not None and (self.execution is None or not self.execution.admits(asked)):
             return 0
-        if outbox.unsent_bytes + outbox.held_bytes > limits.OUTBOX_HIGH_BYTES:
+        if session.reply_bytes > limits.OUTBOX_HIGH_BYTES:
             session.wants_room = True
             return 0
         facts, registry, queued = FACTS[type(asked)], session.registry, session.transaction
@@ -202,13 +203,13 @@ class Pipeline:
                 return 1 if queued is None else 1 + queued.queue_writes(session, asked, behind, at)
         command = in_database(asked, session.database) if session.database else asked
         order = facts.order if facts.order_of is None else facts.order_of(command, self._backend.shard_of)
-        if (inflight.commands or inflight.writes or session.is_blocked) and self.execution is None:
+        if (session.commands_in_flight or session.writes_in_flight or session.is_blocked) and self.execution is None:
             names = touched_by(command)
             if type(command) is Exec and (names := names_of_exec(session)):
                 order = _WRITE
-            if not inflight.may_start(order, names) or (order is _READ and session.is_blocked):
+            if not session.may_start(order, names) or (order is _READ and session.is_blocked):
                 return 0
-            if order is _WRITE and self.is_held_back(inflight, names):
+            if order is _WRITE and session.commands_in_flight and self.is_held_back(names):
                 return 0
         if self._claims and order is _READ and self._defers_to_pops(asked, touched_by(command)):
             return 0
@@ -218,7 +219,7 @@ class Pipeline:
         tracking, names_read = session.tracking, None
         if tracking is not None and session.protocol == 3:
             names_read = tracking.read_by(asked, () if queued is None else queued.commands, session.database)
-        if facts.is_plain and self._is_plain and (count := start_batch(session, self, asked, behind, at)):
+        if facts.is_plain and self._is_plain and (count := start_batch(session, asked, behind, at)):
             self._queue.left -= facts.cost_us + count
             return count
         if self.reply_mode == "on":
@@ -236,9 +237,9 @@ class Pipeline:
             self._deferred = DeferredRead(read, names, self._claims, self._backend, self._session.want_turn)
         return self._deferred.must_wait()
 
-    def is_held_back(self, inflight: InFlight, names: tuple[bytes, ...]) -> bool:
-        """Must a write wait because its shard has no room for it?"""
-        return bool(self._backend.view.full_shards) and self._admission.holds_back(self._session, inflight, names)
+    def is_held_back(self, names: tuple[bytes, ...]) -> bool:
+        """Must a write wait, behind others of the connection, because its shard has no room for it?"""
+        return bool(self._backend.view.full_shards) and self._admission.holds_back(self._session, names)
 
     def run(self, facts: Facts, command: Command) -> None:
         """Calls the command's handler, on behalf of the present owner."""
@@ -272,6 +273,7 @@ class Pipeline:
             self.execution.go_on_with(parts)
             return
         self._backlog.extendleft(reversed(parts))
+        self._session.is_direct = False
         self._backlog_bytes += sum(map(command_bytes, parts))
         self._session.want_turn()
 
@@ -297,10 +299,11 @@ class Pipeline:
                 self._backlog_bytes -= command_bytes(backlog.popleft())
         if not backlog:
             self._admission.line.pop(self._session, None)
+        self.update_direct()
 
     def on_taken(self) -> None:
-        """The outbox was written out. What waited for that goes on, unless too much is held behind some reply."""
-        if self._long.may_advance() if self._long.tasks else self._outbox.reply_bytes <= limits.OUTBOX_HIGH_BYTES:
+        """The output was written. What waited for that goes on, unless too much is held behind some reply."""
+        if self._long.may_advance() if self._long.tasks else self._session.reply_bytes <= limits.OUTBOX_HIGH_BYTES:
             self._session.wants_room = False
             self._session.want_turn()
 
@@ -309,11 +312,17 @@ class Pipeline:
         """The bytes that a reply may take."""
         return limits.OUTBOX_REPLIES_BYTES_MAX if self.execution is None else self.execution.room_bytes
 
-    def answer_with(self, pending: PendingReply, produce: Callable[[], Reply]) -> None:
-        """Calls `produce` once there is time and room. It returns the reply, or a task that returns the reply.
+    def answer_with(self, pending: PendingReply, produce: Callable[[], Reply], error: BusError | None = None) -> None:
+        """Calls `produce` once there is time and room, unless there is an `error`. It returns the reply, or a task.
 
         `produce` is a read (loop/cold_reads.py), and is repeated if it needs the disk. A task does its own fetching.
         """
+        session = self._session
+        if session.is_closed:
+            return
+        if error is not None:
+            pending.resolve(error_reply(error))
+            return
         if self._long.tasks or self._queue.left <= 0 or self._long.is_congested:
             self._long.add(pending, produce, pending.asked)
             return
@@ -339,8 +348,8 @@ class Pipeline:
 
     def clear(self) -> None:
         """The connection is gone."""
-        self.is_closed = True
         self.close()
+        self._pending.clear()
         self._long.clear()
         execution, self.execution = self.execution, None
         if execution is not None:
@@ -348,30 +357,30 @@ class Pipeline:
 
     def release(self) -> None:
         """Breaks its reference cycles: an unanswered command refers to its owner."""
-        del self.owner, self.inflight, self._exclusive, self._deferred, self._warming, self._long
+        del self.owner, self._exclusive, self._deferred, self._warming, self._long
 
     # --- replies ----------------------------------------------------------------------------------------------------
 
-    def expect(self, pending: PendingReply) -> None:
-        """Reserves a slot for a reply that is not known yet."""
-        pending.name, pending.asked, pending.began = self.command_name, self._asked, self._session.active_at
+    def expect(self, pending: PendingReply, is_alone: bool = False) -> None:
+        """Reserves a slot for a reply that is not known yet.
+
+        With `is_alone`, nothing behind it is carried out before it is resolved. In EXEC that is so anyway.
+        """
+        session, asked = self._session, self._asked
+        pending.name, pending.asked, pending.began = self.command_name, asked, session.active_at
         if self.execution is not None and pending.owner is self.execution:
             self.execution.reserve(pending)
-        else:
-            self.reserve(pending)
-
-    def reserve(self, pending: PendingReply) -> None:
-        pending.is_muted = self.is_muted
-        self._outbox.reserve(pending)
-        self.inflight.add(pending)
-
-    def expect_alone(self, pending: PendingReply) -> None:
-        """As `expect`, and nothing behind it is carried out before it is resolved. In EXEC that is so anyway."""
-        self.expect(pending)
-        if self.execution is not None:
             return
-        pending.asked = None
-        self._exclusive = pending
+        if is_alone and self.execution is None:
+            pending.asked, self._exclusive, session.is_alone = None, pending, True
+        elif pending.writes:
+            each = list(map(touched_by, pending.writes))
+            pending.names = list(chain.from_iterable(each)) if all(each) else ()
+        elif asked is not None and (pending.order is _READ or pending.order is _WRITE):
+            pending.names = touched_by(asked)
+        pending.slot, pending.is_muted = session.reserve(), self.is_muted
+        session.begin(pending.order, pending.count, pending.charge_bytes, pending.names)
+        self._pending[pending] = None
 
     def answer(self, reply: Reply) -> None:
         """The reply to the present command."""
@@ -384,14 +393,14 @@ class Pipeline:
         if self.execution is not None and self.owner is self.execution:
             self.execution.answer(reply)
         elif not self.is_muted or _is_push(reply):
-            self._outbox.add(self._outbox.encoder.encode(reply))
+            session.add_reply(session.encoder.encode(reply))
 
     def on_resolved(self, pending: PendingReply, reply: Reply) -> None:
         """A reply that was waited for is known (as `Owner`)."""
-        session, outbox = self._session, self._outbox
-        if self.is_closed:
+        session = self._session
+        if session.is_closed:
             return
-        encoder: BoundedEncoder = outbox.encoder  # type: ignore[assignment]
+        encoder: BoundedEncoder = session.encoder  # type: ignore[assignment]
         if pending.is_muted:
             encoded: bytes | None = b""
         elif type(reply) not in _UNBOUNDED:
@@ -405,24 +414,26 @@ class Pipeline:
             self._long.add(pending, lambda: reply)
             return
         self._queue.left -= len(encoded) // limits.BYTES_PER_US
-        self.inflight.remove(pending)
+        del self._pending[pending]
+        session.end(pending.order, pending.count, pending.charge_bytes, pending.names)
+        session.fill(pending.slot, encoded)
         session.count_reply(pending, reply)
         if pending is self._exclusive:
-            self._exclusive = None
-        outbox.fill(pending, encoded)
-        if not outbox.is_dirty:
-            session.mark_dirty()
-        if (self._backlog and self._may_go_on()) or session.catch_up is not None or self.is_awaited:
-            session.want_resume()
+            self._exclusive, session.is_alone = None, False
+        if not session.is_direct or session.is_lagging:
+            self.on_answered()
 
-    def _may_go_on(self) -> bool:
-        """Not while it is held back: then it has its turn, or is let in when nothing of it is under way."""
-        return not self.inflight.commands or self._session not in self._admission.line
+    def on_answered(self) -> None:
+        """What waits for a reply goes on. A backlog that is held back has its turn, or waits until all is answered."""
+        session = self._session
+        may_go_on = self._backlog and not (session.commands_in_flight and session in self._admission.line)
+        if may_go_on or session.is_lagging or self.is_awaited:
+            session.want_resume()
 
     def unanswered(self) -> list[tuple[PendingReply, Command, bool]]:
         """The commands under way that are not refused. The flag says that all behind the command wait for it."""
         found = []
-        for each in (*self._outbox.waiting, *(() if self.execution is None else self.execution.slots)):
+        for each in (*self._pending, *(() if self.execution is None else self.execution.slots)):
             command = self._waiting if each is self._exclusive else each.asked
             if command is not None and each.owner is not None and each.refusal is None:
                 found.append((each, command, each is self._exclusive))
@@ -433,9 +444,9 @@ class Pipeline:
     def begin_execution(self, execution: Execution, whole: PendingReply) -> None:
         """`whole` is the slot of EXEC's reply. Nothing else is carried out, or delivered, before it."""
         self.execution = None  # a line of scripts begins again with each
-        self.expect_alone(whole)
+        self.expect(whole, is_alone=True)
         self.execution = execution
-        self._outbox.hold_behind(whole)
+        self._session.hold_behind(whole.slot)
 
     def run_for(self, execution: Execution, command: Command) -> None:
         """Carry out a command of a transaction: its reply goes to `execution`."""
@@ -444,13 +455,15 @@ class Pipeline:
         self.owner = self
 
     def invariants(self) -> None:
-        self.inflight.invariants()
-        if not self.is_closed:
-            assert (not self.inflight.commands) == self._outbox.is_settled
+        session = self._session
+        if not session.is_closed:
+            assert session.is_alone == (self._exclusive is not None)
             assert self.execution is None or self._exclusive is not None
             assert self._backlog_bytes == sum(map(command_bytes, self._backlog))
-            was_plain, had_rights = self._is_plain, self._rights
+            was_plain, had_rights, was_direct = self._is_plain, self._rights, session.is_direct
             self.update_plain()
+            assert was_direct <= session.is_direct, "a change of state without update_direct"
+            session.is_direct = was_direct
             assert was_plain == self._is_plain, "a change of state without update_plain"
             assert had_rights is self._rights, "a change of rights without update_plain"
 

@@ -1,19 +1,19 @@
 """All sessions of a node: who is connected, who has something to write, and what is done at the end of a turn.
 
-The world that runs the node calls `open` for a connection, the session's methods for what happens on it, and at the end
-of every turn `end_turn`, then `flush` (or, for each session in `dirty`, what `flush` does). `end_turn` comes after all
-that was applied was handed to `fanout.on_runs`: only then may the run queue resume commands and read cursors.
+The world that runs the node calls `open` for a connection, `receive` with the commands of all, a session's methods for
+what else happens to it, and at the end of every turn `end_turn`, then `flush`. `end_turn` comes after all that was
+applied was handed to `fanout.on_runs`: only then may the run queue resume commands and read cursors.
 
 PUBSUB's questions from other nodes come to `answer`; a state that was replaced by a snapshot, to `on_state_replaced`.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from riverbus import limits
+from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, in_database
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
 from riverbus.core.delivery import cluster_query
@@ -35,7 +35,7 @@ from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.script_scheduler import ScriptScheduler
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
-from riverbus.core.sessions.writing import Warming
+from riverbus.core.sessions.writing import Warming, is_allowed_now, start_all
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
@@ -83,6 +83,7 @@ class Registry(Delivery):
         self.turn = 0  # the number of turns that have ended
         self.seeds = 0  # how many random numbers commands have drawn
         self._last_id = 0
+        self.take_directly(handlers)
         self.gateways = Gateways(self, self.slowlog)
         Clients(self, self).add_reports()
 
@@ -100,6 +101,35 @@ class Registry(Delivery):
         self.by_id[session.id] = session
         self.counters.connections_opened += 1
         return session
+
+    def take_directly(self, kinds: Iterable[type]) -> None:
+        """Lets the crate start the plain writes and the reads among these types of commands."""
+        facts = {kind: FACTS[kind] for kind in kinds}
+        writes = [(kind, each.is_plain, each.name) for kind, each in facts.items() if each.is_plain]
+        reads = [kind for kind, each in facts.items() if each.order is Order.READ and each.order_of is None]
+        self.connections.set_kinds(writes, reads, Publish, PUBLISH_NAMES)
+
+    def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
+        """Carries out the commands that each of these different sessions has sent.
+
+        Returns the sessions whose pipelines took part: all others still want to be read, and are logged in.
+        """
+        now, queue = self.backend.time(), self.queue
+        writers, writes, readers, reads, rest, queue.left = self.connections.sort(sessions, inputs, now, queue.left)
+        left = start_all(self, writers, writes) if writes else {}
+        for session, read in zip(readers, reads, strict=True):
+            is_due = session.is_direct and not (session.is_alone or session in left or self.blocked.claims.newest)
+            if is_due and (session.rights is None or is_allowed_now(session, read)):
+                session.pipeline.run(
+                    FACTS[type(read)], in_database(read, session.database) if session.database else read
+                )
+            else:
+                left.setdefault(session, []).append(read)
+        for session, commands in rest.items():
+            left.setdefault(session, []).extend(commands)
+        for session, commands in left.items():
+            session.handle(commands)
+        return list(left)
 
     def next_id(self) -> int:
         self._last_id += 1
@@ -168,7 +198,7 @@ class Registry(Delivery):
         if self.users.is_stale:
             self.renew_rights()
             self.settings.follow(self.backend.view.settings)
-        if self.fanout.runs:
+        if self.fanout.holds_run:
             self.fanout.spill()
         if self.fanout.first_out is not None:
             self._count_delivery(*self.fanout.first_out)
@@ -193,36 +223,19 @@ class Registry(Delivery):
         """
         if self.hung_up.sessions:
             self.hung_up.settle()
-        if self.dirty:
-            replied, self.dirty = deque(self.dirty), []
-            while replied:
-                self._write_some(replied)
-        if self.receivers:
-            self._write_some(self.receivers)
-            if self.receivers:
+        connections = self.connections
+        while connections.replied:
+            self._write_some(of_receivers=False)
+        if connections.receivers:
+            self._write_some(of_receivers=True)
+            if connections.receivers or connections.replied:
                 self.ask_for_turn()
         if self.client_memory.bytes:
             for session in self.client_memory.settle(self.backend.time()):
                 session.refuse(CLIENTS_MEMORY, CLIENTS_MEMORY_FULL)
 
-    def _write_some(self, line: deque[Subscriber]) -> None:
-        """Write to the first ones of the line, which leave it."""
-        size = 0
-        outputs: list[Output] = []
-        pieces: list[bytes] = []
-        closing: list[Subscriber] = []
-        for _ in range(min(len(line), limits.RECEIVERS_PER_TURN)):
-            subscriber = line.popleft()
-            if subscriber.is_closed:
-                continue
-            if data := subscriber.take_output():
-                outputs.append(subscriber.output)
-                pieces.append(data)
-                size += len(data)
-            if subscriber.is_closing:
-                closing.append(subscriber)
-            if size > limits.RECEIVERS_BYTES_PER_TURN:
-                break
+    def _write_some(self, of_receivers: bool) -> None:
+        outputs, pieces, size, closing = self.connections.take_output(of_receivers)
         self.write_each(outputs, pieces)
         self.counters.bytes_written += size
         for subscriber in closing:
@@ -269,8 +282,7 @@ class Registry(Delivery):
         """The subscribers of these channels read the messages after these ids from history."""
         self.fanout.spill()
         for key, members in self.fanout.receiving(list(missed)):
-            for outbox in members:
-                session = outbox.session
+            for session in members:
                 if not session.is_closed:
                     session.need_catch_up().fall_behind(key, missed[key[1]])
                     session.want_turn()
@@ -279,9 +291,9 @@ class Registry(Delivery):
         """Reports a gap to patterns, as the last ids of some channels are lost. Returns the subscribed channels."""
         self.fanout.spill()
         for pattern, members in self.fanout.receiving_patterns():
-            for outbox in members:
-                outbox.session.need_catch_up().report_forgotten(pattern, shard, after, until)
-                outbox.session.want_turn()
+            for session in members:
+                session.need_catch_up().report_forgotten(pattern, shard, after, until)
+                session.want_turn()
         names = dict.fromkeys([*self.fanout.names(shard=False), *self.fanout.names(shard=True)])
         return [name for name in names if self.backend.shard_of(name) == shard]
 
@@ -292,7 +304,6 @@ class Registry(Delivery):
         for session in self.by_id.values():
             assert not session.is_closed
             session.invariants()
-            assert session.outbox.is_dirty or not session.outbox.unsent
 
 
 def _write_each(outputs: Sequence[Output], pieces: Sequence[bytes]) -> None:

@@ -24,7 +24,7 @@ from riverbus.commands import (
     without_database,
 )
 from riverbus.core.access.rules import User
-from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.model.counters import USER_REVOKED
 from riverbus.core.sessions.pipeline import Pipeline
@@ -45,12 +45,10 @@ class Session(Subscriber):
 
     __slots__ = (
         "_encoders",
-        "active_at",
         "blocked_read",
         "database",
         "flags",
         "is_authenticated",
-        "last_command",
         "library",
         "local_address",
         "moving_endpoint",
@@ -66,6 +64,7 @@ class Session(Subscriber):
         "watched_bytes",
     )
     is_proxy = False  # it runs commands for a gateway's client (core/feeds/proxies.py)
+    may_be_direct = True  # False: all its commands have to pass `handle`
     registry: Registry
     durable: DurableConnection | None
 
@@ -82,7 +81,7 @@ class Session(Subscriber):
         super().__init__(registry, id_, output, encoders[0], address)
         self.local_address = local_address
         self.opened_at = self.active_at = now
-        self.last_command = ""  # its name: the command itself may be large
+        self.last_command = ""
         self.library: dict[str, bytes] = {}  # lib-name, lib-ver
         self.blocked_read: Waiting | None = None  # a command that blocks
         self.tracking: Tracking | None = None
@@ -97,7 +96,7 @@ class Session(Subscriber):
         """
         self.registry.monitors.remove(self)
         self.protocol = 2
-        self.outbox.encoder = self._encoders[0]
+        self.encoder = self._encoders[0]
         self.name = b""
         self.database = 0
         self.is_authenticated = self.registry.users.is_open()
@@ -116,17 +115,17 @@ class Session(Subscriber):
         if self.tracking is not None:
             self.tracking.clear()
         self.tracking = None if mode is None else Tracking(self, self.registry.blocked, mode)
+        self.pipeline.update_direct()
 
     # --- called by the socket's owner ---------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
-        """Carry out commands in order. Replies, now or later, come by `take_output`."""
+        """Carry out commands in order. `Registry.receive` does it for many sessions, and with less work."""
         if commands and not self.is_closed:
             self.active_at = self.backend.time()
             if self.registry.monitors.are_on:
                 commands = self.registry.monitors.show(self, self.database, commands)
-            if self.pipeline.handle(commands):
-                self.mark_dirty()
+            self.pipeline.handle(commands)
 
     @property
     def wants_read(self) -> bool:
@@ -140,6 +139,11 @@ class Session(Subscriber):
 
     def on_taken(self) -> None:
         self.pipeline.on_taken()
+
+    def on_answered(self) -> None:
+        """The crate calls it when plain writes have their outcome, unless the session `is_direct` and keeps up."""
+        self.mark_dirty()
+        self.pipeline.on_answered()
 
     def on_end(self) -> None:
         if self.blocked_read is not None:
@@ -310,7 +314,7 @@ class Session(Subscriber):
     @property
     def is_awaiting(self) -> bool:
         """True while the client listens, or waits for a reply."""
-        return self.is_subscriber or not self.outbox.is_settled
+        return self.is_subscriber or not self.is_settled
 
     @property
     def manner(self) -> tuple[str, float]:
@@ -324,7 +328,7 @@ class Session(Subscriber):
     @property
     def is_writing(self) -> bool:
         """True while a write is under way: nobody knows yet how it ends."""
-        return self.pipeline.inflight.writes > 0 or self.pipeline.execution is not None
+        return self.writes_in_flight > 0 or self.pipeline.execution is not None
 
     @property
     def is_unfinished(self) -> bool:
@@ -344,12 +348,7 @@ class Session(Subscriber):
     def count_reply(self, pending: PendingReply, reply: Reply) -> None:
         """Counts how long its commands have waited. The errors within a batch are counted by writing.py."""
         usec = (self.backend.time() - pending.began) * 1e6
-        latencies, count = self.counters.latencies, pending.count
-        if pending.others:
-            for name, times in pending.others.items():
-                latencies[name].observe(usec, times)
-                count -= times
-        latencies[pending.name].observe(usec, count)
+        self.counters.latencies[pending.name].observe(usec, pending.count)
         if 0 <= (slow_usec := self.registry.settings.slow_usec) <= usec and pending.asked is not None:
             for command in (
                 pending.writes if pending.writes and pending.count > 1 and not slow_usec else (pending.asked,)
@@ -367,8 +366,7 @@ class Session(Subscriber):
         if self.moving_endpoint is not None and self.protocol == 3 and not self.is_closing:
             self.moving_endpoint = None
             number = self.backend.wall_ms() // 1000  # a client ignores a number that it knows
-            self.outbox.add(self.outbox.encoder.encode(Push(("MOVING", number, seconds, endpoint))))
-            self.mark_dirty()
+            self.add_reply(self.encoder.encode(Push(("MOVING", number, seconds, endpoint))))
 
     def let_go(self) -> None:
         """The node stops: close the connection when all is answered. A blocked read ends as if its time were over.
@@ -395,7 +393,7 @@ class Session(Subscriber):
         self.mark_dirty()
 
     def invariants(self) -> None:
-        self.outbox.invariants()
+        self.check_output()
         self.pipeline.invariants()
         if self.durable is not None:
             self.durable.invariants()
@@ -403,7 +401,7 @@ class Session(Subscriber):
         catch_up = self.catch_up
         if catch_up is not None and not self.is_closed:
             catch_up.invariants()
-            assert self.outbox.inbox is catch_up or (catch_up.is_empty and not self.is_blocked)
+            assert self.is_lagging or (catch_up.is_empty and not self.is_blocked)
 
 
 def client_line(session: Session, command: str) -> str:
@@ -441,7 +439,7 @@ def client_line(session: Session, command: str) -> str:
         "rbp": 0,
         "obl": 0,
         "oll": 0,
-        "omem": session.outbox.reply_bytes + session.output.unsent_bytes(),
+        "omem": session.reply_bytes + session.output.unsent_bytes(),
         "tot-mem": session.held_bytes,
         "events": "r",
         "cmd": command or "NULL",

@@ -66,6 +66,7 @@ class Tracking:
                 key = self._keys[name] = _CachedKey(self, name)
                 self._names_bytes += len(name)
                 self._blocked.add(key)
+                self._blocked.tracked += 1
         while len(self._keys) > CACHED_KEYS_MAX:
             self.on_change(next(iter(self._keys.values())))
 
@@ -86,12 +87,13 @@ class Tracking:
 
     def _forget(self, name: bytes) -> None:
         self._names_bytes -= len(name)
-        self._blocked.remove(self._keys.pop(name))
+        key = self._keys.pop(name)
+        self._blocked.waiting.remove(key.ticket)
+        self._blocked.tracked -= 1
+        key.ticket = 0
 
     def _invalidate(self, names: list[bytes] | None) -> None:
-        outbox = self._client.outbox
-        outbox.add(outbox.encoder.encode(Push((b"invalidate", names))))
-        self._client.mark_dirty()
+        self._client.add_reply(self._client.encoder.encode(Push((b"invalidate", names))))
 
 
 def _names(commands: Sequence[Command], database: int) -> Iterator[bytes]:

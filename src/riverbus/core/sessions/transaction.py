@@ -18,6 +18,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from riverbus import limits
+from riverbus._native import size_of
 from riverbus.commands import (
     FACTS,
     Answered,
@@ -33,14 +34,16 @@ from riverbus.commands import (
     touched_by,
     without_database,
 )
-from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.loop.cold_reads import STUCK_REPLY
 from riverbus.core.model.refusals import (
     REPLY_TOO_LARGE,
     TRANSACTION_TOO_LARGE,
 )
-from riverbus.core.sessions.inflight import InFlight, command_bytes
-from riverbus.core.sessions.writing import is_allowed_now, start_batch
+from riverbus.core.model.rules import MEMORY, QUORUM
+from riverbus.core.ports.writes import Write
+from riverbus.core.sessions.client_memory import command_bytes
+from riverbus.core.sessions.writing import admit, is_allowed_now, on_written
 from riverbus.messages import (
     Encoded,
     ErrorReply,
@@ -105,7 +108,7 @@ class QueuedTransaction:
             queued.append(each)
             end += 1
         if end > at:
-            session.pipeline.answer(Encoded(session.outbox.encoder.encode(_QUEUED) * (self.command_count - answered)))
+            session.pipeline.answer(Encoded(session.encoder.encode(_QUEUED) * (self.command_count - answered)))
         return end - at
 
 
@@ -122,11 +125,11 @@ class Execution:
     __slots__ = (
         "_command_bytes",
         "_items",
+        "_orders",
         "_queue",
         "_reply_bytes",
         "_session",
         "_whole",
-        "inflight",
         "is_ready",
         "slots",
     )
@@ -138,7 +141,7 @@ class Execution:
         self._whole = whole
         self._items: list[Reply] = []  # None stands in for a reply that is not known yet
         self.slots: dict[PendingReply, int] = {}  # the index in `_items` of each missing reply
-        self.inflight = InFlight(self.slots)
+        self._orders = [0] * len(Order)  # how many of those have each order
         self._reply_bytes = 0
         self.is_ready = True
 
@@ -169,9 +172,9 @@ class Execution:
                 self.answer(command.reply)
                 continue
             order = FACTS[type(command)].order
-            if not self.inflight.may_start(order):
+            if not self._may_start(order):
                 return
-            if order is Order.WRITE and session.pipeline.is_held_back(self.inflight, touched_by(command)):
+            if order is Order.WRITE and self.slots and session.pipeline.is_held_back(touched_by(command)):
                 return
             if session.registry.queue.left <= 0:
                 session.want_turn()
@@ -179,7 +182,7 @@ class Execution:
             if order is not Order.WRITE and session.rights is not None and type(command) is not Answered:
                 [judged_now] = judged(session, [without_database(command)])  # the rights may have changed since EXEC
                 command = judged_now if type(judged_now) is Answered else command
-            count = start_batch(session, self, command, self._queue, 1)
+            count = self._start_batch(command)
             session.registry.queue.spend(5 * count)
             for _ in range(count or 1):
                 self._queue.popleft()
@@ -187,12 +190,38 @@ class Execution:
                 session.pipeline.run_for(self, command)
         self._maybe_finish()
 
+    def _may_start(self, order: Order) -> bool:
+        reads, writes = self._orders[Order.READ], self._orders[Order.WRITE]
+        if order is Order.FREE or order is Order.ALONE:
+            return order is Order.FREE or not self.slots
+        if order is Order.WRITE:
+            return not reads
+        return not writes and (order is Order.AFTER_WRITES or reads < limits.SESSION_READS_PENDING_MAX)
+
+    def _start_batch(self, first: Command) -> int:
+        """Submits the plain writes of one name and ack at the head of the queue. Returns how many."""
+        session, name, ack = self._session, name_of(first), QUORUM
+        batch: list[Command] = []
+        for command in session.registry.connections.plain_writes(first, self._queue, 1):
+            admitted = admit(session, command)
+            if admitted is None or name_of(command) != name or (batch and admitted[1] != ack):
+                break
+            batch.append(admitted[0])
+            ack = admitted[1]
+        if batch:
+            count, size = sum(map(count_of, batch)), sum(map(size_of, batch))
+            session.counters.commands[name] += count
+            self.reserve(pending := PendingReply(self, Order.WRITE, count, size, name, first, session.active_at, batch))
+            ack = QUORUM if ack == MEMORY else ack
+            session.backend.submit(Write(batch, on_written, session, pending, ack, count, size))
+        return len(batch)
+
     def go_on_with(self, parts: list[Command]) -> None:
         """The rest of the present command."""
         self._queue.extendleft(reversed(parts))
 
     def reserve(self, pending: PendingReply) -> None:
-        self.inflight.add(pending)
+        self._orders[pending.order] += 1
         self.slots[pending] = len(self._items)
         self._items.append(None)
 
@@ -203,7 +232,7 @@ class Execution:
         session = self._session
         if session.is_closed:
             return
-        self.inflight.remove(pending)
+        self._orders[pending.order] -= 1
         session.count_reply(pending, reply)
         self._items[self.slots.pop(pending)] = self._bounded(reply)
         if self._queue:

@@ -20,7 +20,7 @@ from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.view import ClusterView
-from riverbus.core.ports.writes import Write, split_by_shard
+from riverbus.core.ports.writes import Write, split, split_by_shard
 from riverbus.core.sessions.registry import Registry
 
 
@@ -83,7 +83,10 @@ class CoreBase(ABC):
     def submit(self, write: Write, may_park: bool = True) -> None:
         """Queues a write for its shards' leaders. With `may_park` it waits for a script that has reserved its keys."""
         reservations, replicas = self._reservations, self._replicas
-        if reservations is not None and reservations.is_active and may_park and reservations.parks(write):
+        if reservations is not None and reservations.is_active and may_park:
+            for part in split(write, write.senders()).values():  # one client's reserved key holds no other client up
+                if not reservations.parks(part):
+                    self.submit(part, may_park=False)
             return
         if write.ack == NONE:
             self._submit_ephemeral(write)

@@ -371,7 +371,7 @@ class ClientServer:
                 session.unsubscribe_all()
             await asyncio.sleep(LAST_READ_S)
         self.flush()
-        while self._registry.receivers:
+        while self._registry.connections.receivers:
             self.flush()
         self.lingering.abort()
         for connection in list(self.connections):

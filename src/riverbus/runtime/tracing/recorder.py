@@ -200,7 +200,7 @@ class Recorder:
             Queue.WRITES: sum(shard.route.pending_bytes for shard in engine.shards),
             Queue.BATCHES: engine.flushed_batch - engine.completed_batch,
             Queue.PEERS: sum(self._links.backlog_bytes(peer) for peer in engine.members.peers),
-            Queue.CLIENTS: len(registry.receivers),
+            Queue.CLIENTS: registry.connections.receivers,
             Queue.BEHIND: len(registry.queue),
         }
         for queue, level in levels.items():
@@ -228,7 +228,7 @@ class Recorder:
         registry = self._engine.registry
 
         def timed() -> None:
-            start, count = clock(), len(registry.dirty) + len(registry.receivers)
+            start, count = clock(), registry.connections.replied + registry.connections.receivers
             flush()
             if count:
                 self._add(start, clock(), Step.WRITE, 0, count)
@@ -239,10 +239,10 @@ class Recorder:
         fanout = self._engine.fanout
 
         def timed() -> None:
-            if count := len(fanout.runs):
+            if fanout.holds_run:
                 start = clock()
                 spill()
-                self._add(start, clock(), Step.FANOUT, 0, count)
+                self._add(start, clock(), Step.FANOUT, 0, 1)
 
         return timed
 

@@ -54,8 +54,8 @@ class PatternScan:
 class DurableCatchUp(CatchUp):
     __slots__ = ("__weakref__", "_durable", "_scans")
 
-    def __init__(self, session: Subscriber, hits: list[tuple[CatchUp, bytes]], durable: DurableConnection) -> None:
-        super().__init__(session, hits)
+    def __init__(self, session: Subscriber, durable: DurableConnection) -> None:
+        super().__init__(session)
         self._durable = durable
         self._scans: dict[tuple[bytes, int], PatternScan] = {}
 
@@ -123,8 +123,7 @@ class DurableCatchUp(CatchUp):
             return
         space, channel, pattern = key
         text = b"%b %b %b" % (marker, after.to_bytes(), until.to_bytes())
-        outbox = self._session.outbox
-        outbox.stream.append(outbox.encoder.deliver(space, channel, pattern, until, [text]))
+        self._session.deliver(self._session.encoder.deliver(space, channel, pattern, until, [text]))
 
     # --- patterns that come back --------------------------------------------------------------------------------------
 

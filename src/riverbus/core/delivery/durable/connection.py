@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 
 from riverbus.commands import DurableCursor, DurableOffset, DurableOpen, DurableTarget, whole_ms
 from riverbus.core.delivery.durable.catch_up import DurableCatchUp
-from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.journal.journal import Key
 from riverbus.core.model.counters import DURABLE_UNAVAILABLE
 from riverbus.core.model.long_names import weight_of
@@ -94,9 +94,9 @@ class DurableConnection:
         self.is_ended = False
         self._progress: dict[DurableTarget, dict[int, DurableProgress]] = {}  # by shard
         self._flights: deque[Flight] = deque()
-        self.catch_up = DurableCatchUp(session, session.registry.fanout.hits, self)
+        self.catch_up = DurableCatchUp(session, self)
         session.catch_up = self.catch_up
-        session.outbox.inbox = self.catch_up
+        session.is_lagging = session.watches_output = True
 
     @property
     def owner(self) -> tuple[bytes, bytes]:
@@ -122,7 +122,7 @@ class DurableConnection:
 
     def on_taken(self) -> None:
         """The session's output was taken. It holds all deliveries so far, unless they wait behind a reply."""
-        if self._flights and self._flights[-1].until == inf and not self.session.outbox.is_holding:
+        if self._flights and self._flights[-1].until == inf and not self.session.is_holding:
             self._flights[-1].until = self.session.taken_bytes
 
     def poll(self) -> None:
@@ -212,7 +212,7 @@ class DurableConnection:
         session = self.session
         self.release()
         session.catch_up = None
-        session.outbox.inbox = session.outbox.stream
+        session.is_lagging = False
         session.durable = None
         if session.is_blocked:
             session.need_catch_up()

@@ -17,7 +17,7 @@ from riverbus import limits
 from riverbus.commands import Command, DurableCursor, DurableSave, DurableTarget
 from riverbus.core.delivery.checkpoints import SPACING_S, Checkpoints
 from riverbus.core.delivery.durable.connection import DurableConnection, DurableProgress, Opened, Opening
-from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.model.counters import CURSORS_UNSAVED
 from riverbus.core.model.levels import AT_HOME

@@ -10,7 +10,7 @@ from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Command, Eval, Order, Publish, ScriptLoad, XAdd, in_database, touched_by
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.outbox import error_reply
+from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.atomic import PARTS, prepared_for_log
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import CHECKED, first_refusal

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 
 from riverbus import limits
 from riverbus.commands import Command, Eval, Order, Publish, ScriptLoad, keys_of, stored_name
-from riverbus.core.delivery.outbox import PendingReply, error_reply
+from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.handlers.parts import new_estimate
 from riverbus.core.handlers.reads import version_of
 from riverbus.core.handlers.scripting.attempts import Attempt
@@ -23,7 +23,7 @@ from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.levels import STAMPS
 from riverbus.core.model.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
 from riverbus.core.ports.writes import messages_in
-from riverbus.core.sessions.inflight import command_bytes
+from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.state.rehearsal import Rehearsal

@@ -14,7 +14,7 @@ import msgspec
 
 from riverbus._native import size_of
 from riverbus.commands import COLLECTIONS, FACTS, READ, Command, Transaction, level_of
-from riverbus.core.delivery.outbox import error_reply
+from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.parts import admits_whole, by_shard, foreseen_refusal
 from riverbus.core.handlers.scripting.jobs import Job
 from riverbus.core.local.state import machine_of

@@ -8,7 +8,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import Command, Eval
-from riverbus.core.delivery.outbox import PendingReply
+from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.model.refusals import NO_SCRIPT_RUNS
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import Execution

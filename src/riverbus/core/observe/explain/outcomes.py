@@ -77,10 +77,9 @@ class Subscriptions:
 
     def gather(self) -> Task[None]:
         """Gathers the subscriptions in steps. One that ends between two steps is in the notes, which are read last."""
-        for key, outboxes in self._registry.fanout.receiving([self._channel]):
-            for outbox in outboxes:
+        for key, sessions in self._registry.fanout.receiving([self._channel]):
+            for session in sessions:
                 yield 5
-                session = outbox.session
                 since = session.subscribed[key[0]].get(key[1] if key[2] is None else key[2])
                 if since is None:
                     continue
@@ -219,7 +218,7 @@ class Subscriptions:
         pattern, only the messages of this channel count.
         """
         party, own, since, _, session = subscription
-        encoder = party.encoder if session is None else session.outbox.encoder
+        encoder = party.encoder if session is None else session.encoder
         if encoder is None or party.is_web_client:
             return
         yield _size(encoder, own, standing.run, standing.run.last.seq - standing.id.seq)

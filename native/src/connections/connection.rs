@@ -1,0 +1,258 @@
+//! The Python class `Connection`, the base of every session: its output, its commands in flight, and the part of its
+//! state that a whole turn's batches read and change without calling Python.
+
+use pyo3::exceptions::{PyAssertionError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
+use pyo3::{intern, PyTraverseError, PyVisit};
+
+use super::add_to;
+use super::flight::Flight;
+use super::line::Line;
+use super::turn::{Connections, Queue};
+
+#[pyclass(subclass, module = "riverbus._native")]
+#[derive(Default)]
+pub struct Connection {
+    pub line: Line<Py<PyBytes>>,
+    pub flight: Flight,
+    shared: Option<Py<Connections>>,
+    #[pyo3(get)]
+    pub is_dirty: bool,
+    #[pyo3(get)]
+    pub is_closed: bool,
+
+    // `_native.pyi` says what these mean.
+    #[pyo3(get, set)]
+    pub id: u64,
+    #[pyo3(get, set)]
+    pub output: Option<Py<PyAny>>,
+    #[pyo3(get, set)]
+    pub encoder: Option<Py<PyAny>>,
+    #[pyo3(get, set)]
+    traffic: Option<Py<PyAny>>,
+    #[pyo3(get, set)]
+    pub last_command: Option<Py<PyString>>,
+    #[pyo3(get, set)]
+    pub active_at: f64,
+    #[pyo3(get, set)]
+    pub rights_changed_at: f64,
+    #[pyo3(get, set)]
+    pub published: usize,
+    #[pyo3(get, set)]
+    pub published_bytes: usize,
+    #[pyo3(get)]
+    taken_bytes: usize,
+    #[pyo3(get, set)]
+    pub is_direct: bool,
+    #[pyo3(get, set)]
+    pub is_alone: bool,
+    #[pyo3(get, set)]
+    pub is_lagging: bool,
+    #[pyo3(get, set)]
+    pub is_blocked: bool,
+    #[pyo3(get, set)]
+    pub is_held_back: bool,
+    #[pyo3(get, set)]
+    pub is_closing: bool,
+    #[pyo3(get, set)]
+    pub wants_room: bool,
+    #[pyo3(get, set)]
+    pub watches_output: bool,
+}
+
+fn hashes_of(names: &Bound<'_, PyAny>) -> PyResult<Vec<isize>> {
+    names.try_iter()?.map(|name| name?.hash()).collect()
+}
+
+impl Connection {
+    /// Puts `this`, which is `self`, into a queue of those that have something to write, unless it is in one.
+    pub fn enqueue(&mut self, this: &Bound<'_, Connection>, queue: Queue) {
+        if let Some(shared) = self.shared.as_ref().filter(|_| !self.is_dirty && !self.is_closed) {
+            self.is_dirty = true;
+            shared.borrow_mut(this.py()).queues[queue as usize].push_back(this.clone().unbind());
+        }
+    }
+
+    /// Changes the output of a connection that is not closed.
+    fn write(this: &Bound<'_, Self>, change: impl FnOnce(&mut Line<Py<PyBytes>>)) {
+        let mut connection = this.borrow_mut();
+        if !connection.is_closed {
+            change(&mut connection.line);
+            connection.enqueue(this, Queue::Replied);
+        }
+    }
+
+    pub fn check_open(&self, slot: u64) -> PyResult<()> {
+        let is_right = self.is_closed || self.line.is_open(slot);
+        is_right.then_some(()).ok_or_else(|| PyValueError::new_err("this slot waits for no reply"))
+    }
+}
+
+#[pymethods]
+impl Connection {
+    /// The arguments are those of the subclass.
+    #[new]
+    #[pyo3(signature = (*_arguments, **_named))]
+    fn new(_arguments: &Bound<'_, PyTuple>, _named: Option<&Bound<'_, PyDict>>) -> Self {
+        Connection { rights_changed_at: f64::NEG_INFINITY, ..Connection::default() }
+    }
+
+    fn attach(&mut self, shared: Py<Connections>) {
+        self.shared = Some(shared);
+    }
+
+    fn drop_output(&mut self) {
+        (self.is_closed, self.is_direct, self.line) = (true, false, Line::default());
+    }
+
+    // --- commands in flight
+
+    fn begin(&mut self, order: u8, count: usize, bytes: usize, names: &Bound<'_, PyAny>) -> PyResult<()> {
+        hashes_of(names).map(|names| self.flight.begin(order, count, bytes, &names))
+    }
+
+    fn end(&mut self, order: u8, count: usize, bytes: usize, names: &Bound<'_, PyAny>) -> PyResult<()> {
+        hashes_of(names).map(|names| self.flight.end(order, count, bytes, &names))
+    }
+
+    fn may_start(&self, order: u8, names: &Bound<'_, PyAny>) -> PyResult<bool> {
+        let reads_max = self.shared.as_ref().map_or(0, |shared| shared.borrow(names.py()).limits.reads);
+        Ok(self.flight.may_start(order, &hashes_of(names)?, reads_max))
+    }
+
+    #[getter]
+    fn commands_in_flight(&self) -> usize {
+        self.flight.commands
+    }
+
+    #[getter]
+    fn bytes_in_flight(&self) -> usize {
+        self.flight.bytes
+    }
+
+    #[getter]
+    fn reads_in_flight(&self) -> usize {
+        self.flight.reads
+    }
+
+    #[getter]
+    fn writes_in_flight(&self) -> usize {
+        self.flight.writes
+    }
+
+    // --- output
+
+    fn reserve(&mut self) -> u64 {
+        self.line.reserve()
+    }
+
+    fn hold_behind(&mut self, slot: u64) -> PyResult<()> {
+        self.check_open(slot)?;
+        if !self.is_closed {
+            self.line.hold_behind(slot);
+        }
+        Ok(())
+    }
+
+    fn fill(this: &Bound<'_, Self>, slot: u64, data: Bound<'_, PyBytes>) -> PyResult<()> {
+        let bytes = data.as_bytes().len();
+        this.borrow().check_open(slot)?;
+        Self::write(this, |line| line.fill(slot, data.unbind(), bytes));
+        Ok(())
+    }
+
+    fn add_reply(this: &Bound<'_, Self>, data: Bound<'_, PyBytes>) {
+        let bytes = data.as_bytes().len();
+        Self::write(this, |line| line.add(data.unbind(), bytes));
+    }
+
+    fn add_ahead(this: &Bound<'_, Self>, data: Bound<'_, PyBytes>) {
+        let bytes = data.as_bytes().len();
+        Self::write(this, |line| line.add_ahead(data.unbind(), bytes));
+    }
+
+    fn deliver(this: &Bound<'_, Self>, data: Py<PyBytes>) {
+        Self::write(this, |line| line.deliver(data));
+    }
+
+    fn mark_dirty(this: &Bound<'_, Self>) {
+        this.borrow_mut().enqueue(this, Queue::Replied);
+    }
+
+    /// A lone piece is not copied, because subscribers share it.
+    pub fn take<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyBytes>> {
+        let (py, mut pieces) = (this.py(), Vec::new());
+        let mut connection = this.borrow_mut();
+        connection.is_dirty = false;
+        connection.line.take(&mut pieces);
+        drop(connection);
+        for piece in pieces.iter_mut().filter(|piece| !piece.bind(py).is_exact_instance_of::<PyBytes>()) {
+            *piece = this.call_method1(intern!(py, "own_part"), (&*piece,))?.cast_into()?.unbind();
+        }
+        let size = pieces.iter().map(|piece| piece.as_bytes(py).len()).sum();
+        let data = match pieces.as_slice() {
+            [only] => only.bind(py).clone(),
+            _ => PyBytes::new_with(py, size, |mut joined| {
+                Ok(pieces.iter().try_for_each(|piece| std::io::Write::write_all(&mut joined, piece.as_bytes(py)))?)
+            })?,
+        };
+        this.borrow_mut().taken_bytes += size;
+        let traffic = this.borrow().traffic.as_ref().map(|traffic| traffic.bind(py).clone());
+        if let Some(traffic) = traffic {
+            add_to(&traffic, intern!(py, "sent_bytes"), size)?;
+        }
+        Ok(data)
+    }
+
+    #[getter]
+    fn is_settled(&self) -> bool {
+        self.line.is_settled()
+    }
+
+    #[getter]
+    fn is_holding(&self) -> bool {
+        self.line.is_holding()
+    }
+
+    #[getter]
+    fn has_output(&self) -> bool {
+        !self.line.unsent.is_empty()
+    }
+
+    #[getter]
+    fn output_bytes(&self, py: Python<'_>) -> usize {
+        self.line.unsent.iter().map(|piece| piece.as_bytes(py).len()).sum()
+    }
+
+    #[getter]
+    fn ready_reply_bytes(&self) -> usize {
+        self.line.unsent_bytes
+    }
+
+    #[getter]
+    fn reply_bytes(&self) -> usize {
+        self.line.reply_bytes()
+    }
+
+    fn check_output(&self) -> PyResult<()> {
+        let Connection { line, flight, .. } = self;
+        let faults = [
+            (!flight.is_consistent(), "the commands in flight are miscounted"),
+            ((flight.commands == 0) != line.is_settled(), "slots and commands in flight disagree"),
+            (line.is_settled() && (line.held_bytes > 0 || line.is_holding()), "output is held behind nothing"),
+            (!line.unsent.is_empty() && !self.is_dirty, "output would never be written"),
+        ];
+        let fault = faults.into_iter().find(|(is_so, _)| *is_so && !self.is_closed);
+        fault.map_or(Ok(()), |(_, text)| Err(PyAssertionError::new_err(text)))
+    }
+
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.shared)?;
+        [&self.output, &self.encoder, &self.traffic].into_iter().try_for_each(|each| visit.call(each))
+    }
+
+    fn __clear__(&mut self) {
+        (self.shared, self.output, self.encoder, self.traffic) = (None, None, None, None);
+    }
+}

@@ -1,0 +1,308 @@
+//! The Python class `FanoutBase`: finds who receives each run of messages, and appends its bytes to their output.
+//!
+//! Runs arrive in log order. Consecutive runs of one channel and kind are joined. The last ones are held back until
+//! another channel's arrive, or until `spill`. So the order between channels is kept, and a subscriber gets one piece
+//! for each channel in a row. Bytes are made once for each joined run, protocol, space and pattern.
+//!
+//! The subclass (core/delivery/fanout.py) matches patterns, and decides about subscribers that lag.
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
+use pyo3::{intern, PyTraverseError, PyVisit};
+
+use super::add_to;
+use super::connection::Connection;
+use super::subscribers::Subscribers;
+use super::turn::Queue;
+use crate::runs::{Runs, KIND_XADD};
+use crate::values::{message_id, Id};
+
+const KIND_PUBLISH: u8 = 0;
+
+type Value<'py> = Bound<'py, PyAny>;
+/// Payloads with consecutive ids, and the first of those.
+type Span = (Id, Py<PyList>);
+
+struct Joined {
+    channel: Py<PyBytes>,
+    kind: u8,
+    /// In the order of delivery.
+    audience: Vec<Py<Subscribers>>,
+    spans: Vec<Span>,
+}
+
+#[pyclass(subclass, module = "riverbus._native")]
+pub struct FanoutBase {
+    /// `Subscribers` by name: of the spaces channel, shard, bus and pattern.
+    #[pyo3(get)]
+    tables: [Py<PyDict>; 4],
+    held: Option<Joined>,
+
+    // `_native.pyi` says what these mean.
+    #[pyo3(get, set)]
+    counters: Option<Py<PyAny>>,
+    #[pyo3(set)]
+    remote_counts: [Vec<Py<PyDict>>; 2],
+    #[pyo3(set)]
+    counts_patterns: bool,
+    #[pyo3(set)]
+    receivers_min: usize,
+    #[pyo3(get, set)]
+    pattern_room: isize,
+    #[pyo3(get, set)]
+    matched: usize,
+    #[pyo3(get, set)]
+    first_out: Option<Py<PyAny>>,
+}
+
+const BUS: usize = 2;
+const PATTERNS: usize = 3;
+
+/// Joins spans where `is_next` says so. It gets the id behind the earlier span, and the first id of the later one.
+fn joined(py: Python<'_>, spans: &[Span], is_next: impl Fn(Id, Id) -> bool) -> PyResult<Vec<Span>> {
+    let mut found: Vec<Span> = Vec::new();
+    for (first, payloads) in spans.iter().map(|(first, payloads)| (*first, payloads.bind(py))) {
+        match found.last().map(|((ms, seq), earlier)| ((*ms, *seq), earlier.bind(py))) {
+            Some(((ms, seq), earlier)) if is_next((ms, seq.wrapping_add(earlier.len() as u64)), first) => {
+                earlier.as_sequence().in_place_concat(payloads.as_sequence())?;
+            }
+            _ if spans.len() == 1 => found.push((first, payloads.clone().unbind())),
+            _ => found.push((first, payloads.get_slice(0, payloads.len()).unbind())),
+        }
+    }
+    Ok(found)
+}
+
+/// One delivery of a joined run to the subscribers of one channel or pattern.
+struct Delivery<'a, 'py> {
+    fanout: &'a Bound<'py, FanoutBase>,
+    run: &'a Joined,
+    subscribers: &'a Bound<'py, Subscribers>,
+    /// For ephemeral messages: the counter of those that are lost.
+    unread: Option<&'a Value<'py>>,
+}
+
+impl<'py> Delivery<'_, 'py> {
+    /// Returns how many messages it has given to subscribers.
+    fn make(&self) -> PyResult<usize> {
+        let (py, state) = (self.fanout.py(), self.subscribers.borrow());
+        let (is_bus, is_pattern) = (state.is_bus, state.pattern.is_some());
+        let key = (&state.space, &self.run.channel, state.pattern.as_ref()).into_pyobject(py)?;
+        drop(state);
+        let spans = joined(py, &self.run.spans, |end, first| !is_bus || end == first)?;
+        if is_pattern {
+            let mut fanout = self.fanout.borrow_mut();
+            fanout.matched += usize::from(self.unread.is_none());
+            if fanout.pattern_room <= 0 {
+                drop(fanout);
+                let (first, payloads) = (message_id(py, spans[0].0)?, &spans[0].1);
+                let arguments = (self.subscribers, key, first, payloads.bind(py).len(), self.unread);
+                return self.fanout.call_method1(intern!(py, "skip"), arguments).and(Ok(0));
+            }
+        }
+        let mut delivered = 0;
+        for span in &spans {
+            let (count, last) =
+                (span.1.bind(py).len(), if is_bus { span } else { self.run.spans.last().unwrap_or(span) });
+            delivered += count * self.subscribers.borrow().count;
+            let (first, lagging) = self.append(&key, span, is_pattern)?;
+            if !lagging.is_empty() {
+                let ((ms, seq), payloads) = last;
+                let last = message_id(py, (*ms, seq.wrapping_add(payloads.bind(py).len() as u64).wrapping_sub(1)))?;
+                self.fanout.call_method1(intern!(py, "settle"), (lagging, &key, first, last, count, self.unread))?;
+            }
+        }
+        Ok(delivered)
+    }
+
+    /// Returns the span's first id, and the connections that lag, each with the bytes that it would have got.
+    #[allow(clippy::type_complexity)]
+    fn append(
+        &self,
+        key: &Bound<'py, PyTuple>,
+        (first, payloads): &Span,
+        is_pattern: bool,
+    ) -> PyResult<(Value<'py>, Vec<(Bound<'py, Connection>, Bound<'py, PyBytes>)>)> {
+        let (py, mut lagging) = (key.py(), Vec::new());
+        let first = message_id(py, *first)?;
+        let arguments = (key.get_item(0)?, &self.run.channel, key.get_item(2)?, &first, payloads).into_pyobject(py)?;
+        for group in &self.subscribers.borrow().groups {
+            let data =
+                group.encoder.bind(py).call_method1(intern!(py, "deliver"), &arguments)?.cast_into::<PyBytes>()?;
+            if is_pattern {
+                self.fanout.borrow_mut().pattern_room -= data.as_bytes().len() as isize;
+            }
+            for (member, _) in group.members.bind(py) {
+                let member = member.cast_into::<Connection>()?;
+                let mut connection = member.borrow_mut();
+                match (connection.is_closed, connection.is_lagging) {
+                    (true, _) => {}
+                    (_, true) => lagging.push((member.clone(), data.clone())),
+                    (_, false) => connection.line.deliver(data.clone().unbind()),
+                }
+                connection.enqueue(&member, Queue::Receivers);
+            }
+        }
+        Ok((first, lagging))
+    }
+}
+
+impl FanoutBase {
+    fn find(&self, table: usize, name: &Bound<'_, PyBytes>) -> PyResult<Option<Py<Subscribers>>> {
+        let found = self.tables[table].bind(name.py()).get_item(name)?;
+        found.map(|found| Ok(found.cast_into()?.unbind())).transpose()
+    }
+
+    /// `kind` is PUBLISH or SPUBLISH, which are also the numbers of their tables.
+    fn audience(this: &Bound<'_, Self>, channel: &Bound<'_, PyBytes>, kind: u8) -> PyResult<Vec<Py<Subscribers>>> {
+        let py = this.py();
+        let mut found = Vec::from_iter(this.borrow().find(kind.into(), channel)?);
+        if kind == KIND_PUBLISH && !this.borrow().tables[PATTERNS].bind(py).is_empty() {
+            found.extend(this.call_method1(intern!(py, "matching"), (channel,))?.extract::<Vec<Py<Subscribers>>>()?);
+        }
+        found.extend(this.borrow().find(BUS, channel)?);
+        Ok(found)
+    }
+
+    /// Adds a run to the one that is held back, or takes its place. The one before then goes to `due`.
+    fn add<'py>(
+        this: &Bound<'py, Self>,
+        (channel, kind, first): (&Bound<'py, PyBytes>, u8, Id),
+        payloads: impl FnOnce() -> PyResult<Bound<'py, PyList>>,
+        due: &mut Vec<Joined>,
+    ) -> PyResult<()> {
+        let py = this.py();
+        let is_same = |held: &Joined| held.kind == kind && held.channel.as_bytes(py) == channel.as_bytes();
+        if kind >= KIND_XADD {
+            return Ok(());
+        }
+        if !this.borrow().held.as_ref().is_some_and(is_same) {
+            let audience = Self::audience(this, channel, kind)?;
+            if audience.is_empty() {
+                return Ok(());
+            }
+            if this.borrow().first_out.is_none() {
+                let out = (channel, message_id(py, first)?).into_pyobject(py)?;
+                this.borrow_mut().first_out = Some(out.into_any().unbind());
+            }
+            let run = Joined { channel: channel.clone().unbind(), kind, audience, spans: Vec::new() };
+            due.extend(this.borrow_mut().held.replace(run));
+        }
+        let span = (first, payloads()?.unbind());
+        this.borrow_mut().held.as_mut().into_iter().zip([span]).for_each(|(held, span)| held.spans.push(span));
+        Ok(())
+    }
+
+    fn deliver<'py>(this: &Bound<'py, Self>, runs: &[Joined], unread: Option<&Value<'py>>) -> PyResult<()> {
+        let (py, mut delivered) = (this.py(), 0);
+        for run in runs {
+            for subscribers in &run.audience {
+                delivered += Delivery { fanout: this, run, subscribers: subscribers.bind(py), unread }.make()?;
+            }
+        }
+        match delivered {
+            0 => Ok(()),
+            _ => add_to(&this.getattr(intern!(py, "counters"))?, intern!(py, "delivered_messages"), delivered),
+        }
+    }
+}
+
+#[pymethods]
+impl FanoutBase {
+    /// The arguments are those of the subclass.
+    #[new]
+    #[pyo3(signature = (*arguments))]
+    fn new(arguments: &Bound<'_, PyTuple>) -> Self {
+        FanoutBase {
+            tables: [(); 4].map(|()| PyDict::new(arguments.py()).unbind()),
+            held: None,
+            counters: None,
+            remote_counts: Default::default(),
+            counts_patterns: false,
+            receivers_min: 0,
+            pattern_room: 0,
+            matched: 0,
+            first_out: None,
+        }
+    }
+
+    fn deliver_runs(this: &Bound<'_, Self>, runs: &Runs) -> PyResult<()> {
+        let (py, mut due) = (this.py(), Vec::new());
+        for each in &runs.0 {
+            let run = (each.run.channel.bind(py), each.run.kind, each.first);
+            Self::add(this, run, || each.run.payloads(py), &mut due)?;
+        }
+        Self::deliver(this, &due, None)
+    }
+
+    #[allow(clippy::type_complexity)]
+    fn deliver_listed<'py>(
+        this: &Bound<'py, Self>,
+        runs: Vec<(Bound<'py, PyBytes>, u8, Id, Bound<'py, PyList>)>,
+    ) -> PyResult<()> {
+        let mut due = Vec::new();
+        for (channel, kind, first, payloads) in runs {
+            Self::add(this, (&channel, kind, first), || Ok(payloads), &mut due)?;
+        }
+        Self::deliver(this, &due, None)
+    }
+
+    /// Each message has the id 0-0. Events are not for the space "bus".
+    fn deliver_ephemeral<'py>(
+        this: &Bound<'py, Self>,
+        channel: Bound<'py, PyBytes>,
+        kind: u8,
+        payloads: Vec<Value<'py>>,
+        unread: Value<'py>,
+        is_event: bool,
+    ) -> PyResult<()> {
+        let py = this.py();
+        let mut audience = if kind < KIND_XADD { Self::audience(this, &channel, kind)? } else { Vec::new() };
+        audience.retain(|subscribers| !(is_event && subscribers.borrow(py).is_bus));
+        let has_ids = audience.last().is_some_and(|subscribers| subscribers.borrow(py).is_bus);
+        let spans = payloads.chunks(if has_ids { 1 } else { usize::MAX });
+        let spans = spans.map(|some| Ok(((0, 0), PyList::new(py, some)?.unbind()))).collect::<PyResult<Vec<_>>>()?;
+        let runs =
+            Vec::from_iter((!spans.is_empty()).then(|| Joined { channel: channel.unbind(), kind, audience, spans }));
+        Self::deliver(this, &runs, Some(&unread))
+    }
+
+    fn spill(this: &Bound<'_, Self>) -> PyResult<()> {
+        let held = this.borrow_mut().held.take();
+        Self::deliver(this, held.as_slice(), None)
+    }
+
+    #[getter]
+    fn holds_run(&self) -> bool {
+        self.held.is_some()
+    }
+
+    fn receivers(this: &Bound<'_, Self>, channel: &Bound<'_, PyBytes>, kind: u8) -> PyResult<usize> {
+        if kind >= KIND_XADD {
+            return Ok(0);
+        }
+        let (py, fanout, mut count) = (this.py(), this.borrow(), 0);
+        for subscribers in [fanout.find(kind.into(), channel)?, fanout.find(BUS, channel)?].into_iter().flatten() {
+            count += subscribers.borrow(py).count + subscribers.borrow(py).fed;
+        }
+        for counts in &fanout.remote_counts[usize::from(kind)] {
+            count += counts.bind(py).get_item(channel)?.map_or(Ok(0), |more| more.extract())?;
+        }
+        let (counts_patterns, least) = (fanout.counts_patterns, fanout.receivers_min);
+        drop(fanout);
+        if counts_patterns && kind == KIND_PUBLISH {
+            count += this.call_method1(intern!(py, "pattern_receivers"), (channel,))?.extract::<usize>()?;
+        }
+        Ok(count.max(least))
+    }
+
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        self.tables.iter().chain(self.remote_counts.iter().flatten()).try_for_each(|table| visit.call(table))?;
+        self.held.iter().flat_map(|held| &held.audience).try_for_each(|subscribers| visit.call(subscribers))?;
+        visit.call(&self.counters)
+    }
+
+    fn __clear__(&mut self) {
+        (self.held, self.counters, self.remote_counts) = (None, None, Default::default());
+    }
+}

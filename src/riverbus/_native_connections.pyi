@@ -1,0 +1,189 @@
+"""Types of native/src/connections/: the core of all client connections, without I/O."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Generic, Self, TypeVar, final
+
+from riverbus._native import Runs
+from riverbus.commands import Command, Order
+from riverbus.core.model.counters import Counters
+from riverbus.core.ports.interfaces import Output, ReplyEncoder
+from riverbus.messages import MessageId, Reply
+
+_Waiter = TypeVar("_Waiter")
+_Session = TypeVar("_Session", bound=Connection)
+
+class Connection:
+    """Nothing is added to the output of a closed one. Whatever is added marks it as dirty."""
+
+    id: int
+    output: Output
+    encoder: ReplyEncoder
+    traffic: Any  # if it is not None, its `sent_bytes` count the output too
+    last_command: str  # its name: the command itself may be large
+    active_at: float  # when its last command came
+    rights_changed_at: float
+    published: int  # all its messages that were accepted so far
+    published_bytes: int
+    is_direct: bool  # its plain writes and its reads need not pass its pipeline. Else `on_answered` is called
+    is_alone: bool  # all later commands wait for one that is under way
+    is_lagging: bool  # fan-out gives its messages to `Fanout.settle`
+    is_blocked: bool  # its socket is full
+    is_held_back: bool  # it holds much, and clients' memory is short (core/sessions/client_memory.py)
+    is_closing: bool  # it is closed once all is answered, and nothing more is carried out
+    wants_room: bool  # something waits until what it was sent is written
+    watches_output: bool  # its `take_output` is always called, and not only if it is blocked or wants room
+    def __new__(cls, *arguments: Any, **named: Any) -> Self: ...
+    def attach(self, shared: Connections) -> None: ...
+    def drop_output(self) -> None:
+        """From now on it `is_closed`: nothing is owed to it."""
+    @property
+    def is_closed(self) -> bool: ...
+    def begin(self, order: Order, count: int, size: int, names: Iterable[bytes]) -> None:
+        """So many commands are in flight, until `end` is called with the same arguments."""
+    def end(self, order: Order, count: int, size: int, names: Iterable[bytes]) -> None: ...
+    def may_start(self, order: Order, names: Iterable[bytes]) -> bool:
+        """Without `names`, a command waits for all in flight that its order names."""
+    @property
+    def commands_in_flight(self) -> int: ...
+    @property
+    def bytes_in_flight(self) -> int: ...
+    @property
+    def reads_in_flight(self) -> int: ...
+    @property
+    def writes_in_flight(self) -> int: ...
+    def reserve(self) -> int:
+        """The next slot in its line of replies."""
+    def hold_behind(self, slot: int) -> None:
+        """From here on, nothing is delivered before the reply of this slot."""
+    def fill(self, slot: int, data: bytes) -> None: ...
+    def add_reply(self, data: bytes) -> None:
+        """A reply that is known at once."""
+    def add_ahead(self, data: bytes) -> None:
+        """A reply that precedes all that wait."""
+    def deliver(self, data: bytes) -> None:
+        """A message. It waits for no reply that is unknown, unless a known one does."""
+    def mark_dirty(self) -> None: ...
+    def take(self) -> bytes:
+        """All that can be written now. A piece of a subclass of bytes passes the connection's `own_part`."""
+    @property
+    def is_dirty(self) -> bool: ...
+    @property
+    def taken_bytes(self) -> int: ...
+    @property
+    def is_settled(self) -> bool:
+        """No command waits for its reply."""
+    @property
+    def is_holding(self) -> bool:
+        """A message would wait behind a reply."""
+    @property
+    def has_output(self) -> bool: ...
+    @property
+    def output_bytes(self) -> int:
+        """What `take` would return."""
+    @property
+    def ready_reply_bytes(self) -> int:
+        """The replies among that."""
+    @property
+    def reply_bytes(self) -> int:
+        """Those, and the known replies that wait behind an unknown one."""
+    def check_output(self) -> None:
+        """Raises AssertionError."""
+
+@final
+class Tickets:
+    count: int  # pipelined publishes count one by one
+    size: int
+    only_connection: Any  # None if they are of several
+    def pick(self, positions: Sequence[int]) -> Tickets: ...
+    def connections(self) -> list[Any]: ...
+    def ids(self) -> list[int]: ...
+    def has_changed_since(self, time: float) -> bool:
+        """Is one of the connections closed, or have its rights changed at or after this time?"""
+    def counts_by_name(self) -> list[tuple[str, int]]: ...
+    def count_published(self, messages: Sequence[int]) -> None: ...
+    def reply(self, replies: Sequence[Reply], is_final: bool) -> int:
+        """Unless `is_final`, the writes stay in flight until `confirm`. Returns how many commands it has answered."""
+    def confirm(self) -> None: ...
+
+@final
+class Connections:
+    replied: int  # how many have replies to write, or a new state
+    receivers: int  # how many have messages to write
+    def __new__(cls, limits: object) -> Connections: ...
+    def set_kinds(
+        self,
+        writes: Sequence[tuple[type, bool | Callable[[Any], bool], str | Callable[[Any], str]]],
+        reads: list[type],
+        publish: type,
+        publish_names: dict[Any, str],
+    ) -> None:
+        """The types of commands that `sort` takes. Each write comes with the `is_plain` and `name` of its facts."""
+    def sort(
+        self, connections: list[_Session], inputs: list[list[Command]], now: float, budget_us: int
+    ) -> tuple[list[_Session], list[Command], list[_Session], list[Command], dict[_Session, list[Command]], int]:
+        """Takes the plain writes, or else the reads, with which each input begins, as far as they may start now.
+
+        Returns writers and their writes, readers and their reads, the rest of each input, and the rest of the budget.
+        """
+    def plain_writes(self, first: Command, behind: Sequence[Command], at: int) -> list[Command]:
+        """`first` and the commands from `behind[at]` on, as far as they are plain writes that fit into one batch."""
+    def reserve(self, writers: list[_Session], writes: list[Command]) -> list[tuple[list[Command], Tickets]]:
+        """Gives each plain write a slot in its writer's line. Returns them in batches of a bounded size."""
+    def take_output(self, of_receivers: bool) -> tuple[list[Output], list[bytes], int, list[Any]]:
+        """Of the first in a queue: their outputs, a piece for each, the size of all, and those that are closing."""
+
+@final
+class Subscribers:
+    space: str
+    pattern: bytes | None
+    count: int
+    fed: int  # further ones at gateways
+    def __new__(cls, space: str, pattern: bytes | None) -> Subscribers: ...
+    def add(self, connection: Connection) -> None: ...
+    def remove(self, connection: Connection) -> None: ...
+    def members(self) -> list[Any]: ...
+
+class FanoutBase:
+    """It calls `matching`, `pattern_receivers`, `skip` and `settle` of its subclass."""
+
+    tables: list[dict[bytes, Subscribers]]  # of the spaces channel, shard, bus and pattern
+    counters: Counters
+    remote_counts: tuple[list[dict[bytes, int]], list[dict[bytes, int]]]  # other nodes' receivers: PUBLISH, SPUBLISH
+    counts_patterns: bool  # some node has a subscription to a pattern
+    receivers_min: int
+    pattern_room: int  # the bytes that this turn may still make for patterns
+    matched: int  # counts deliveries by a pattern
+    first_out: tuple[bytes, MessageId] | None  # the first channel and id handed out since it was None
+    holds_run: bool
+    def __new__(cls, *arguments: Any) -> Self: ...
+    def deliver_runs(self, runs: Runs) -> None: ...
+    def deliver_listed(self, runs: list[tuple[bytes, int, MessageId, list[bytes]]]) -> None:
+        """Each run has its channel, kind, first id and payloads."""
+    def deliver_ephemeral(
+        self, channel: bytes, kind: int, payloads: Sequence[bytes], unread: str, is_event: bool
+    ) -> None: ...
+    def spill(self) -> None:
+        """Delivers the run that is held back."""
+    def receivers(self, channel: bytes, kind: int) -> int:
+        """How many subscriptions a message of this kind goes to: here, at gateways, and at the watched nodes."""
+
+@final
+class WaitQueues(Generic[_Waiter]):
+    next_deadline: float
+    waiter_count: int
+    def add(self, waiter: _Waiter, keys: Sequence[bytes], deadline: float) -> int:
+        """Returns its ticket, which is never 0."""
+    def remove(self, ticket: int) -> _Waiter | None: ...
+    def mark(self, key: bytes, messages: int) -> bool:
+        """So many messages have come to the key. Returns whether any key is marked."""
+    def mark_runs(self, runs: Runs) -> bool: ...
+    def is_marked(self, key: bytes) -> bool: ...
+    def take_marked(self) -> tuple[int, bytes, list[_Waiter]] | None:
+        """For the key that was marked first: the number of its new messages, the key, and its waiters."""
+    def waiters_of(self, key: bytes) -> list[_Waiter]: ...
+    def waiters(self) -> list[_Waiter]: ...
+    def take_late(self, now: float) -> _Waiter | None:
+        """A waiter whose deadline has come. It stays in its queues."""
+    def __contains__(self, key: bytes) -> bool: ...
+    def __len__(self) -> int:
+        """The number of keys."""
