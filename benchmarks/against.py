@@ -19,7 +19,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks import latency, pages, pause, pipelines, publish_channels, publish_none
+from benchmarks import application_loads, latency, pages, pause, pipelines, publish_channels, publish_none
 from benchmarks.harness import Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
 from benchmarks.peers import (
@@ -108,6 +108,20 @@ def _post(cluster: Cluster, budget: Budget) -> Figures:
     return {"requests/s": pages.posting_rate(cluster, ports, budget)}
 
 
+def _application(node: Cluster, budget: Budget, load: application_loads.Load) -> Figures:
+    with load([node], budget) as run:
+        run(budget.warmup_seconds)
+        return {"messages/s": run(budget.seconds).rate}
+
+
+_APPLICATIONS = {
+    "scripts": application_loads.SCRIPTS,
+    "set-pipelined": application_loads.SET_PIPELINED,
+    "minid": application_loads.MINID,
+    "hset": application_loads.HSET,
+    "zadd": application_loads.ZADD,
+    "rpush": application_loads.RPUSH,
+}
 LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
     riverbus_cluster: {
         "pipelined": partial(_publish, window=256),
@@ -156,6 +170,8 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "none-heard": partial(_fan_out, subscribers=1, bytes=100),
     },
     partial(riverbus_node, pause.CONFIG % pause.RETAINED): {"pause": _pause},
+    # These use the same names for different types, so each has its own node.
+    **{partial(riverbus_node, ""): {name: partial(_application, load=load)} for name, load in _APPLICATIONS.items()},
 }
 _NO_RATE_ROW = ("latency", "one-latency", "steady", "pause", "memory-", "spread-")  # prefixes of loads
 

@@ -52,6 +52,7 @@ class Traffic:
     pipeline: int = 1
     patience_seconds: float = 30
     members: int = SMALL
+    prefill: str = ""  # a command that is sent for each NAME beforehand
 
     @contextmanager
     def __call__(self, servers: list[Cluster], budget: Budget) -> Iterator[Run]:
@@ -61,7 +62,11 @@ class Traffic:
         else:
             encoded = (encode_command(*map(str.encode, shlex.split(command))) for command in self.commands)
             request, source = b"".join(encoded).decode(), CHANNEL
-        readers: dict[str, Option] = {self.readers: f"{source}."} if self.readers else {}
+        options: dict[str, Option] = {self.readers: f"{source}."} if self.readers else {}
+        if servers[0].ca is not None:
+            options |= {"ca": str(servers[0].ca), "user": peers.USER, "password": peers.PASSWORD}
+        if self.prefill:
+            _fill(servers[0], (named(self.prefill, number) for number in range(budget.scaled(NAMES))), _BATCH)
         with interactive(
             "traffic",
             protocol=protocol,
@@ -74,7 +79,7 @@ class Traffic:
             writers=self.writers,
             pipeline=self.pipeline,
             patience=self.patience_seconds,
-            **readers,
+            **options,
         ) as generator:
             yield lambda seconds: _result(generator.do(seconds))
 
@@ -86,6 +91,7 @@ SET = Traffic((f"SET {NAME} {PAYLOAD} EX 60",), writers=50)
 SET_PIPELINED = Traffic(SET.commands, writers=50, pipeline=64)
 MINID = Traffic((f"XADD {NAME} MINID ~ 1 * data {PAYLOAD}",), writers=50, pipeline=64)
 PLAIN_SET = Traffic((f"SET {NAME} {PAYLOAD}",), writers=50)
+GET = Traffic((f"GET {NAME}",), writers=50, prefill=f"SET {NAME} {PAYLOAD}")
 HSET = Traffic((f"HSET {NAME} {_MEMBER} {PAYLOAD}",), writers=50)
 ZADD = Traffic((f"ZADD {NAME} {_MEMBER} {PAYLOAD}",), writers=50)
 RPUSH = Traffic((f"RPUSH {NAME} {PAYLOAD}",), writers=50)
@@ -123,12 +129,17 @@ def bytes_per_hash(server: Cluster, budget: Budget) -> float:
     return max(1, pages.resident_bytes(server.pid) - before) / count
 
 
+def named(command: str, number: int) -> str:
+    """The command for the name with this number."""
+    return command.replace(NAME, f"{CHANNEL}.{number:04}")
+
+
 def _fill(server: Cluster, commands: Iterator[str], pipelined: int) -> None:
     with socket.create_connection(("127.0.0.1", server.leader), 30) as link, link.makefile("rb") as replies:
         while some := list(itertools.islice(commands, pipelined)):
             link.sendall(b"".join(encode_command(*command.encode().split()) for command in some))
             for _ in some:
-                if not (reply := replies.readline()).startswith(b":"):
+                if not (reply := replies.readline()).startswith((b":", b"+")):
                     raise BenchmarkError(f"refused: {reply!r}")
 
 

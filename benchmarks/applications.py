@@ -6,7 +6,7 @@ name on its own connection, and payloads of 200 B. Every message must reach its 
 Beside each rate stands what a message costs: the CPU time of all server processes, and the Python calls on the nodes'
 main threads. Calls are counted by cProfile without builtins, in a short pass after the timed one.
 
-This command writes no files; `benchmarks.run applications` does. Exit code 1: a row has an error or is below its floor.
+This command writes files only with `--record`. Exit code 1: a row has an error or is below its floor.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks import application_loads as loads
-from benchmarks import peers, report
+from benchmarks import peers, report, worker_loads
 from benchmarks.costs import Profiler, cpu_seconds, print_profile
 from benchmarks.harness import FULL, QUICK, Budget, Row, Samples, interleave, scratch_directory
 from benchmarks.peers import CENTRIFUGO, NATS, REDIS, THIS, Checkout, Cluster
@@ -37,6 +37,8 @@ _CPU = ("CPU us", "user us", "generator us")  # per message, in the order of Cpu
 _RATE = "rate"
 _DURABLE_REDIS = f"{REDIS}, fsync always"
 _VOLATILE_REDIS = f"{REDIS}, no disk"
+_DURABLE_SECURED_REDIS = f"{_DURABLE_REDIS}, TLS and a user"
+_VOLATILE_SECURED_REDIS = f"{_VOLATILE_REDIS}, TLS and a user"
 _ONE_SHARD = "1 shard"
 _OWN_SET = "Riverbus' SET"
 _SMALL = f"{loads.SMALL} members"
@@ -50,22 +52,22 @@ def _listed(server: AbstractContextManager[Cluster]) -> Iterator[list[Cluster]]:
         yield [started]
 
 
-@contextmanager
-def _redis(is_durable: bool) -> Iterator[list[Cluster]]:
-    with peers.redis_server(is_durable=is_durable) as port:
-        pid = peers.resp_call(port, "INFO", "server").partition("process_id:")[2].split()[0]
-        yield [Cluster("resp", port, [], int(pid))]
+def _redis(is_durable: bool, is_secured: bool = False) -> Start:
+    return lambda _: _listed(peers.redis_node(is_durable=is_durable, is_secured=is_secured))
 
 
-def _one_node(checkout: Checkout) -> AbstractContextManager[list[Cluster]]:
-    return _listed(peers.riverbus_node(checkout=checkout))
+def _one_node(checkout: Checkout, is_secured: bool = False) -> AbstractContextManager[list[Cluster]]:
+    return _listed(peers.riverbus_node(checkout=checkout, is_secured=is_secured))
 
 
+_secured_node = partial(_one_node, is_secured=True)
 _three_nodes = partial(peers.riverbus_nodes, "")
 _eight_shards = partial(_three_nodes, shards=8)
 _PEERS: dict[str, Start] = {
-    _DURABLE_REDIS: lambda _: _redis(is_durable=True),
-    _VOLATILE_REDIS: lambda _: _redis(is_durable=False),
+    _DURABLE_REDIS: _redis(is_durable=True),
+    _VOLATILE_REDIS: _redis(is_durable=False),
+    _DURABLE_SECURED_REDIS: _redis(is_durable=True, is_secured=True),
+    _VOLATILE_SECURED_REDIS: _redis(is_durable=False, is_secured=True),
     NATS: lambda _: _listed(peers.nats_cluster(NATS, republishes=True)),
     CENTRIFUGO: lambda _: _listed(peers.centrifugo()),
     _ONE_SHARD: _three_nodes,
@@ -84,6 +86,7 @@ class Case:
     start: Start = _one_node
     peer_load: loads.Load | None = None  # if it differs
     time_share: float = 1  # of the budget's seconds
+    calls: tuple[float, float] | None = None  # the floor and the aim of a second row: Python calls for a message
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +96,21 @@ class MemoryCase:
     floor: float
     aim: float
     peer: str = _VOLATILE_REDIS
+
+
+@dataclass(frozen=True, slots=True)
+class WorkersCase:
+    """The node's CPU time for a message with workers, as a share of that without."""
+
+    text: str
+    load: loads.Load
+    floor: float
+    aim: float
+    workers: int = 2
+    peer: str = "without workers"
+
+
+AnyCase = Case | MemoryCase | WorkersCase
 
 
 def _against_set(command: str, load: loads.Load) -> Case:
@@ -105,17 +123,25 @@ def _against_small(command: str) -> Case:
     return Case(text, large, 0.5, 0.8, _SMALL, peer_load=small, time_share=0.6)
 
 
-CASES: dict[str, Case | MemoryCase] = {
-    "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 0.6, 1),
+CASES: dict[str, AnyCase] = {
+    "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 0.8, 1.4, calls=(40, 20)),
+    "tokens-tls": Case(
+        "tokens, TLS and a restricted user", loads.TOKENS, 0.7, 1.3, _DURABLE_SECURED_REDIS, _secured_node
+    ),
+    "tokens-workers": WorkersCase("tokens, 2 workers: the node's CPU time a message", loads.TOKENS, 0.7, 0.4),
     "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.2, 0.5),
-    "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.55, 0.8, _VOLATILE_REDIS),
-    "rooms-cluster": Case("rooms, 3 nodes", loads.ROOMS, 1.4, 2, NATS, _three_nodes),
+    "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.6, 0.9, _VOLATILE_REDIS, calls=(10, 5)),
+    "rooms-tls": Case(
+        "rooms, TLS and a restricted user", loads.ROOMS, 0.55, 0.9, _VOLATILE_SECURED_REDIS, _secured_node
+    ),
+    "rooms-cluster": Case("rooms, 3 nodes", loads.ROOMS, 1.6, 2.5, NATS, _three_nodes),
     "rooms-shards": Case("rooms, 3 nodes, 8 shards", loads.ROOMS, 0.6, 0.8, _ONE_SHARD, _eight_shards),
-    "set": Case("SET EX, 50 clients, one by one", loads.SET, 0.5, 0.8),
+    "set": Case("SET EX, 50 clients, one by one", loads.SET, 0.85, 1.2),
+    "get": Case("GET, 50 clients, one by one", loads.GET, 0.8, 1),
     "set-pipelined": Case("SET EX, 50 clients, pipelines of 64", loads.SET_PIPELINED, 0.25, 0.5),
     "minid": Case("XADD MINID to 5,000 streams, 50 clients, pipelines of 64", loads.MINID, 0.4, 1),
-    "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 0.5, 1, start=_three_nodes),
-    "events": Case("3 nodes, POST /events", loads.events, 0.3, 0.6, CENTRIFUGO, _three_nodes),
+    "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 0.6, 1, start=_three_nodes),
+    "events": Case("3 nodes, POST /events", loads.events, 0.35, 0.7, CENTRIFUGO, _three_nodes),
     "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.2, 0.6),
     "hset": _against_set("HSET", loads.HSET),
     "zadd": _against_set("ZADD", loads.ZADD),
@@ -128,11 +154,24 @@ CASES: dict[str, Case | MemoryCase] = {
 
 
 def measure(budget: Budget) -> list[Row]:
-    return [compare(case, BUDGET if budget is FULL else budget) for case in CASES.values()]
+    budget = BUDGET if budget is FULL else budget
+    return [row for name, case in CASES.items() for row in with_calls(name, compare(case, budget))]
+
+
+def with_calls(name: str, row: Row) -> list[Row]:
+    """The row of this case, and one for its Python calls if they have bounds. That one needs no peer."""
+    case = CASES[name]
+    if not isinstance(case, Case) or case.calls is None:
+        return [row]
+    floor, aim = case.calls
+    text = f"{name}: {CALLS} a message"
+    calls = Row("applications", text, "calls", judged="ours", is_more_better=False, floor=floor, aim=aim)
+    count = row.details.get(CALLS)
+    return [row, calls.take([count], []) if isinstance(count, float) else replace(calls, error=row.error)]
 
 
 def compare(
-    case: Case | MemoryCase,
+    case: AnyCase,
     budget: Budget,
     checkout: Checkout = THIS,
     *,
@@ -143,6 +182,8 @@ def compare(
     peer_names = [case.peer] if has_peer else []
     if isinstance(case, MemoryCase):
         row = _memory_row(case, budget, checkout, peer_names)
+    elif isinstance(case, WorkersCase):
+        row = _workers_row(case, budget, checkout, peer_names, shows_profile)
     else:
         budget = replace(budget, seconds=budget.seconds * case.time_share)
         row = _rate_row(case, budget, checkout, peer_names, shows_profile)
@@ -158,6 +199,23 @@ def _memory_row(case: MemoryCase, budget: Budget, checkout: Checkout, peer_names
     pairs = interleave(partial(sample, _one_node), lambda name: sample(_PEERS[name]), peer_names, once)
     pairs.peers.setdefault(case.peer, Samples())
     return pairs.fill(Row("applications", case.text, "B", case.peer, is_more_better=False), "bytes")
+
+
+def _workers_row(
+    case: WorkersCase, budget: Budget, checkout: Checkout, peer_names: list[str], shows_profile: bool
+) -> Row:
+    """Its details are the CPU time of all processes, and the rates."""
+
+    def sample(workers: int, is_profiled: bool = False) -> dict[str, float]:
+        with worker_loads.riverbus(workers, is_profiled=is_profiled, checkout=checkout) as server:
+            return worker_loads.application(case.load)(server, budget)
+
+    pairs = interleave(partial(sample, case.workers, shows_profile), lambda _: sample(0), peer_names, budget)
+    row = Row("applications", case.text, "us", case.peer, judged="share", is_more_better=False)
+    shown = {worker_loads.ALL: _CPU[0], worker_loads.RATE: "messages/s"}
+    for prefix, samples in (("", pairs.ours), ("peer's ", pairs.peers.setdefault(case.peer, Samples()))):
+        row.details |= {prefix + shown[name]: statistics.median(samples[name]) for name in shown if name in samples}
+    return pairs.fill(row, worker_loads.NODE)
 
 
 def _rate_row(case: Case, budget: Budget, checkout: Checkout, peer_names: list[str], shows_profile: bool) -> Row:
@@ -217,7 +275,10 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--no-peer", action="store_true", help="measure only Riverbus")
     parser.add_argument("--profile", action="store_true", help="print the nodes' profile for each row")
     parser.add_argument("--quick", action="store_true", help="a smoke test, which fails on errors only")
+    parser.add_argument("--record", action="store_true", help="write these rows to docs/benchmarks; the others stay")
     options = parser.parse_intermixed_args(arguments)
+    if options.record and (options.quick or options.no_peer or options.checkout.resolve() != THIS.tree):
+        parser.error("--record takes full runs of this tree with their peers: no --quick, --no-peer or --checkout")
     if unknown := [name for name in options.rows if name not in CASES]:
         parser.error(f"no row is called {', '.join(unknown)}; there are {', '.join(CASES)}")
     if options.pairs < 1 or not 0 < options.seconds <= 60:
@@ -240,9 +301,13 @@ def main(arguments: list[str] | None = None) -> int:
                 CASES[name], budget, checkout, has_peer=not options.no_peer, shows_profile=options.profile
             )
     finally:
-        report.show(list(rows.values()), console)
+        judged = [each for name, row in rows.items() for each in with_calls(name, row)]
+        report.show(judged, console)
         console.print("", _costs_table(rows))
-    return 1 if any(row.fails(budget) for row in rows.values()) else 0
+        if options.record and judged:
+            report.save(judged, report.RESULTS, keeps_other_rows=True)
+            console.print(f"written to {report.RESULTS}")
+    return 1 if any(row.fails(budget) for row in judged) else 0
 
 
 if __name__ == "__main__":

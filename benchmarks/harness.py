@@ -275,6 +275,7 @@ def _is_free(port: int) -> bool:
 
 
 _compiled: dict[str, Path] = {}
+_LIBRARIES = {"traffic": ["-lssl", "-lcrypto"]}  # apt-get install libssl-dev
 
 
 def compiled(name: str) -> Path:
@@ -282,7 +283,7 @@ def compiled(name: str) -> Path:
     if name not in _compiled:
         compiler = find_program("cc", "apt-get install gcc")
         program = Path(_compile_directory().name) / name
-        command = [compiler, "-O2", "-o", str(program), str(NATIVE / f"{name}.c"), "-lm"]
+        command = [compiler, "-O2", "-o", str(program), str(NATIVE / f"{name}.c"), "-lm", *_LIBRARIES.get(name, [])]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
         if done.returncode != 0:
             raise BenchmarkError(f"{' '.join(command)}: {done.stderr.strip()[:300]}")

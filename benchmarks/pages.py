@@ -47,7 +47,7 @@ def measure(budget: Budget) -> list[Row]:
     many, some, channels = budget.scaled(MANY), budget.scaled(SOME), budget.scaled(CHANNELS)
     seconds, gone_seconds = min(budget.seconds, 3.0), 1 if budget.is_quick else GONE_SECONDS
     one = interleave(
-        partial(_measured_on_one, riverbus_node, _pusher_request, many, some, seconds),
+        partial(_measured_on_one, riverbus_node, pusher_request, many, some, seconds),
         lambda _: _measured_on_one(centrifugo, _centrifugo_request, many, some, seconds),
         (CENTRIFUGO,),
         budget,
@@ -138,13 +138,13 @@ def _measured_on_two(many: int, channels: int, seconds: float) -> dict[str, floa
 
 def backends_of(node: Cluster, ports: list[int]) -> AbstractContextManager[Interactive]:
     """Connections that post events to these ports, by the HTTP API of the node's kind."""
-    request = _centrifugo_request if node.protocol == "centrifugo" else _pusher_request
+    request = _centrifugo_request if node.protocol == "centrifugo" else pusher_request
     return _pages_of(node, request, SOME, posters=BACKENDS, post_ports=ports)
 
 
 def audience_of(node: Cluster, count: int, events: int, posters: int = 1) -> AbstractContextManager[Interactive]:
     """So many pages in one channel, and their backend with so many events. Nobody sends PING meanwhile."""
-    request = _centrifugo_request if node.protocol == "centrifugo" else _pusher_request
+    request = _centrifugo_request if node.protocol == "centrifugo" else pusher_request
     return _pages_of(node, request, events, pages=count, ports=[node.pages], posters=posters, ping_ports=[])
 
 
@@ -203,7 +203,7 @@ def _data(number: int) -> str:
     return f"#{number:08}#".ljust(BYTES, "x")
 
 
-def _pusher_request(number: int) -> bytes:
+def pusher_request(number: int) -> bytes:
     """Signed as the documentation of Pusher's HTTP API has it."""
     body = json.dumps({"name": "news", "channel": "bench0", "data": _data(number)}).encode()
     path = f"/apps/{BUILT_IN.id}/events"

@@ -13,6 +13,7 @@ import contextlib
 import json
 import re
 import socket
+import ssl
 import sys
 import time
 import urllib.request
@@ -32,8 +33,10 @@ from benchmarks.harness import (
     scratch_directory,
     wait_until,
 )
+from riverbus.client.connection import encode_command
 from riverbus.core.consensus.members import Members
 from riverbus.core.model.slots import ShardMap
+from riverbus.runtime.provision.authority import CertificateAuthority, key_pem, new_key
 
 TREE = Path(__file__).resolve().parent.parent
 CHANNEL = "bench"
@@ -47,6 +50,9 @@ CENTRIFUGO = "Centrifugo"
 REDIS = "redis-server"
 VALKEY = "valkey-server"
 RELAYS = {"bare C relay": 0, "bare C relay, rounds of 0.7 ms": 700}  # microseconds between two rounds, at least
+# The only user of a secured server. The names of the loads match the second pattern of each kind.
+USER, PASSWORD = "application", "of-this-measurement-only"
+RIGHTS = f"~cache:* ~{CHANNEL}.* &news.* &{CHANNEL}.* +@read +@write +@pubsub +@connection -@dangerous"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,10 +66,22 @@ class Cluster:
     admin: int = 0  # Riverbus' port for health and status, of one of the nodes
     pages: int = 0  # its port for pages and their backends
     data: Path = Path()  # ... and the data directory of one of its nodes
+    ca: Path | None = None  # if it is secured: clients use TLS, trust this authority, and log in as USER
 
     @property
     def all(self) -> list[int]:
         return [self.leader, *self.others]
+
+
+def _issue_certificate(directory: Path) -> tuple[Path, Path, Path]:
+    """Files with a new authority, a certificate for loopback, and its key, as `riverbus init` makes them."""
+    authority, key = CertificateAuthority.create("benchmarks"), new_key()
+    files = directory / "ca.pem", directory / "server.pem", directory / "server.key"
+    contents = authority.pem, authority.issue("server", key, ["127.0.0.1"], days=2), key_pem(key)
+    for file, content in zip(files, contents, strict=True):
+        file.touch(0o600)
+        file.write_bytes(content)
+    return files
 
 
 # --- Redis ------------------------------------------------------------------------------------------------------------
@@ -71,30 +89,50 @@ class Cluster:
 
 @contextlib.contextmanager
 def redis_server(name: str = REDIS, is_durable: bool = False, snapshots: str = "") -> Iterator[int]:
-    """Its port. `name` is REDIS or VALKEY. Durable: it waits for its disk before it answers (appendfsync always).
+    """The port of a `redis_node`."""
+    with redis_node(name, is_durable, snapshots) as node:
+        yield node.leader
 
-    `snapshots` is its `save`: when it writes one.
+
+@contextlib.contextmanager
+def redis_node(
+    name: str = REDIS, is_durable: bool = False, snapshots: str = "", is_secured: bool = False
+) -> Iterator[Cluster]:
+    """`name` is REDIS or VALKEY. Durable: it waits for its disk before it answers (appendfsync always).
+
+    `snapshots` is its `save`: when it writes one. Secured: it takes only TLS, and only USER.
     """
     program = find_program(name, "make peers" if name == VALKEY else "apt-get install redis-server")
     with scratch_directory() as directory:
         port, log = free_ports(1), directory / "log"
         options = ["--bind", "127.0.0.1", "--save", snapshots, "--dir", str(directory)]
         options += ["--appendonly", "yes", "--appendfsync", "always"] if is_durable else ["--appendonly", "no"]
-        with child([program, "--port", str(port), *options], log) as process:
-            wait_until(lambda: resp_call(port, "PING") == "+PONG", name, process, log)
-            yield port
+        ca = None
+        if is_secured:
+            ca, certificate, key = _issue_certificate(directory)
+            options += ["--tls-port", str(port), "--tls-cert-file", str(certificate), "--tls-key-file", str(key)]
+            options += ["--tls-auth-clients", "no", "--user", "default", "off"]
+            options += ["--user", USER, "on", f">{PASSWORD}", *RIGHTS.split()]
+        with child([program, "--port", str(0 if is_secured else port), *options], log) as process:
+            wait_until(lambda: resp_call(port, "PING", ca=ca) == "+PONG", name, process, log)
+            yield Cluster("resp", port, [], process.pid, ca=ca)
 
 
-def resp_call(port: int, *arguments: str) -> str:
-    """The reply's first line (bulk strings: their text), of one command on one connection. Raises OSError."""
-    encoded = b"*%d\r\n" % len(arguments)
-    for argument in arguments:
-        encoded += b"$%d\r\n%s\r\n" % (len(argument.encode()), argument.encode())
-    with socket.create_connection(("127.0.0.1", port), timeout=REPLY_SECONDS_MAX) as connection:
-        connection.sendall(encoded)
-        with connection.makefile("rb") as stream:
+def resp_call(port: int, *arguments: str, ca: Path | None = None) -> str:
+    """The reply's first line (bulk strings: their text), of one command on one connection. Raises OSError.
+
+    `ca` is that of a secured server.
+    """
+    connection = socket.create_connection(("127.0.0.1", port), timeout=REPLY_SECONDS_MAX)
+    commands = [arguments]
+    if ca is not None:
+        connection = ssl.create_default_context(cafile=ca).wrap_socket(connection, server_hostname="127.0.0.1")
+        commands.insert(0, ("AUTH", USER, PASSWORD))
+    with connection, connection.makefile("rb") as stream:
+        for command in commands:
+            connection.sendall(encode_command(*map(str.encode, command)))
             line = stream.readline().decode().strip()
-            return stream.read(int(line[1:])).decode() if line.startswith("$") else line
+        return stream.read(int(line[1:])).decode() if line.startswith("$") else line
 
 
 @contextlib.contextmanager
@@ -268,17 +306,23 @@ def _settled_leader(admin: int) -> int:
 
 
 @contextlib.contextmanager
-def riverbus_node(config: str = "", checkout: Checkout = THIS, workers: int = 0) -> Iterator[Cluster]:
-    """`riverbus serve`: a cluster of one, fsync before each acknowledgement."""
+def riverbus_node(
+    config: str = "", checkout: Checkout = THIS, workers: int = 0, is_secured: bool = False
+) -> Iterator[Cluster]:
+    """`riverbus serve`: a cluster of one, fsync before each acknowledgement. Secured: only TLS, and only USER."""
     with scratch_directory() as directory:
-        base, log = free_ports(4), directory / "log"
+        base, log, ca = free_ports(4), directory / "log", None
+        if is_secured:
+            ca, certificate, key = _issue_certificate(directory)
+            config += f'\n[tls]\ncert = "{certificate}"\nkey = "{key}"\n'
+            config += f'[[user]]\nname = "{USER}"\npassword = "{PASSWORD}"\nrules = "{RIGHTS}"\n'
         command = checkout.command("serve", "--data", str(directory / "data"))
         command += ["--workers", str(workers)] if workers else []
         for offset, flag in enumerate(("--resp", "--http", "--admin", "--peer")):
             command += [flag, f"127.0.0.1:{base + offset}"]
         with child([*command, *_configured(directory, config)], log) as process:
-            wait_until(lambda: _is_publishing(base), "riverbus serve", process, log)
-            yield Cluster("resp", base, [], process.pid, base + 2, base + 1)
+            wait_until(lambda: _is_publishing(base, ca), "riverbus serve", process, log)
+            yield Cluster("resp", base, [], process.pid, base + 2, base + 1, ca=ca)
 
 
 @contextlib.contextmanager
@@ -313,8 +357,8 @@ def _configured(directory: Path, config: str) -> list[str]:
     return ["--config", str(path)] if config else []
 
 
-def _is_publishing(port: int) -> bool:
-    return resp_call(port, "PUBLISH", "warm", "up").startswith(":")
+def _is_publishing(port: int, ca: Path | None = None) -> bool:
+    return resp_call(port, "PUBLISH", "warm" if ca is None else f"{CHANNEL}.warm", "up", ca=ca).startswith(":")
 
 
 # --- Centrifugo -------------------------------------------------------------------------------------------------------

@@ -118,12 +118,19 @@ def recorded(directory: Path) -> list[dict[str, Any]]:
     return json.loads(path.read_text())["rows"] if path.exists() else []
 
 
-def save(rows: Sequence[Row], directory: Path) -> None:
+def save(rows: Sequence[Row], directory: Path, keeps_other_rows: bool = False) -> None:
+    """The rows replace all those of their benchmarks, or with `keeps_other_rows` only their own earlier results."""
     directory.mkdir(parents=True, exist_ok=True)
     measured = {row.benchmark for row in rows}
     on = machine()
-    entries = [entry for entry in recorded(directory) if entry["benchmark"] not in measured]
-    entries += [asdict(row) | {"verdict": row.verdict, "on": on} for row in rows]
+    entries = [entry for entry in recorded(directory) if keeps_other_rows or entry["benchmark"] not in measured]
+    identity = itemgetter("benchmark", "figure", "peer_name")
+    places = {identity(entry): at for at, entry in enumerate(entries)}
+    for entry in (asdict(row) | {"verdict": row.verdict, "on": on} for row in rows):
+        if identity(entry) in places:
+            entries[places[identity(entry)]] = entry
+        else:
+            entries.append(entry)
     order = {name: at for at, name in enumerate(NAMES)}
     entries.sort(key=lambda entry: order.get(entry["benchmark"], len(order)))
     (directory / "results.json").write_text(json.dumps({"rows": entries}, indent=1) + "\n")

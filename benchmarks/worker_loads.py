@@ -17,7 +17,7 @@ from benchmarks.costs import Profiler, children_of, print_profile, process_secon
 from benchmarks.harness import BenchmarkError, Budget, scratch_directory
 from benchmarks.load import Interactive, Option, generate
 from benchmarks.load import pages as browsers
-from benchmarks.peers import THIS, Cluster, riverbus_node
+from benchmarks.peers import THIS, Checkout, Cluster, riverbus_node
 
 NODE, WORKERS, ALL = "node us", "workers us", "all us"
 RATE = "a second"
@@ -83,10 +83,10 @@ def _each(spent: list[float], count: int, seconds: float) -> Figures:
 
 
 @contextmanager
-def riverbus(workers: int, config: str = "", is_profiled: bool = False) -> Iterator[Server]:
+def riverbus(workers: int, config: str = "", is_profiled: bool = False, checkout: Checkout = THIS) -> Iterator[Server]:
     with scratch_directory() as directory:
         profiler = Profiler(directory) if is_profiled else None
-        with riverbus_node(config, profiler.attached_to(THIS) if profiler else THIS, workers) as node:
+        with riverbus_node(config, profiler.attached_to(checkout) if profiler else checkout, workers) as node:
             pids = [node.pid, *children_of(node.pid)]
             if len(pids) != 1 + workers:
                 raise BenchmarkError(f"a node with {workers} workers has {len(pids)} processes")

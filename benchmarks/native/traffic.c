@@ -4,6 +4,7 @@
  * by as many digits: the name's number, the writer's number, and a serial number with which the payload begins.
  * Each member marker gets a random number of its own, below `members`.
  * A writer sends `pipeline` requests and reads all their replies before it sends again.
+ * With `ca`, connections use TLS. With `user` and `password`, they begin with AUTH.
  *
  * Each line on stdin is a number of seconds. The writers work for that long, then everything outstanding is awaited, and
  * a line of JSON gives the messages and the time, including that wait. An error reply, or a message that is lost, repeated,
@@ -12,6 +13,9 @@
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <netinet/tcp.h>
+#include <openssl/err.h>
+#include <openssl/ssl.h>
+#include <signal.h>
 #include <stdbool.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
@@ -30,6 +34,7 @@
 #define MESSAGES_MAX 200000000u /* in the life of the process */
 #define CONNECTING_MAX 100      /* fewer than a server's listen backlog holds */
 #define EVENTS_MAX 256
+#define CIPHER_SUITE "TLS_AES_256_GCM_SHA384" /* the only one offered, so that all servers do the same work */
 
 static struct {
     bool nats, xread;   /* xread: readers block in XREAD; otherwise they subscribe */
@@ -38,18 +43,21 @@ static struct {
     long members;                           /* of a collection */
     double patience;                        /* seconds, for connecting and for the last messages */
     const char *request, *payload;
+    const char *ca, *user, *password; /* ca: a PEM file with the authority of the server's certificate */
     const char *source; /* what readers read, followed by the name's number; NULL: there are no readers */
 } options = {.writers = 1, .names = 1, .members = 1, .pipeline = 1, .replies = 1, .patience = 30};
 
 struct connection {
     int fd;
-    bool is_reader, is_ready;
+    SSL *tls; /* NULL: plain text */
+    bool is_reader, is_logging_in, is_ready;
     long number, awaited; /* awaited: a writer's outstanding replies */
     char *rest;           /* what was read and is not a whole reply yet */
     size_t rest_size;
 };
 
 static int poller;
+static SSL_CTX *tls_context;
 static long connecting, busy_writers;
 static uint64_t now, writing_until, sent, undelivered;
 static uint16_t *recipients; /* by serial number: 1 + the reader's number, or 0 once it has the message */
@@ -57,7 +65,8 @@ static size_t request_size, payload_size;
 static char *outgoing, incoming[1 << 22];
 
 static void transmit(struct connection *connection, const char *data, size_t size) {
-    if (send(connection->fd, data, size, MSG_NOSIGNAL) != (ssize_t)size) die("send: %m");
+    ssize_t written = connection->tls ? SSL_write(connection->tls, data, (int)size) : send(connection->fd, data, size, 0);
+    if (written != (ssize_t)size) die("send: %m");
 }
 
 __attribute__((format(printf, 2, 3))) static void transmit_text(struct connection *connection, const char *format, ...) {
@@ -121,6 +130,17 @@ static void read_after(struct connection *reader, struct bytes id) {
                   strlen(options.source) + 4, options.source, reader->number, id.size, (int)id.size, id.data);
 }
 
+/* Sends what the server answers once the connection is ready for use. */
+static void handshake(struct connection *connection) {
+    const char *source = connection->is_reader ? options.source : "_INBOX.";
+    if (options.nats)
+        transmit_text(connection, NATS_CONNECT "SUB %s%04ld 1\r\nPING\r\n", source, connection->number);
+    else if (connection->is_reader && !options.xread)
+        transmit_text(connection, "*2\r\n$9\r\nSUBSCRIBE\r\n$%zu\r\n%s%04ld\r\n", strlen(source) + 4, source, connection->number);
+    else
+        transmit_text(connection, "*1\r\n$4\r\nPING\r\n");
+}
+
 static void on_ready(struct connection *connection) {
     connection->is_ready = true;
     connecting--;
@@ -144,7 +164,10 @@ static size_t take_resp(struct connection *connection, char *data, size_t size) 
         if ((at += (size_t)length + 2) > size) return 0;
         strings[count++] = (struct bytes){end + 1, (size_t)length};
     }
-    if (!connection->is_ready) {
+    if (connection->is_logging_in) {
+        connection->is_logging_in = false;
+        handshake(connection);
+    } else if (!connection->is_ready) {
         on_ready(connection);
     } else if (!connection->is_reader) {
         on_reply(connection);
@@ -173,13 +196,19 @@ static size_t take_nats(struct connection *connection, char *data, size_t size) 
 
 /* --- connections ------------------------------------------------------------------------------------------------------ */
 
+/* Returns 0 if a TLS record had no data, as one with a session ticket. */
+static size_t read_some(struct connection *connection, char *into, size_t room) {
+    ssize_t got = connection->tls ? SSL_read(connection->tls, into, (int)room) : recv(connection->fd, into, room, 0);
+    if (got > 0) return (size_t)got;
+    if (!connection->tls || SSL_get_error(connection->tls, (int)got) != SSL_ERROR_WANT_READ) die("the server closed a connection");
+    return 0;
+}
+
 static void receive(struct connection *connection) {
     size_t size = connection->rest_size, used = 0, taken;
     if (size == sizeof incoming) die("a reply of more than %zu bytes", size);
     if (size > 0) memcpy(incoming, connection->rest, size);
-    ssize_t got = recv(connection->fd, incoming + size, sizeof incoming - size, 0);
-    if (got <= 0) die("the server closed a connection");
-    size += (size_t)got;
+    size += read_some(connection, incoming + size, sizeof incoming - size);
     while ((taken = (options.nats ? take_nats : take_resp)(connection, incoming + used, size - used)) > 0) used += taken;
     connection->rest_size = size - used;
     if (used < size) connection->rest = memcpy(realloc(connection->rest, size - used), incoming + used, size - used);
@@ -188,22 +217,39 @@ static void receive(struct connection *connection) {
 static void turn(uint64_t waiting_since) {
     struct epoll_event events[EVENTS_MAX];
     int count = epoll_wait(poller, events, EVENTS_MAX, 100);
+    uint64_t until = waiting_since + (uint64_t)(options.patience * 1e9);
     now = now_ns();
-    if (now > waiting_since + (uint64_t)(options.patience * 1e9))
+    if (now > until)
         die("%lu messages never arrived, and %ld connections got no reply", undelivered, busy_writers + connecting);
-    for (int at = 0; at < count; at++) receive(events[at].data.ptr);
+    for (int at = 0; at < count; at++) {
+        struct connection *connection = events[at].data.ptr;
+        do receive(connection); /* epoll does not see the records that OpenSSL has read ahead */
+        while (connection->tls && SSL_has_pending(connection->tls) && now_ns() < until);
+    }
 }
 
-/* Sends what the server answers once the connection is ready for use. */
-static void handshake(struct connection *connection) {
-    const char *source = connection->is_reader ? options.source : "_INBOX.";
-    if (options.nats)
-        transmit_text(connection, NATS_CONNECT "SUB %s%04ld 1\r\nPING\r\n", source, connection->number);
-    else if (connection->is_reader && !options.xread)
-        transmit_text(connection, "*2\r\n$9\r\nSUBSCRIBE\r\n$%zu\r\n%s%04ld\r\n", strlen(source) + 4, source, connection->number);
-    else
-        transmit_text(connection, "*1\r\n$4\r\nPING\r\n");
-    connecting++;
+static SSL_CTX *new_tls_context(void) {
+    SSL_CTX *context = SSL_CTX_new(TLS_client_method());
+    if (context == NULL || !SSL_CTX_load_verify_locations(context, options.ca, NULL)) die("no authority in %s", options.ca);
+    if (!SSL_CTX_set_min_proto_version(context, TLS1_3_VERSION) || !SSL_CTX_set_ciphersuites(context, CIPHER_SUITE))
+        die("this OpenSSL has no " CIPHER_SUITE);
+    SSL_CTX_set_verify(context, SSL_VERIFY_PEER, NULL);
+    SSL_CTX_set_read_ahead(context, 1);                  /* one system call for a record, as in plain text */
+    SSL_CTX_set_mode(context, SSL_MODE_RELEASE_BUFFERS); /* thousands of buffers would not stay in the cache */
+    SSL_CTX_clear_mode(context, SSL_MODE_AUTO_RETRY);    /* it would block after a session ticket */
+    return context;
+}
+
+static SSL *start_tls(int fd) {
+    SSL *tls = SSL_new(tls_context);
+    if (tls == NULL || !SSL_set_fd(tls, fd) || SSL_connect(tls) != 1) die("TLS: %s", ERR_error_string(ERR_get_error(), NULL));
+    return tls;
+}
+
+static void log_in(struct connection *connection) {
+    connection->is_logging_in = true;
+    transmit_text(connection, "*3\r\n$4\r\nAUTH\r\n$%zu\r\n%s\r\n$%zu\r\n%s\r\n", strlen(options.user), options.user,
+                  strlen(options.password), options.password);
 }
 
 static int dial(int port) {
@@ -212,7 +258,9 @@ static int dial(int port) {
     int fd = socket(AF_INET, SOCK_STREAM, 0), one = 1;
     if (fd < 0) die("socket: %m");
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
-    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &(struct timeval){.tv_sec = (time_t)options.patience + 1}, sizeof(struct timeval));
+    struct timeval patience = {.tv_sec = (time_t)options.patience + 1};
+    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
+    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
     /* Close by reset: thousands of sockets in TIME_WAIT would use up the local ports. */
     setsockopt(fd, SOL_SOCKET, SO_LINGER, &(struct linger){.l_onoff = 1}, sizeof(struct linger));
     if (connect(fd, (struct sockaddr *)&address, sizeof address) != 0) die("connect: %m");
@@ -226,7 +274,9 @@ static struct connection *connect_all(long count, bool are_readers) {
         int fd = dial(options.ports.numbers[number % options.ports.count]);
         all[number] = (struct connection){.fd = fd, .is_reader = are_readers, .number = number};
         epoll_ctl(poller, EPOLL_CTL_ADD, fd, &(struct epoll_event){.events = EPOLLIN, .data.ptr = &all[number]});
-        handshake(&all[number]);
+        if (tls_context != NULL) all[number].tls = start_tls(fd);
+        (options.user != NULL ? log_in : handshake)(&all[number]);
+        connecting++;
         while (connecting >= CONNECTING_MAX) turn(began);
     }
     while (connecting > 0) turn(began);
@@ -259,6 +309,9 @@ static void parse(const char *argument) {
     else if (KEY("patience")) options.patience = atof(value);
     else if (KEY("request")) options.request = value, request_size = strlen(value);
     else if (KEY("payload")) options.payload = value, payload_size = strlen(value);
+    else if (KEY("ca")) options.ca = value;
+    else if (KEY("user")) options.user = value;
+    else if (KEY("password")) options.password = value;
     else if (KEY("subscribe")) options.source = value;
     else if (KEY("xread")) options.source = value, options.xread = true;
     else die("no such option: %s", argument);
@@ -271,6 +324,9 @@ int main(int count, char **arguments) {
     if (options.names < 1 || options.names > NUMBERS_MAX || options.writers < 1 || options.writers > NUMBERS_MAX)
         die("names and writers: 1 to %d", NUMBERS_MAX);
     if (options.pipeline < 1 || options.replies < 1 || options.members < 1) die("pipeline, replies and members: at least 1");
+    if ((options.user == NULL) != (options.password == NULL)) die("user and password: both or neither");
+    if (options.ca != NULL) tls_context = new_tls_context();
+    signal(SIGPIPE, SIG_IGN);
     raise_file_limit();
     poller = epoll_create1(0);
     outgoing = malloc(request_size * (size_t)options.pipeline + 1);

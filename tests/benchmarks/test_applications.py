@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from benchmarks import applications
-from benchmarks.application_loads import MINID, NAME, NAMES, PAYLOAD, ROOMS, TOKENS, InCollection
-from benchmarks.harness import QUICK, BenchmarkError
-from benchmarks.peers import CHANNEL, resp_call, riverbus_node
+from benchmarks.application_loads import GET, MINID, NAME, NAMES, PAYLOAD, ROOMS, TOKENS, InCollection
+from benchmarks.harness import QUICK, BenchmarkError, Row
+from benchmarks.peers import CHANNEL, redis_node, resp_call, riverbus_node
 from tests.benchmarks.test_quick import missing
 
 pytestmark = [pytest.mark.variation, pytest.mark.needs("cc")]
@@ -35,7 +35,7 @@ def test_a_row_is_printed_with_its_peer_costs_and_profile(capsys):
 def test_every_row_is_measured(name):
     row = applications.compare(applications.CASES[name], QUICK)
     assert row.ratio or row.error.startswith(tuple(missing("redis-server", "nats-server", "centrifugo"))), row.error
-    assert (row.ours if row.unit == "B" else row.details[applications.CALLS]) > 0
+    assert (row.ours if row.unit in ("B", "us") else row.details[applications.CALLS]) > 0
 
 
 @pytest.mark.parametrize(("command", "length"), [("HSET", "HLEN"), ("ZADD", "ZCARD"), ("RPUSH", "LLEN")])
@@ -67,7 +67,32 @@ def test_a_message_that_does_not_arrive_as_sent_voids_the_run(node, changes, rea
         run(0.05)
 
 
-@pytest.mark.parametrize("arguments", [["token"], ["--pairs", "0"], ["--seconds", "inf"], ["--checkout", "nowhere"]])
+def test_get_finds_a_value_under_every_name(node):
+    with GET([node], QUICK) as run:
+        assert run(0.05).messages > 0
+    assert resp_call(node.leader, "GET", STREAMS[-1]) == PAYLOAD
+
+
+@pytest.mark.parametrize("start", [riverbus_node, pytest.param(redis_node, marks=pytest.mark.needs("redis-server"))])
+def test_a_secured_server_takes_the_loads_by_tls_and_restricts_their_user(start):
+    with start(is_secured=True) as server:
+        with TOKENS([server], QUICK) as run:
+            assert run(0.05).messages > 0
+        for command in ("SET elsewhere 1", "PUBLISH elsewhere 1", "FLUSHALL"):
+            assert resp_call(server.leader, *command.split(), ca=server.ca).startswith("-NOPERM")
+        with ROOMS([replace(server, ca=None)], QUICK) as run, pytest.raises(BenchmarkError):
+            run(0.05)
+
+
+@pytest.mark.parametrize(("calls", "verdict"), [(5.0, "aim"), (10.0, "floor"), (10.1, "below floor"), (None, "error")])
+def test_the_calls_of_rooms_are_judged_in_a_row_of_their_own(calls, verdict):
+    rate = Row("applications", "rooms", "messages/s", details={applications.CALLS: calls} if calls else {})
+    assert [row.verdict for row in applications.with_calls("rooms", rate)] == ["shown", verdict]
+
+
+@pytest.mark.parametrize(
+    "arguments", [["token"], ["--pairs", "0"], ["--seconds", "inf"], ["--checkout", "nowhere"], ["--record", "--quick"]]
+)
 def test_bad_arguments_are_refused(arguments):
     with pytest.raises(SystemExit, match="2"):
         applications.main(arguments)

@@ -78,6 +78,13 @@ def test_a_partial_run_keeps_the_rows_of_other_benchmarks(tmp_path: Path) -> Non
     assert (tmp_path / "results.png").stat().st_size < 200_000
 
 
+def test_single_rows_replace_their_earlier_results_in_place(tmp_path, monkeypatch):
+    monkeypatch.setattr(report, "_plot", lambda *_: None)
+    report.save([replace(a_row(), figure=name).take([1.0], [1.0]) for name in "ab"], tmp_path)
+    report.save([replace(a_row(), figure=name).take([2.0], [1.0]) for name in "ca"], tmp_path, keeps_other_rows=True)
+    assert [(each["figure"], each["ours"]) for each in report.recorded(tmp_path)] == [("a", 2), ("b", 1), ("c", 2)]
+
+
 def test_a_load_stands_once_with_all_its_peers_and_their_errors(tmp_path, monkeypatch):
     monkeypatch.setattr(report, "_plot", lambda *_: None)
     absent = replace(a_row(), peer_name="valkey", error="it is missing").take([200.0], [])
