@@ -7,15 +7,22 @@ so that an idle selector means that only time can bring something.
 from __future__ import annotations
 
 import asyncio
+import select
 import selectors
 import socket
+from collections.abc import Callable
 from typing import Any
 
 
 class _Selector(selectors.DefaultSelector):
     now = 0.0
+    awaited: Callable[[], list[int]] = list
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        for descriptor in self.awaited():
+            poll = select.poll()
+            poll.register(descriptor, select.POLLIN)
+            assert poll.poll(60_000), "a thread has not finished its work"
         found = super().select(0)
         if not found and timeout is None:
             raise AssertionError("nothing will ever happen: no timer is set, and nothing is to be read")
@@ -35,6 +42,13 @@ class Loop(asyncio.SelectorEventLoop):
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
         """It uses no thread, because the clock would jump while that works."""
         return socket.getaddrinfo(host, port, **options)
+
+
+def wait_for_threads(awaited: Callable[[], list[int]]) -> None:
+    """Makes the work of threads take no time: each turn waits until the descriptors of `awaited` are readable."""
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, Loop)
+    loop._virtual.awaited = awaited
 
 
 def hold_up(seconds: float) -> None:

@@ -1,0 +1,292 @@
+"""Counts a node's Python calls under the loads of the benchmarks. `python -m tests.runtime.call_counts` stores them.
+
+A whole node runs in this process, and its clients know only its ports. They send in rounds: all send, and the node runs
+until all is answered. The clock is virtual and the disk takes no time, so every round has the same turns. A round lasts
+a few hundredths of a tick, and the median round counts. That leaves out the ticks, and what only the first round does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import select
+import socket
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from types import FrameType
+from unittest.mock import patch
+
+from benchmarks import application_loads as loads
+from benchmarks.pages import pusher_request
+from benchmarks.peers import PASSWORD, RIGHTS, USER
+from riverbus import limits
+from riverbus.client.connection import encode_command
+from riverbus.runtime.config.config import load
+from riverbus.runtime.node import Node
+from tests.kit import virtual_time
+from tests.kit.ports import free_ports
+
+BUDGETS = Path(__file__).with_name("call_budgets.json")
+CLIENTS = 50
+ROUNDS = 9
+_STEP_S = 0.001  # a virtual sleep ends only when the node has nothing left to do
+_STEPS_MAX = 5_000
+_INLINED = ("<listcomp>", "<dictcomp>", "<setcomp>")  # no calls from Python 3.12 on
+
+_PAYLOAD = re.escape(loads.PAYLOAD)
+_MESSAGE = rf"\*3\r\n\$7\r\nmessage\r\n.*{_PAYLOAD}\r\n"
+_ENTRY = rf"\*1\r\n.*\r\n(\d+-\d+)\r\n.*{_PAYLOAD}\r\n"
+_ID = r"\$\d+\r\n\d+-\d+\r\n"
+_OK, _ONE = r"\+OK\r\n", r":1\r\n"
+
+
+class Clients:
+    """Connections that act together. In their commands, NAME stands for a name of each one's own."""
+
+    def __init__(self, sockets: list[socket.socket]) -> None:
+        self.sockets = sockets
+
+    def send(self, *commands: str, ids: Sequence[str] = ()) -> None:
+        """With `ids`, each client's commands end with its id."""
+        for number, each in enumerate(self.sockets):
+            lines = ([*loads.named(command, number).split(), *ids[number : number + 1]] for command in commands)
+            each.sendall(b"".join(encode_command(*map(str.encode, words)) for words in lines))
+
+    async def expect(self, pattern: str) -> list[re.Match[str]]:
+        """Runs the node until each client has received this, and nothing else."""
+        received = dict.fromkeys(self.sockets, "")
+        for _ in range(_STEPS_MAX):
+            await asyncio.sleep(_STEP_S)
+            for each in self.sockets:
+                with suppress(BlockingIOError):
+                    received[each] += each.recv(65536).decode()
+            matches = [match for text in received.values() if (match := re.fullmatch(pattern, text, re.DOTALL))]
+            if len(matches) == len(received):
+                return matches
+        raise AssertionError(f"expected {pattern}, received {set(received.values())}")
+
+    async def ask(self, command: str, pattern: str, ids: Sequence[str] = ()) -> list[re.Match[str]]:
+        self.send(command, ids=ids)
+        return await self.expect(pattern)
+
+
+class Ports:
+    """The ports of a running node. If it `is_restricted`, Redis clients log in as the user of the benchmarks."""
+
+    def __init__(self, opened: ExitStack, is_restricted: bool) -> None:
+        self.resp, self.http = free_ports(2)
+        self._opened = opened
+        self._is_restricted = is_restricted
+
+    async def connect(self, port: int, count: int = CLIENTS) -> Clients:
+        clients = Clients([self._opened.enter_context(socket.socket()) for _ in range(count)])
+        for each in clients.sockets:
+            each.connect(("127.0.0.1", port))
+            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            each.setblocking(False)
+        await asyncio.sleep(_STEP_S)
+        if self._is_restricted:
+            await clients.ask(f"AUTH {USER} {PASSWORD}", _OK)
+        return clients
+
+
+@asynccontextmanager
+async def _running_node(is_restricted: bool = False) -> AsyncIterator[Ports]:
+    loop, began_ns = asyncio.get_running_loop(), time.time_ns()
+    with ExitStack() as opened:
+        opened.enter_context(patch.object(time, "time_ns", lambda: began_ns + round(loop.time() * 1e9)))
+        opened.enter_context(patch.object(limits, "WEB_TURN_S", 60.0))  # real time, which would cut turns by chance
+        ports = Ports(opened, is_restricted)
+        listeners = {"resp": ports.resp, "http": ports.http, "admin": 0, "peer": 0}
+        flags: dict[str, object] = {name: {"listen": f"127.0.0.1:{port}"} for name, port in listeners.items()}
+        flags["node"] = {"data": opened.enter_context(tempfile.TemporaryDirectory())}
+        flags["user"] = [{"name": USER, "password": PASSWORD, "rules": RIGHTS}] if is_restricted else []
+        node = Node(load(flags=flags, environ={}))
+        virtual_time.wait_for_threads(partial(_busy_log, node))
+        try:
+            await node.start()
+            yield ports
+        finally:
+            await node.close()
+
+
+def _busy_log(node: Node) -> list[int]:
+    engine = node.engine
+    return [engine.log.fileno()] if engine is not None and engine.flushed_batch > engine.completed_batch else []
+
+
+# --- loads: each connects its clients, and returns a round of CLIENTS messages ----------------------------------------
+
+Round = Callable[[], Awaitable[object]]
+
+
+async def _subscribers(ports: Ports, count: int = CLIENTS) -> Clients:
+    readers = await ports.connect(ports.resp, count)
+    await readers.ask(f"SUBSCRIBE {loads.NAME}", r"\*3\r\n.*:1\r\n")
+    return readers
+
+
+async def _rooms(ports: Ports) -> Round:
+    readers, writers = await _subscribers(ports), await ports.connect(ports.resp)
+
+    async def publish() -> None:
+        await writers.ask(*loads.ROOMS.commands, _ONE)
+        await readers.expect(_MESSAGE)
+
+    return publish
+
+
+async def _tokens(ports: Ports) -> Round:
+    readers, writers = await ports.connect(ports.resp), await ports.connect(ports.resp)
+    ids = ["0-0"] * CLIENTS
+
+    async def add() -> None:
+        await readers.ask(f"XREAD BLOCK 0 STREAMS {loads.NAME}", "", ids)
+        writers.send(*loads.TOKENS.commands)
+        await writers.expect(_ID + _ONE)
+        ids[:] = [entry[1] for entry in await readers.expect(_ENTRY)]
+
+    return add
+
+
+async def _set(ports: Ports) -> Round:
+    return partial((await ports.connect(ports.resp)).ask, *loads.SET.commands, _OK)
+
+
+async def _get(ports: Ports) -> Round:
+    clients = await ports.connect(ports.resp)
+    await clients.ask(loads.GET.prefill, _OK)
+    return partial(clients.ask, *loads.GET.commands, rf"\$\d+\r\n{_PAYLOAD}\r\n")
+
+
+async def _groups(ports: Ports) -> Round:
+    consumers = await ports.connect(ports.resp)
+    await consumers.ask(f"XADD jobs * data {loads.PAYLOAD}", _ID)
+    await consumers.ask(f"XGROUP CREATE jobs {loads.NAME} 0", _OK)
+
+    async def consume() -> None:
+        entries = await consumers.ask(f"XREADGROUP GROUP {loads.NAME} one COUNT 1 BLOCK 1000 STREAMS jobs >", _ENTRY)
+        await consumers.ask(f"XACK jobs {loads.NAME}", _ONE, [entry[1] for entry in entries])
+
+    return consume
+
+
+async def _events(ports: Ports) -> Round:
+    backends = await ports.connect(ports.http)
+
+    async def post() -> None:
+        for number, each in enumerate(backends.sockets):
+            each.sendall(pusher_request(number))
+        await backends.expect(r"HTTP/1\.1 200 .*\r\n\r\n\{.*\}")
+
+    return post
+
+
+# --- counting ---------------------------------------------------------------------------------------------------------
+
+
+@contextmanager
+def _recording(is_over: Callable[[], bool] = bool) -> Iterator[list[tuple[str, str]]]:
+    """The module and name of each Python function that is Riverbus' or that Riverbus calls, until `is_over`.
+
+    Those of asyncio don't count, because a node runs on uvloop.
+    """
+    calls: list[tuple[str, str]] = []
+
+    def record(frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and frame.f_code.co_name not in _INLINED:
+            module, caller = _module_of(frame), _module_of(frame.f_back)
+            is_ours = module.startswith("riverbus.") or caller.startswith("riverbus.")
+            is_clients = module.startswith("riverbus.client.") or caller.startswith("riverbus.client.")
+            if is_ours and not is_clients and not module.startswith(("asyncio", "tests.")) and not is_over():
+                calls.append((module, frame.f_code.co_qualname))
+
+    outer = sys.getprofile()
+    sys.setprofile(record)
+    try:
+        yield calls
+    finally:
+        sys.setprofile(outer)
+
+
+def _module_of(frame: FrameType | None) -> str:
+    return "" if frame is None else frame.f_globals.get("__name__", "")
+
+
+Counted = tuple[float, list[tuple[str, str]]]  # a count, and the calls of the round that it is from
+
+
+async def _calls_a_message(prepare: Callable[[Ports], Awaitable[Round]], is_restricted: bool = False) -> Counted:
+    rounds = []
+    async with _running_node(is_restricted) as ports:
+        play = await prepare(ports)
+        for _ in range(ROUNDS):
+            with _recording() as calls:
+                await play()
+            rounds.append(calls)
+    calls = _median(rounds)
+    return round(len(calls) / CLIENTS, 1), calls
+
+
+async def _lone_publish() -> Counted:
+    """The calls until the publisher can read its reply, and the only subscriber its message."""
+    rounds = []
+    async with _running_node() as ports:
+        reader, writer = await _subscribers(ports, 1), await ports.connect(ports.resp, 1)
+        both = select.poll()
+        for each in (*reader.sockets, *writer.sockets):
+            both.register(each, select.POLLIN)
+        for _ in range(ROUNDS):
+            writer.send(*loads.ROOMS.commands)
+            with _recording(lambda: len(both.poll(0)) == 2) as calls:
+                await asyncio.sleep(limits.COMMIT_WAIT_S)
+            assert len(both.poll(0)) == 2, "the count ended before the publish did"
+            await writer.expect(_ONE)
+            await reader.expect(_MESSAGE)
+            rounds.append(calls)
+    calls = _median(rounds)
+    return len(calls), calls
+
+
+async def _lone_publish_files() -> Counted:
+    _, calls = await _lone_publish()
+    return len({module for module, _ in calls if module.startswith("riverbus.")}), calls
+
+
+def _median(rounds: list[list[tuple[str, str]]]) -> list[tuple[str, str]]:
+    length = statistics.median_low(map(len, rounds))
+    return next(calls for calls in rounds if len(calls) == length)
+
+
+COUNTS: dict[str, Callable[[], Awaitable[Counted]]] = {  # they need the loop of virtual_time
+    "rooms": partial(_calls_a_message, _rooms),
+    "rooms, restricted user": partial(_calls_a_message, _rooms, is_restricted=True),
+    "tokens": partial(_calls_a_message, _tokens),
+    "tokens, restricted user": partial(_calls_a_message, _tokens, is_restricted=True),
+    "SET": partial(_calls_a_message, _set),
+    "GET": partial(_calls_a_message, _get),
+    "groups": partial(_calls_a_message, _groups),
+    "POST /events": partial(_calls_a_message, _events),
+    "lone PUBLISH": _lone_publish,
+    "lone PUBLISH, files": _lone_publish_files,
+}
+
+
+def main() -> None:
+    budgets = {}
+    for name, count in COUNTS.items():
+        with asyncio.Runner(loop_factory=virtual_time.Loop) as runner:
+            budgets[name], _ = runner.run(count())
+    BUDGETS.write_text(json.dumps(budgets, indent=2) + "\n")
+    print(BUDGETS.read_text(), end="")
+
+
+if __name__ == "__main__":
+    main()
