@@ -3,6 +3,7 @@
 //! core/state/entries.py has the format.
 
 use pyo3::exceptions::{PyLookupError, PyValueError};
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyTuple, PyType};
@@ -238,15 +239,25 @@ impl<'py> Effects<'py> {
     }
 
     fn add_outcome(&mut self, outcome: &Any<'py>) -> PyResult<()> {
-        let start = self.bytes.len();
+        static OK: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        static DEFERRED: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+        static EFFECT_OF_OK: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        let (py, start) = (outcome.py(), self.bytes.len());
         if pack_plain(&mut self.bytes, outcome).is_some() {
             let checksum = crc32fast::hash(&self.bytes[start..]);
             self.bytes.truncate(start);
             self.add(checksum.into());
+            return Ok(());
+        }
+        let effect = if outcome.is(OK.import(py, "riverbus.messages", "OK")?) {
+            EFFECT_OF_OK.get_or_try_init(py, || self.effect_of.call1((outcome,)).map(Bound::unbind))?.bind(py).clone()
+        } else if outcome.get_type().is(DEFERRED.import(py, "riverbus.core.state.replies", "Deferred")?) {
+            outcome.getattr(intern!(py, "effect"))?
         } else {
-            for number in self.effect_of.call1((outcome,))?.cast::<PyTuple>()? {
-                self.add(number.extract()?);
-            }
+            self.effect_of.call1((outcome,))?
+        };
+        for number in effect.cast::<PyTuple>()? {
+            self.add(number.extract()?);
         }
         Ok(())
     }

@@ -6,12 +6,12 @@ from typing import TypeAlias, final
 from riverbus._native import Archive, Run
 from riverbus.commands import Trim
 from riverbus.core.state.channels.windows import Window
-from riverbus.core.state.keys.key import StreamKey
+from riverbus.core.state.keys.key import Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import EntryRun, ErrorReply, MessageId
 
 _Id: TypeAlias = tuple[int, int]
-_Open: TypeAlias = Callable[[Keyspace, bytes, Channel | None, int, int, int], tuple[Channel, MessageId] | ErrorReply]
+_Open: TypeAlias = Callable[[Keyspace, bytes, Channel | None, int, int, int], tuple[Channel, _Id] | ErrorReply]
 
 @final
 class Head:
@@ -144,6 +144,10 @@ class ChannelStore:
 
     def get(self, name: bytes) -> Channel | None:
         """Calls `load` for a name that may be a disk channel, and is not resident."""
+    def find_key(self, name: bytes, partitions: Sequence[dict[bytes, Key]], cataloged: int, /) -> Key | None:
+        """The key in its partition, or else in the catalog, which has `cataloged` keys. It may have expired."""
+    def cataloged_key(self, name: bytes, /) -> StreamKey | None:
+        """The key that the catalog stores with one of the name's logs, unless FLUSHALL has deleted it."""
     def survey(self, names: Iterable[bytes]) -> tuple[list[bytes], dict[bytes, Channel]]:
         """The names that `get` would load, and the resident channels that have cold messages."""
     def copy_newest(self, source: Channel, target: Channel, count: int, size: int, /) -> None:
@@ -156,8 +160,8 @@ class ChannelStore:
         """Assigns ids, appends and trims. First calls `opener` for a stream, or a channel that needs `Store.open`."""
     def append_entry(self, key: bytes, channel: Channel, body: bytes, time_ms: int, floor: tuple[int, int]) -> bytes:
         """Appends to a stream. Returns the id: the lowest from `time_ms` on that is above the last one and `floor`."""
-    def is_ready(self, channel: Channel, key_epoch: int, floor: tuple[int, int], count: int) -> bool:
-        """True if the stream has entries and `count` more ids, and no snapshot needs a copy of it or its key."""
+    def is_ready(self, channel: Channel, key_epoch: int, floor: _Id, count: int, memory: int, /) -> bool:
+        """True if the stream has entries, room and `count` more ids, and no snapshot needs a copy of it or its key."""
     def trim(self, channel: Channel, added: int, added_bytes: int) -> None:
         """Drops what exceeds the channel's rule, but only a bounded amount more than was added."""
     def expire(self, channel: Channel, cut_ms: int, chunks_max: int = ...) -> None:
@@ -170,6 +174,11 @@ class ChannelStore:
         """Returns the ids that existed, in order."""
     def charge(self, memory: int) -> None:
         """Counts that the keyspace holds so much more memory, or less."""
+    def charge_keys(self, memory: int) -> None:
+        """Like `charge`, for the memory of keys."""
+    @property
+    def room(self) -> int:
+        """The memory that keys and streams may still take. It is negative if they have too much."""
 
     partitions: list[dict[bytes, Channel]]  # by the name's CRC-32
     resident: list[dict[bytes, Channel | None]] | None  # disk channels, by `catalog_partition`
@@ -182,6 +191,10 @@ class ChannelStore:
     bytes: int
     memory_bytes: int
     explicit_bytes: int  # the part of memory_bytes that keys and streams hold, which are never dropped
+    key_bytes: int  # the part of explicit_bytes that the keys hold
+    memory_max: int
+    flushes: int  # how many times FLUSHALL has run
+    may_have_apart: bool  # False: no rule and no stream is apart, which saves lookups
     dropped: int  # messages that were ever dropped
     stored_bytes: int  # what disk channels count, in place of memory
     cuttable_bytes: int  # the part of stored_bytes that belongs to no stream

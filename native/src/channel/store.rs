@@ -1,8 +1,9 @@
-//! The Python class `ChannelStore`: finds channels, appends to them, drops from them, and counts what they hold.
+//! The Python class `ChannelStore`: finds channels and keys, appends and drops messages, and counts memory.
 //!
 //! Its subclass in core/state/channels/store.py decides when channels come and go.
 
 use pyo3::exceptions::PyLookupError;
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
 
@@ -10,7 +11,7 @@ use crate::channel::chunks::Piece;
 use crate::channel::cold::Goal;
 use crate::channel::read::{scan, ID_MAX};
 use crate::channel::{Channel, Garbage, STORED_MESSAGE_COST};
-use crate::history::rows::catalog_partition;
+use crate::history::rows::{catalog_partition, APART_PREFIX, PARTITIONS};
 use crate::payloads::damaged;
 use crate::runs::{Appended, Run, KIND_XADD};
 use crate::values::{id_text, message_id, Id};
@@ -87,6 +88,14 @@ pub struct ChannelStore {
     #[pyo3(get, set)]
     explicit_bytes: i64,
     #[pyo3(get, set)]
+    key_bytes: i64,
+    #[pyo3(get, set)]
+    memory_max: u64,
+    #[pyo3(get, set)]
+    flushes: u64,
+    #[pyo3(get, set)]
+    may_have_apart: bool,
+    #[pyo3(get, set)]
     dropped: u64,
     #[pyo3(get, set)]
     resident: Option<Py<PyList>>,
@@ -130,6 +139,10 @@ impl ChannelStore {
             bytes: 0,
             memory_bytes: 0,
             explicit_bytes: 0,
+            key_bytes: 0,
+            memory_max: 0,
+            flushes: 0,
+            may_have_apart: false,
             dropped: 0,
             resident: None,
             absent: 0,
@@ -151,9 +164,31 @@ impl ChannelStore {
         let mut found = this.known(name)?;
         if found.is_none() && this.absent > 0 {
             drop(this);
-            found = Some(store.call_method1(pyo3::intern!(py, "load"), (name,))?);
+            found = Some(store.call_method1(intern!(py, "load"), (name,))?);
         }
         Ok(found.filter(|it| !it.is_none()).map(Bound::cast_into).transpose()?)
+    }
+
+    fn find_key<'py>(
+        store: &Bound<'py, Self>,
+        name: &Bound<'py, PyBytes>,
+        partitions: &Bound<'py, PyAny>,
+        cataloged: i64,
+    ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let partition = partitions.get_item(crc32fast::hash(name.as_bytes()) % PARTITIONS)?;
+        match partition.cast::<PyDict>()?.get_item(name)? {
+            None if cataloged > 0 => Self::cataloged_key(store, name),
+            found => Ok(found),
+        }
+    }
+
+    fn cataloged_key<'py>(store: &Bound<'py, Self>, name: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        match Self::key_in_record(store, name)? {
+            None if store.borrow().may_have_apart => {
+                Self::key_in_record(store, &PyBytes::new(store.py(), &[APART_PREFIX, name.as_bytes()].concat()))
+            }
+            found => Ok(found),
+        }
     }
 
     fn survey<'py>(&self, names: &Bound<'py, PyAny>) -> PyResult<(Bound<'py, PyList>, Bound<'py, PyDict>)> {
@@ -206,14 +241,25 @@ impl ChannelStore {
         Ok(())
     }
 
-    fn is_ready(&self, channel: &Channel, key_epoch: i64, floor: Id, count: u32) -> bool {
+    fn is_ready(&self, channel: &Channel, key_epoch: i64, floor: Id, count: u32, memory: i64) -> bool {
         let has_ids = next_id(floor.max((channel.last_ms, channel.last_seq)), 0, count).is_some();
-        has_ids && channel.length > 0 && channel.epoch == self.epoch && key_epoch == self.epoch
+        let has_room = if channel.is_on_disk() { self.stored_bytes < self.stored_max } else { memory <= self.room() };
+        has_ids && has_room && channel.length > 0 && channel.epoch == self.epoch && key_epoch == self.epoch
+    }
+
+    #[getter]
+    fn room(&self) -> i64 {
+        i64::try_from(self.memory_max).unwrap_or(i64::MAX).saturating_sub(self.explicit_bytes)
     }
 
     fn charge(&mut self, memory: i64) {
         self.memory_bytes += memory;
         self.explicit_bytes += memory;
+    }
+
+    fn charge_keys(&mut self, memory: i64) {
+        self.key_bytes += memory;
+        self.charge(memory);
     }
 
     fn append<'py>(
@@ -300,6 +346,17 @@ impl ChannelStore {
             (None, Some(resident)) => find(resident, catalog_partition(name.as_bytes()).into()),
             (found, _) => Ok(found),
         }
+    }
+
+    /// The key that the catalog stores with this log, unless FLUSHALL has deleted it.
+    fn key_in_record<'py>(store: &Bound<'py, Self>, log: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let py = store.py();
+        let Some(channel) = Self::get(store, log)? else { return Ok(None) };
+        let (key, flushes) = (channel.borrow().stream.bind(py).clone(), store.borrow().flushes);
+        let is_there = !key.is_none()
+            && key.getattr(intern!(py, "is_cataloged"))?.is_truthy()?
+            && key.getattr(intern!(py, "flushes"))?.extract::<u64>()? == flushes;
+        Ok(is_there.then_some(key))
     }
 
     /// Returns the first id, or the refusal of `open`.

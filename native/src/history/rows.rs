@@ -33,8 +33,8 @@ pub const SUMMARY: u8 = b's';
 pub const PRESENT: &[u8] = &[1];
 
 /// As in commands/databases.py and core/model/slots.py.
-const APART_PREFIX: &[u8] = b"__riverbus__:db00:";
-const PARTITIONS: u32 = 1024;
+pub const APART_PREFIX: &[u8] = b"__riverbus__:db00:";
+pub const PARTITIONS: u32 = 1024;
 /// Only a single message makes a row much larger.
 const ROW_BYTES: usize = 4 << 10;
 const SUMMARY_BYTES: usize = 256 << 10;

@@ -82,7 +82,7 @@ def test_only_a_change_is_noticed(kind, add, remove, read):
     assert (ask(client, remove("k", "x")), multi(watcher, "EXISTS k")) == (1, None)
     assert [event[-1].decode() for event in listener.read()] == [remove("", "").split()[0].lower(), "del"]
     assert cache.read() == [[b"invalidate", [b"k"]]]
-    assert client.node.machine(b"k").keyspace.bytes == 0
+    assert client.node.machine(b"k").store.key_bytes == 0
 
 
 @each_type

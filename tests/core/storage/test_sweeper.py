@@ -164,7 +164,7 @@ def test_a_stream_leaves_memory_when_its_producers_have_expired():
     assert list(node.after(80).store.catalog.pinned) == [b"busy"]
     assert node.do("XADD busy IDMP q k * f v") == last
     node.after(120).make_cold()
-    assert (node.store.absent, node.machines[0].keyspace.bytes) == (2, 0)
+    assert (node.store.absent, node.machines[0].store.key_bytes) == (2, 0)
     assert (node.do("XLEN idle"), node.do("XLEN busy")) == (1, 2)
     node.machines[0].invariants()
 

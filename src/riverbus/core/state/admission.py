@@ -136,7 +136,7 @@ def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
 def _count_flush(space: Keyspace, overlay: Overlay, command: AnyCommand, unflushed: set[int | None]) -> None:
     """A flush also frees the keys that were not copied. `unflushed` has databases, and None for the whole shard."""
     if isinstance(command, commands.FlushAll) or space.sizes(command.database)[0] == space.count > 0:
-        overlay.store.explicit_bytes = space.memory - space.bytes + overlay.bytes
+        overlay.store.explicit_bytes = space.memory - space.store.key_bytes + overlay.store.key_bytes
         overlay.freeable = iter(())
         unflushed.clear()
     elif command.database in unflushed and space.sizes(command.database)[0]:
@@ -180,7 +180,7 @@ def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
     has_limit = not _LIMITED.isdisjoint(map(type, transaction.commands))
     if has_limit and _is_near_a_limit(space, transaction, growth):
         return True
-    may_be_full = space.bytes + growth >= ELEMENT_COST_MIN * limits.COLLECTION_ELEMENTS_MAX
+    may_be_full = store.key_bytes + growth >= ELEMENT_COST_MIN * limits.COLLECTION_ELEMENTS_MAX
     return (
         (has_limit or may_be_full)
         and store.level >= COLLECTIONS

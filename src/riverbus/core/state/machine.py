@@ -29,7 +29,6 @@ from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.entries import Entry, decode_entry
 from riverbus.core.state.execute import READS, WRITES, execute, query
-from riverbus.core.state.keys.flushing import remove_flushed
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
@@ -40,7 +39,7 @@ from riverbus.core.state.streams.stream import is_of_xadd
 from riverbus.messages import Message, MessageId, Reply
 
 _RELEASED_PER_STEP = 2000  # channels and keys, which take about a millisecond
-_pack_7, _pack_4 = Struct("7Q").pack, Struct("4Q").pack
+_pack_counters = Struct("11Q").pack
 
 
 def _transact(space: Keyspace, command: Transaction) -> Outcome:
@@ -96,20 +95,17 @@ class StateMachine:
             if store.ranking.heaps:
                 store.ranking.changed.update(dict(appended.counts()))
         store.expire_due(time_ms)  # replicas must free the same: never change the order of these steps
-        keyspace.expire_due()
-        if keyspace.has_flushed:
-            keyspace.discard_some()
-        if store.database_flushes:
-            remove_flushed(keyspace)
+        keyspace.free_due()
         store.make_room(time_ms, memory_before)
-        stored = _pack_7(store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped, *store.floor)
-        keys = _pack_4(keyspace.count, keyspace.bytes, keyspace.publish_keys.count, keyspace.sequences.count)
         if store.stored_bytes:
             hashed.append(b"%d " % store.stored_bytes)
         if keyspace.digest:
             hashed.append(b"%d" % keyspace.digest)
             keyspace.digest = 0
-        self.running_hash = xxh3_128_digest(b"".join((*hashed, stored, keys)))
+        stored = store.channels, store.messages, store.bytes, store.memory_bytes, store.dropped
+        keys = keyspace.count, store.key_bytes, keyspace.publish_keys.count, keyspace.sequences.count
+        hashed.append(_pack_counters(*stored, *store.floor, *keys))
+        self.running_hash = xxh3_128_digest(b"".join(hashed))
         self.applied_index = index
         return AppliedEntry(
             time_ms,
@@ -150,7 +146,7 @@ class StateMachine:
 
         Its reply shows the state at the first step.
         """
-        return READS[type(command)](self.keyspace, command, max(now_ms, self.time_ms))
+        return READS[type(command)](self.keyspace, command, now_ms if now_ms > self.time_ms else self.time_ms)
 
     def version(self, name: bytes, now_ms: int) -> int:
         """A number that changes with the key: for WATCH, and the `watched` of a Transaction."""

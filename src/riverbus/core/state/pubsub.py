@@ -33,11 +33,11 @@ def publish(space: Keyspace, command: commands.Publish) -> list[Reply]:
 
 
 def publish_once(space: Keyspace, command: commands.PublishOnce) -> Reply:
-    digest = PublishKeys.digest(command.channel, command.idempotency_key)
-    window_ms = space.store.window_for(command.channel).rule.window_ms
+    channel, kind, payload, key = command
+    digest, window_ms = PublishKeys.digest(channel, key), space.store.window_for(channel).rule.window_ms
     if (known := space.publish_keys.find(digest, space.time_ms, window_ms)) is not None:
         return known.to_bytes()
-    first = append(space, command.channel, command.kind, (command.payload,))
+    first = append(space, channel, kind, (payload,))
     if isinstance(first, ErrorReply):
         return ErrorReply(first.text)  # a copy: here the running hash covers the present text (see `effect_of`)
     space.remember_publish(digest, first)

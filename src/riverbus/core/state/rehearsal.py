@@ -57,14 +57,13 @@ _EPOCH = -1  # no shard has it, so whatever a copy shares with its original is c
 class _Channels(Store):
     ranking = Ranking([])  # never built
     snapshot = mixed = None
-    memory_max = due_ms = UNLIMITED
-    flushes = hidden = disk_refusals = 0
-    may_have_apart = False
+    due_ms = UNLIMITED
+    hidden = disk_refusals = 0
 
     def __init__(self, real: Store) -> None:
         self.sources: dict[bytes, Store] = {}  # by borrowed name
         self.partitions, self.database_flushes = [{}], {}
-        self.epoch, self.applies_rules = _EPOCH, False
+        self.epoch, self.applies_rules, self.memory_max = _EPOCH, False, UNLIMITED
         self.level, self.restore_gaps, self.window_ms_max = real.level, real.restore_gaps, real.window_ms_max
         self.archive, self.stored_max = real.catalog.archive, real.stored_max and UNLIMITED
 
@@ -129,7 +128,7 @@ class Overlay(Keyspace):
         self.time_ms = real.time_ms
         self.partitions, self.forgotten, self.others = defaultdict(dict), {}, {}
         self.flushed, self.changes = [], []
-        self.count = self.bytes = 0
+        self.count = 0
         self._expiries = Expiries()
 
     def borrow(self, name: bytes, real: Keyspace, parts: Parts = WHOLE) -> None:
@@ -165,11 +164,11 @@ class Overlay(Keyspace):
             self.adopt(key)
 
     def _reclaim(self, memory: int) -> bool:
-        for freed in self.freeable:
+        while memory > self.store.room:
+            if (freed := next(self.freeable, None)) is None:
+                return False
             self.store.explicit_bytes -= freed
-            if self.store.explicit_bytes + memory <= self.store.memory_max:
-                return True
-        return False
+        return True
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
         """There is no catalog, so all keys are in partitions."""

@@ -18,7 +18,7 @@ from riverbus import limits
 from riverbus.commands import plain_name
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state.entries import message_fields
-from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Message, Reply, reply_bytes
+from riverbus.messages import NULL_ARRAY, ErrorReply, Message, Reply, reply_bytes
 
 WRONG_TYPE = ErrorReply("WRONGTYPE Operation against a key holding the wrong kind of value")
 OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'limits.retained'.")
@@ -79,14 +79,11 @@ def _unencodable(value: object) -> object:
 
 
 _encode = msgspec.msgpack.Encoder(enc_hook=_unencodable).encode
-_EFFECT_OF_OK = (crc32(_encode(OK)),)
 _OUT_OF_MEMORY = ErrorReply("OOM command not allowed when used memory > 'shard_bytes_max'.")  # the original text
 
 
 def effect_of(outcome: Outcome) -> tuple[int, ...]:
     """The numbers that the running hash covers. They never change, because nodes of two releases compare the hash."""
-    if outcome is OK:
-        return _EFFECT_OF_OK
     if isinstance(outcome, Deferred):
         return outcome.effect
     if outcome is OUT_OF_MEMORY:

@@ -91,7 +91,6 @@ class Store(ChannelStore):
         self.level = 1  # of the shard's log
         self.channels = 0
         self.share = 0  # the shard's part of the node's memory, set by leaders; 0: the rules give the part
-        self.memory_max = 0
         self.tombstones = Tombstones(PARTITIONS)
         self.floor = ID_MIN
         self.restore_gaps = RestoreGaps()
@@ -101,9 +100,7 @@ class Store(ChannelStore):
         self.generation = 0
         self.retired: list[Window] = []  # the windows of earlier rules that still have channels
         self.next_rules: Rules | None = None
-        self.flushes = 0  # how many times FLUSHALL has run
         self.database_flushes: dict[int, DatabaseFlush] = {}  # by database
-        self.may_have_apart = False  # False: no rule and no stream is apart, which saves lookups
         self.mixed: tuple[bytes, int] | None = None  # a log that got both XADD and PUBLISH, and when; not replicated
         self._take_rules(rules)
 

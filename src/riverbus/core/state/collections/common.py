@@ -59,12 +59,12 @@ def for_reading(space: Keyspace, name: bytes, kind: type[KeyT], now_ms: int) -> 
 
 def table_of(space: Keyspace, name: bytes, kind: type[CollectionKey], now_ms: int) -> Table[Any] | ErrorReply:
     """The items of a hash, set or sorted set, for reading. A missing key has none."""
-    key = for_reading(space, name, kind, now_ms)
-    return key.items if isinstance(key, CollectionKey) else key or EMPTY[kind]
+    key = space.see(name, now_ms)
+    return key.items if type(key) is kind else EMPTY[kind] if key is None else replies.WRONG_TYPE
 
 
 def for_changing(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT | ErrorReply | None:
-    """For a write that creates no key. If it adds something, it must ask `refusal_to_grow`."""
+    """For a write that creates no key. If it adds something, it must ask `for_adding` too."""
     key = space.take(name)
     if not isinstance(key, kind):
         return None if key is None else replies.WRONG_TYPE
@@ -73,16 +73,22 @@ def for_changing(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT | Error
     return key
 
 
-def for_adding(space: Keyspace, name: bytes, kind: type[KeyT], strings: tuple[object, ...]) -> KeyT | ErrorReply:
-    """For a write that may add these strings. A missing key is created, and the caller must fill it."""
-    key = space.take(name)
-    if isinstance(key, kind):
-        if key.epoch != space.store.epoch:
-            space.touch(key)
-        return refusal_to_grow(space, key, strings) or key
-    if key is not None:
+def for_adding(space: Keyspace, name: bytes, kind: type[KeyT], strings: tuple[object, ...]) -> KeyT | ErrorReply | None:
+    """For a write that may add these strings. None: there is no key, but room to `create` it."""
+    key, store = space.take(name), space.store
+    memory = size_of(strings) + ELEMENT_COST_MAX * len(strings)
+    if key is None:
+        memory += COLLECTION_COST + len(name)
+    elif type(key) is not kind:
         return replies.WRONG_TYPE
-    return refusal_to_create(space, name, strings) or create(space, name, kind)
+    else:
+        if key.epoch != store.epoch:
+            space.touch(key)
+        if len(key.items) >= limits.COLLECTION_ELEMENTS_MAX:
+            return replies.TOO_MANY_ELEMENTS
+    if memory > store.room and not space.admits(memory):
+        return replies.OUT_OF_MEMORY
+    return key
 
 
 def create(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT:
@@ -93,17 +99,6 @@ def create(space: Keyspace, name: bytes, kind: type[KeyT]) -> KeyT:
     return created
 
 
-def refusal_to_create(space: Keyspace, name: bytes, strings: tuple[object, ...]) -> ErrorReply | None:
-    memory = COLLECTION_COST + len(name) + size_of(strings) + ELEMENT_COST_MAX * len(strings)
-    return None if space.admits(memory) else replies.OUT_OF_MEMORY
-
-
-def refusal_to_grow(space: Keyspace, key: CollectionKey, strings: tuple[object, ...]) -> ErrorReply | None:
-    if len(key.items) >= limits.COLLECTION_ELEMENTS_MAX:
-        return replies.TOO_MANY_ELEMENTS
-    return None if space.admits(size_of(strings) + ELEMENT_COST_MAX * len(strings)) else replies.OUT_OF_MEMORY
-
-
 def changed(space: Keyspace, key: CollectionKey, event: str) -> None:
     """Accounts for a change of `key.items`, and deletes the key if it is empty."""
     items = key.items
@@ -111,7 +106,7 @@ def changed(space: Keyspace, key: CollectionKey, event: str) -> None:
     space.digest += items.digest
     if growth := items.memory - key.charged:
         key.charged += growth
-        space.charge(growth)
+        space.store.charge_keys(growth)
     if space.wants_events:
         space.event(key.event_class, event, key.name)
     if not items:

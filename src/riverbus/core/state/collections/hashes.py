@@ -25,16 +25,17 @@ _INFINITE_SUM = ErrorReply("ERR increment would produce NaN or Infinity")
 
 
 def hset(space: Keyspace, command: commands.HSet) -> Reply:
-    key = common.for_adding(space, command.key, HashKey, command.pairs)
+    name, pairs, verb = command
+    key = common.for_adding(space, name, HashKey, pairs) or common.create(space, name, HashKey)
     if not isinstance(key, HashKey):
         return key
-    added = key.items.update(command.pairs)
+    added = key.items.update(pairs)
     common.changed(space, key, "hset")
-    return added if command.command == "hset" else OK
+    return added if verb == "hset" else OK
 
 
 def _set(space: Keyspace, name: bytes, field: bytes, value: bytes, event: str) -> ErrorReply | None:
-    key = common.for_adding(space, name, HashKey, (field, value))
+    key = common.for_adding(space, name, HashKey, (field, value)) or common.create(space, name, HashKey)
     if not isinstance(key, HashKey):
         return key
     key.items.set(field, value)

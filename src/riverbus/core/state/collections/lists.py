@@ -35,7 +35,7 @@ def push(space: Keyspace, command: ListPush) -> Reply:
         if space.take(name) is None:
             return 0
         event = event[:-1]
-    key = common.for_adding(space, name, ListKey, elements)
+    key = common.for_adding(space, name, ListKey, elements) or common.create(space, name, ListKey)
     if not isinstance(key, ListKey):
         return key
     length = key.items.push(elements, event == "lpush")
@@ -67,7 +67,8 @@ def move(space: Keyspace, command: ListMove) -> Reply:
     source = common.for_changing(space, command.key, ListKey)
     if not isinstance(source, ListKey):
         return source
-    target = common.for_adding(space, command.new_key, ListKey, ())  # the element's memory is counted already
+    # The element's memory is counted already.
+    target = common.for_adding(space, command.new_key, ListKey, ()) or common.create(space, command.new_key, ListKey)
     if not isinstance(target, ListKey):
         return target
     from_left, to_left = command.from_end == "left", command.to_end == "left"
@@ -85,7 +86,7 @@ def linsert(space: Keyspace, command: LInsert) -> Reply:
     space.work += len(key.items) // _COMPARED_PER_WRITE
     if not (found := key.items.find(command.pivot, False, 0, 1, 0)):
         return -1
-    if refusal := common.refusal_to_grow(space, key, (command.element,)):
+    if isinstance(refusal := common.for_adding(space, command.key, ListKey, (command.element,)), ErrorReply):
         return refusal
     key.items.insert(found[0] + command.is_after, command.element)
     common.changed(space, key, "linsert")

@@ -16,7 +16,7 @@ from riverbus.messages import ErrorReply, Members, Reply
 
 
 def sadd(space: Keyspace, command: SAdd) -> Reply:
-    key = common.for_adding(space, command.key, SetKey, command.members)
+    key = common.for_adding(space, command.key, SetKey, command.members) or common.create(space, command.key, SetKey)
     if not isinstance(key, SetKey):
         return key
     if added := key.items.add(command.members):
@@ -54,12 +54,7 @@ def smove(space: Keyspace, command: SMove) -> Reply:
     if target is source or member not in source.items:
         return int(member in source.items)
     strings = (member,)
-    refusal = (
-        common.refusal_to_create(space, new_name, strings)
-        if target is None
-        else common.refusal_to_grow(space, target, strings)
-    )
-    if refusal is not None:
+    if isinstance(refusal := common.for_adding(space, new_name, SetKey, strings), ErrorReply):
         return refusal
     source.items.remove(strings)
     common.changed(space, source, "srem")

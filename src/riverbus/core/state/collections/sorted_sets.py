@@ -38,11 +38,10 @@ def _ranks(
 
 def zadd(space: Keyspace, command: commands.ZAdd) -> Reply:
     name, scored, flags, _ = command
-    key = (
-        common.for_changing(space, name, SortedSetKey)
-        if flags & ZADD_XX
-        else common.for_adding(space, name, SortedSetKey, scored)
-    )
+    if flags & ZADD_XX:
+        key = common.for_changing(space, name, SortedSetKey)
+    else:
+        key = common.for_adding(space, name, SortedSetKey, scored) or common.create(space, name, SortedSetKey)
     if not isinstance(key, SortedSetKey):
         return key or (None if flags & ZADD_INCR else 0)
     if flags & ZADD_INCR:

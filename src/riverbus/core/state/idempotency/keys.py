@@ -163,20 +163,20 @@ class PublishKeys:
             return None
         return MessageId(used.ms, used.seq)
 
-    def add(
-        self, digest: bytes, id_: MessageId, time_ms: int, epoch: int, window_ms_max: int = PUBLISH_KEYS_MS
-    ) -> None:
+    def add(self, digest: bytes, id_: MessageId, time_ms: int, epoch: int, window_ms_max: int = PUBLISH_KEYS_MS) -> int:
+        """Returns the growth of `memory`."""
         number = digest[0] % BUCKETS
         bucket = self.buckets[number]
         if bucket.epoch != epoch:
             bucket = self.buckets[number] = Bucket(epoch, dict(bucket.used))
-        before = len(bucket.used)
-        bucket.used.pop(digest, None)
-        bucket.used[digest] = Used(time_ms, *id_)
-        cut_ms = time_ms - window_ms_max
-        while len(bucket.used) > BUCKET_KEYS_MAX or bucket.used[next(iter(bucket.used))].time_ms <= cut_ms:
-            del bucket.used[next(iter(bucket.used))]
-        self.count += len(bucket.used) - before
+        used, cut_ms = bucket.used, time_ms - window_ms_max
+        before = len(used)
+        used.pop(digest, None)
+        used[digest] = Used(time_ms, *id_)
+        while (count := len(used)) > BUCKET_KEYS_MAX or used[next(iter(used))].time_ms <= cut_ms:
+            del used[next(iter(used))]
+        self.count += count - before
+        return PUBLISH_KEY_COST * (count - before)
 
     def frozen(self) -> list[dict[bytes, Used]]:
         return [bucket.used for bucket in self.buckets]

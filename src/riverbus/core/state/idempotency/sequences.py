@@ -60,13 +60,9 @@ class Sequences:
     def __init__(self) -> None:
         self.producers: dict[bytes, RunProducer] = {}
         self.count = 0  # stretches
-        self._name_bytes = 0
+        self.memory = 0
         self._next_number = 0
         self._made: deque[tuple[bytes, int, int]] = deque()  # (name, first, time) in the order of `number`
-
-    @property
-    def memory(self) -> int:
-        return STRETCH_COST * self.count + PRODUCER_COST * len(self.producers) + self._name_bytes
 
     # --- what is known ------------------------------------------------------------------------------------------------
 
@@ -100,14 +96,12 @@ class Sequences:
 
     # --- what is new --------------------------------------------------------------------------------------------------
 
-    def add(
-        self, name: bytes, first: int, count: int, id_: MessageId, time_ms: int, window_ms: int, epoch: int
-    ) -> None:
-        """Remembers the ids of a part that was new. Forgets what is older than `window_ms`."""
-        producer = self.producers.get(name)
+    def add(self, name: bytes, first: int, count: int, id_: MessageId, time_ms: int, window_ms: int, epoch: int) -> int:
+        """Remembers the ids of a new part, and forgets what is older than `window_ms`. Returns how `memory` grew."""
+        producer, before = self.producers.get(name), self.memory
         if producer is None:
             producer = self.producers[name] = RunProducer(epoch, [], [])
-            self._name_bytes += len(name)
+            self.memory += PRODUCER_COST + len(name)
         elif producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
         self._add(name, producer, first, count, id_, time_ms)
@@ -117,6 +111,7 @@ class Sequences:
             if not is_full and self._made[0][2] > time_ms - window_ms:
                 break
             self._forget(epoch)
+        return self.memory - before
 
     def _add(self, name: bytes, producer: RunProducer, first: int, count: int, id_: MessageId, time_ms: int) -> None:
         firsts, stretches = producer.firsts, producer.stretches
@@ -133,15 +128,17 @@ class Sequences:
         stretches.insert(position, stretch)
         self._made.append((name, first, time_ms))
         self.count += 1
+        self.memory += STRETCH_COST
 
     def _forget(self, epoch: int) -> None:
         """Forgets the oldest stretch of the shard."""
         name, first, _ = self._made.popleft()
         producer = self.producers[name]
         self.count -= 1
+        self.memory -= STRETCH_COST
         if len(producer.firsts) - producer.head == 1:
             del self.producers[name]
-            self._name_bytes -= len(name)
+            self.memory -= PRODUCER_COST + len(name)
             return
         if producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
@@ -167,13 +164,14 @@ class Sequences:
         producer = self.producers.get(name)
         if producer is None:
             producer = self.producers[name] = RunProducer(0, [], [], 0, below)
-            self._name_bytes += len(name)
+            self.memory += PRODUCER_COST + len(name)
         for stretch in stretches:
             if producer.firsts and stretch.first < producer.stretches[-1].first + producer.stretches[-1].count:
                 raise ValueError(f"numbers of producer {name!r} are not in order")
             producer.firsts.append(stretch.first)
             producer.stretches.append(stretch)
         self.count += len(stretches)
+        self.memory += STRETCH_COST * len(stretches)
 
     def finish(self) -> None:
         """Raises ValueError."""
@@ -194,7 +192,7 @@ class Sequences:
             known.update({each.number: (name, each.first, each.time_ms) for each in live})
         assert [known[number] for number in sorted(known)] == list(self._made)
         assert self.count == len(self._made)
-        assert self._name_bytes == sum(map(len, self.producers))
+        assert self.memory == STRETCH_COST * self.count + sum(PRODUCER_COST + len(name) for name in self.producers)
 
 
 def _unknown(offset: int, count: int, first: int, below: int) -> list[Span]:

@@ -24,7 +24,7 @@ from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
 from riverbus.limits import DATABASES, MESSAGE_BYTES_MAX, WRITE_ITEMS_MAX
-from riverbus.messages import OK, ErrorReply, Reply, Status
+from riverbus.messages import OK, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
 FLOAT_BYTES_MAX = 512
@@ -64,11 +64,9 @@ def object_(space: Keyspace, command: commands.Object, now_ms: int) -> Reply:
         return b"stream"
     if isinstance(key, CollectionKey):
         return key.items.encoding.encode()
-    return b"int" if integer_of(key) is not None else b"embstr" if key.size <= _EMBEDDED_BYTES_MAX else b"raw"
-
-
-def integer_of(key: StringKey) -> int | None:
-    return None if key.appended else parse_integer(key.first)
+    if key.size > _EMBEDDED_BYTES_MAX:
+        return b"raw"
+    return b"embstr" if parse_integer(key.value) is None else b"int"
 
 
 def ttl(space: Keyspace, command: commands.Ttl, now_ms: int) -> Reply:
@@ -83,9 +81,9 @@ def ttl(space: Keyspace, command: commands.Ttl, now_ms: int) -> Reply:
 
 def get(space: Keyspace, command: commands.GetString, now_ms: int) -> Reply:
     key = space.see(command.key, now_ms)
-    if key is None:
-        return None
-    return key.value if isinstance(key, StringKey) else replies.WRONG_TYPE
+    if type(key) is not StringKey:
+        return None if key is None else replies.WRONG_TYPE
+    return key.value if key.appended else key.first
 
 
 def strlen(space: Keyspace, command: commands.StrLen, now_ms: int) -> Reply:
@@ -222,20 +220,20 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     space.changes.append(("g", "rename_to", new_name))
 
 
-def _absolute(space: Keyspace, ms: int, is_absolute: bool) -> int | None:
-    """The time of expiry; None if it exceeds 64 bits."""
-    at_ms = ms if is_absolute else space.time_ms + ms
-    return at_ms if at_ms <= I64_MAX else None
-
-
 def expire(space: Keyspace, command: commands.Expire) -> Reply:
-    at_ms = _absolute(space, command.ms, command.is_absolute)
-    if at_ms is None:
-        return replies.invalid_expire(command.command)
-    key = space.take(command.key)
-    if key is None or (command.condition and not _may_expire(key, at_ms, command.condition)):
+    name, ms, is_absolute, condition, verb = command
+    at_ms = ms if is_absolute else space.time_ms + ms
+    if at_ms > I64_MAX:
+        return replies.invalid_expire(verb)
+    key = space.take(name)
+    if key is None or (condition and not _may_expire(key, at_ms, condition)):
         return 0
-    _expire_at(space, key, at_ms)
+    if at_ms <= space.time_ms:
+        _delete(space, key)
+        return 1
+    space.set_expiry(key, at_ms)
+    if space.wants_events:
+        space.event("g", "expire", name)
     return 1
 
 
@@ -252,21 +250,10 @@ def _may_expire(key: Key, at_ms: int, condition: str) -> bool:
     return True
 
 
-def _expire_at(space: Keyspace, key: Key, at_ms: int) -> None:
-    if at_ms <= space.time_ms:
-        _delete(space, key)
-    else:
-        space.changed(key)
-        space.set_expiry(key, at_ms)
-        if space.wants_events:
-            space.event("g", "expire", key.name)
-
-
 def persist(space: Keyspace, command: commands.Persist) -> Reply:
     key = space.take(command.key)
     if key is None or key.expire_ms == NO_EXPIRY:
         return 0
-    space.changed(key)
     space.set_expiry(key, NO_EXPIRY)
     space.event("g", "persist", key.name)
     return 1
@@ -289,23 +276,14 @@ def set_(space: Keyspace, command: commands.SetString) -> Reply:
         old = key.value
     if xx if key is None else nx:
         return 0 if verb == "setnx" else old
-    if not space.admits(KEY_COST + len(name) + len(value), key, value):
-        return replies.OUT_OF_MEMORY
     if keep_ttl and key is not None:
         expire_ms = key.expire_ms
-    if type(key) is StringKey:
-        space.replace_value(key, value)
-    elif key is None:
-        key = space.new_string(name, value)
-    else:
-        space.remove(key)
-        space.adopt(key := StringKey(name, space.store.epoch, space.index, value))
+    if (key := space.put_string(name, key, value, "set", KEY_COST + len(name) + len(value))) is None:
+        return replies.OUT_OF_MEMORY
     if expire_ms != key.expire_ms:
         space.set_expiry(key, expire_ms)
-    if space.wants_events:
-        space.event("$", "set", name)
-        if ms is not None:
-            space.event("g", "expire", name)
+    if space.wants_events and ms is not None:
+        space.event("g", "expire", name)
     return 1 if verb == "setnx" else old if wants_old else OK
 
 
@@ -318,16 +296,14 @@ def getdel(space: Keyspace, command: commands.GetDel) -> Reply:
 
 
 def getex(space: Keyspace, command: commands.GetEx) -> Reply:
-    at_ms = None
-    if command.expire_ms is not None:
-        at_ms = _absolute(space, command.expire_ms, command.is_absolute)
-        if at_ms is None or command.expire_ms <= 0:
-            return replies.invalid_expire("getex")
+    ms = command.expire_ms
+    if ms is not None and (ms <= 0 or ms + (0 if command.is_absolute else space.time_ms) > I64_MAX):
+        return replies.invalid_expire("getex")
     key = space.take(command.key)
     if not isinstance(key, StringKey):
         return None if key is None else replies.WRONG_TYPE
-    if at_ms is not None:
-        _expire_at(space, key, at_ms)
+    if ms is not None:
+        expire(space, commands.Expire(command.key, ms, command.is_absolute))
     elif command.persist:
         persist(space, commands.Persist(command.key))
     return key.value
@@ -370,29 +346,16 @@ def _mset_growth(estimate: Estimate, command: commands.MSet) -> None:
         estimate.forecasts[name].size += len(value)
 
 
-def _change(space: Keyspace, name: bytes, key: StringKey | None, value: bytes, event: str) -> ErrorReply | None:
-    """Sets a string, and leaves its expiry."""
-    memory = len(value) + (KEY_COST + len(name) if key is None else -key.size)
-    if not space.admits(memory, key, value):
-        return replies.OUT_OF_MEMORY
-    if key is None:
-        space.new_string(name, value)
-    else:
-        space.replace_value(key, value)
-    space.event("$", event, name)
-    return None
-
-
 def increase(space: Keyspace, command: commands.Increase) -> Reply:
     key = space.take(command.key)
-    if key is not None and not isinstance(key, StringKey):
+    if key is not None and type(key) is not StringKey:
         return replies.WRONG_TYPE
-    if (value := 0 if key is None else integer_of(key)) is None:
+    if (value := 0 if key is None else None if key.appended else parse_integer(key.first)) is None:
         return replies.NOT_AN_INTEGER
     value += command.by
-    if not -I64_MAX - 1 <= value <= I64_MAX:
+    if not I64_MIN <= value <= I64_MAX:
         return replies.OVERFLOW
-    return _change(space, command.key, key, b"%d" % value, "incrby") or value
+    return value if space.put_string(command.key, key, b"%d" % value, "incrby") else replies.OUT_OF_MEMORY
 
 
 def increase_float(space: Keyspace, command: commands.IncreaseFloat) -> Reply:
@@ -402,7 +365,7 @@ def increase_float(space: Keyspace, command: commands.IncreaseFloat) -> Reply:
     terms = (b"0" if key is None else key.part(0, FLOAT_BYTES_MAX + 1), command.by)
     if not all(map(is_float, terms)) or (value := float_sum(*terms)) is None:
         return replies.NOT_A_FLOAT
-    return _change(space, command.key, key, value, "incrbyfloat") or value
+    return value if space.put_string(command.key, key, value, "incrbyfloat") else replies.OUT_OF_MEMORY
 
 
 def append(space: Keyspace, command: commands.Append) -> Reply:
@@ -413,11 +376,11 @@ def append(space: Keyspace, command: commands.Append) -> Reply:
     if size > MESSAGE_BYTES_MAX:
         return replies.TOO_LONG
     if key is None:
-        return _change(space, command.key, None, command.value, "append") or size
+        return size if space.put_string(command.key, None, command.value, "append") else replies.OUT_OF_MEMORY
     if not space.admits(len(command.value)):
         return replies.OUT_OF_MEMORY
     space.changed(key)
-    space.charge(len(command.value))
+    space.store.charge_keys(len(command.value))
     key.append(command.value)
     space.event("$", "append", command.key)
     return size

@@ -55,11 +55,6 @@ class DiskKeys:
         key = None if channel is None else channel.stream
         return key if key is not None and key.is_cataloged and key.flushes == self._store.flushes else None
 
-    def find(self, name: bytes) -> StreamKey | None:
-        store = self._store
-        key = self.of(store.get(name))
-        return self.of(store.get(APART_PREFIX + name)) if key is None and store.may_have_apart else key
-
     def peek(self, name: bytes) -> StreamKey | None:
         peek = self._store.catalog.peek
         return self.of(peek(name)) or self.of(peek(APART_PREFIX + name))
@@ -122,7 +117,7 @@ class DiskKeys:
             if due_ms > time_ms or not count:
                 self.next_due = due_ms, name
                 return
-            count -= (key := self.find(name)) is not None and key.expire_ms == due_ms
+            count -= (key := self._store.cataloged_key(name)) is not None and key.expire_ms == due_ms
         assert not self.absent_expiring, "every key that expires is in the index"
         self.next_due = _NEVER
 

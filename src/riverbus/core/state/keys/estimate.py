@@ -113,9 +113,10 @@ class Estimate:
         space, coming = self.keyspace_of(name), self.forecasts[name]
         if coming.source is not None and space.find(coming.source) is not None:
             name = coming.source
-        key, channel = space.find(name), space.store.log_of(name)
-        if isinstance(key, StreamKey) and channel is not None:
+        key = space.find(name)
+        if type(key) is StreamKey and (channel := space.store.get(key.log_name)) is not None:
             return Expected(name, channel.retained_bytes, channel, key.groups, coming)
+        channel = space.store.log_of(name)
         if isinstance(key, CollectionKey):
             return Expected(name, key.items.size, channel, {}, coming, len(key.items))
         return Expected(name, key.size if isinstance(key, StringKey) else 0, channel, {}, coming)

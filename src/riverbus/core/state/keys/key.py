@@ -8,7 +8,7 @@ costs, and `invariants` counts it anew.
 from __future__ import annotations
 
 from copy import copy
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, Self, final
 
 import msgspec
 
@@ -31,6 +31,7 @@ NOBODY = 2**32 - 1  # the consumer's number of an entry that XNACK gave back
 DELIVERIES_MAX = 2**63 - 1  # more are not counted
 
 
+@final
 class StringKey(msgspec.Struct, gc=False):
     """Its value is `first`, and then the pieces of `appended`. So APPEND copies one small piece at most."""
 
@@ -84,6 +85,7 @@ class StringKey(msgspec.Struct, gc=False):
         return copy(self)
 
 
+@final
 class Consumer(msgspec.Struct, gc=False):
     name: bytes
     number: int
@@ -147,6 +149,7 @@ class Group(msgspec.Struct, gc=False):
         }
 
 
+@final
 class StreamKey(msgspec.Struct, gc=False):
     type_name: ClassVar[str] = "stream"
 

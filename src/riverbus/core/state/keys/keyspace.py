@@ -50,7 +50,7 @@ GARBAGE_MIN, GARBAGE_MAX = 32, 2048
 
 
 class Keyspace:
-    """`time_ms` and `index` belong to the entry that is applied now. `bytes` is memory that the keys take."""
+    """`time_ms` and `index` belong to the entry that is applied now."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -69,7 +69,6 @@ class Keyspace:
         self.flush_index = 0  # of the last entry that deleted keys without naming them in `changes`; not replicated
         self.count = 0  # like `others`, it includes the keys that FLUSHDB has deleted and that are not freed yet
         self.others: dict[int, tuple[int, int]] = {}  # by database other than 0: its keys, and those that expire
-        self.bytes = 0
         self._other_bytes = 0
         self.index = 0
         self.time_ms = 0
@@ -118,9 +117,7 @@ class Keyspace:
 
     def find(self, name: bytes) -> Key | None:
         """The key, even if it has expired."""
-        key = self.partitions[crc32(name) % PARTITIONS].get(name)
-        if key is None and self.cataloged:
-            key = self.disk_keys.find(name)
+        key = self.store.find_key(name, self.partitions, self.cataloged)
         return None if key is not None and self.store.database_flushes and self.store.flush_of(key) else key
 
     def _find_resident(self, name: bytes) -> Key | None:
@@ -129,22 +126,19 @@ class Keyspace:
 
     def see(self, name: bytes, now_ms: int) -> Key | None:
         """The key for a read, which changes nothing."""
-        key = self.partitions[crc32(name) % PARTITIONS].get(name)
-        if key is None and self.cataloged:
-            key = self.disk_keys.find(name)
+        key = self.store.find_key(name, self.partitions, self.cataloged)
         if key is None or NO_EXPIRY < key.expire_ms <= now_ms:
             return None
         return None if self.store.database_flushes and self.store.flush_of(key) else key
 
     def take(self, name: bytes) -> Key | None:
         """The key for a command that may change it. One that has expired, or that FLUSHDB has deleted, is freed."""
-        if self.flushed or self.store.hidden:
+        store = self.store
+        if self.flushed or store.hidden:
             self._unhide(name)
-        key = self.partitions[crc32(name) % PARTITIONS].get(name)
-        if key is None and self.cataloged:
-            key = self.disk_keys.find(name)
+        key = store.find_key(name, self.partitions, self.cataloged)
         if key is not None and (
-            NO_EXPIRY < key.expire_ms <= self.time_ms or (self.store.database_flushes and self.store.flush_of(key))
+            NO_EXPIRY < key.expire_ms <= self.time_ms or (store.database_flushes and store.flush_of(key))
         ):
             self._free(key)
             return None
@@ -198,15 +192,13 @@ class Keyspace:
         if self.wants_events:
             self.events.setdefault(self.store.operation, []).append((kind, event, name))
 
-    def admits(self, memory: int, key: Key | None = None, value: bytes = b"") -> bool:
-        """May a write take so much more memory? It may if it only shortens `key` to `value`."""
-        store = self.store
-        fits = self.is_admitted or store.explicit_bytes + memory <= store.memory_max
-        return fits or self.is_shrunk_by(key, value) or self._reclaim(memory) or store.cut.refuse()
+    def admits(self, memory: int) -> bool:
+        """May a write take so much more memory? Frequent commands skip this call if it fits into `store.room`."""
+        return self.is_admitted or self._reclaim(memory) or self.store.cut.refuse()
 
     def _reclaim(self, memory: int) -> bool:
         """Frees what FLUSHDB has deleted, until so much more memory fits. False if it does not."""
-        while self.store.explicit_bytes + memory > self.store.memory_max:
+        while memory > self.store.room:
             if not remove_flushed(self):
                 return False
         return True
@@ -215,17 +207,12 @@ class Keyspace:
         """Does the new value only free memory? Then a full shard takes it, too."""
         return isinstance(key, StringKey) and len(value) < key.size and self.level >= ALL_OR_NOTHING
 
-    def charge(self, memory: int) -> None:
-        self.bytes += memory
-        self.store.charge(memory)
-
     def charge_stream(self, key: StreamKey, memory: int) -> None:
         if key.is_on_disk and (key.is_cataloged or not key.groups):
             self.refile(key, memory)
             return
         key.memory += memory
-        self.bytes += memory
-        self.store.charge(memory)
+        self.store.charge_keys(memory)
 
     def refile(self, key: StreamKey, memory: int, log_name: bytes = b"") -> None:
         """The key of a disk stream grows by `memory`, and so may leave the catalog or enter it. It was touched."""
@@ -243,7 +230,7 @@ class Keyspace:
         partition = self.partitions[crc32(key.name) % PARTITIONS]
         assert key.name not in partition
         partition[key.name] = key
-        self.charge(key.memory)
+        self.store.charge_keys(key.memory)
 
     def _unfile(self, key: Key) -> None:
         if type(key) is StreamKey and key.is_on_disk:
@@ -251,7 +238,7 @@ class Keyspace:
             if key.is_cataloged:
                 return
         del self.partitions[crc32(key.name) % PARTITIONS][key.name]
-        self.charge(-key.memory)
+        self.store.charge_keys(-key.memory)
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
         catalog = self.store.catalog
@@ -266,6 +253,36 @@ class Keyspace:
     def new_string(self, name: bytes, value: bytes) -> StringKey:
         key = StringKey(name, self.store.epoch, self.index, value)
         self.add(key)
+        return key
+
+    def put_string(
+        self, name: bytes, key: Key | None, value: bytes, event: str, memory: int | None = None
+    ) -> StringKey | None:
+        """Sets the key that `take` gave. A string keeps its expiry. None if there is no room for `memory`.
+
+        By default it needs room for what it adds.
+        """
+        store = self.store
+        if type(key) is StringKey:
+            growth = len(value) - (key.size if key.appended else len(key.first))
+        else:
+            growth = KEY_COST + len(name) + len(value)
+        memory = memory or growth
+        if memory > store.room and not (self.is_shrunk_by(key, value) or self.admits(memory)):
+            return None
+        if type(key) is StringKey:
+            if key.epoch != store.epoch:
+                self.touch(key)
+            key.version, key.first, key.appended = self.index, value, ()
+            if growth:
+                store.charge_keys(growth)
+        elif key is None:
+            key = self.new_string(name, value)
+        else:
+            self.remove(key)
+            self.adopt(key := StringKey(name, store.epoch, self.index, value))
+        if self.wants_events:
+            self.event("$", event, name)
         return key
 
     def new_stream_key(self, channel: Channel, floor: MessageId) -> StreamKey:
@@ -336,7 +353,7 @@ class Keyspace:
         self.store.database_flushes, self.flush_index = {}, self.index
         self.count = 0
         self.others = {}
-        self.charge(-self.bytes)
+        self.store.charge_keys(-self.store.key_bytes)
         self._expiries.clear()
         if self.cataloged:
             self.store.hidden += self.cataloged
@@ -372,16 +389,13 @@ class Keyspace:
         """Does `discard_some` have something to do?"""
         return bool(self.flushed or self.garbage or self._expiries.garbage)
 
-    def replace_value(self, key: StringKey, value: bytes) -> None:
-        self.changed(key)
-        if growth := len(value) - (key.size if key.appended else len(key.first)):
-            self.charge(growth)
-        key.first, key.appended = value, ()
-
     # --- expiry -------------------------------------------------------------------------------------------------------
 
     def set_expiry(self, key: Key, expire_ms: int) -> None:
-        """Sets when a key expires. With `NO_EXPIRY` it never does. The key is new, or `changed` was called."""
+        """Sets when a key expires. With `NO_EXPIRY` it never does."""
+        if key.epoch != self.store.epoch:
+            self.touch(key)
+        key.version = self.index
         if NO_EXPIRY < key.expire_ms <= expire_ms:
             key.expire_ms = expire_ms  # its time in the heap may be too early
             return
@@ -397,18 +411,20 @@ class Keyspace:
             self.expired += 1
             self.event("x", "expired", key.name)
 
-    def expire_due(self) -> None:
-        """Frees keys that have expired, within bounds."""
+    def free_due(self) -> None:
+        """Ends an entry: frees keys that have expired, and then those that were flushed, within bounds."""
+        expiries = self._expiries
         if self.disk_keys.next_due[0] <= self.time_ms:
             self.disk_keys.load_due(self.time_ms, EXPIRE_STEPS)
-        heap = self._expiries.heap
-        if not self._expiries.old and (not heap or heap[0][0] > self.time_ms):
-            return  # nearly all entries end here
-        for _ in range(EXPIRE_STEPS):
-            key = self._expiries.pop_due(self.time_ms, self._find_resident)
-            if key is None:
-                return
-            self._free(key)
+        if expiries.old or (expiries.heap and expiries.heap[0][0] <= self.time_ms):
+            for _ in range(EXPIRE_STEPS):
+                if (key := expiries.pop_due(self.time_ms, self._find_resident)) is None:
+                    break
+                self._free(key)
+        if self.flushed or self.garbage or expiries.garbage:
+            self.discard_some()
+        if self.store.database_flushes:
+            remove_flushed(self)
 
     @property
     def next_expiry_ms(self) -> int | None:
@@ -421,27 +437,27 @@ class Keyspace:
     @property
     def memory(self) -> int:
         """The memory of the keys, and of everything else in the keyspace."""
-        return self.bytes + self._other_bytes
+        return self.store.key_bytes + self._other_bytes
 
     def recount(self) -> None:
         """Charges the store for the parts that are not keys. It must be called after one of them has changed."""
         held = self.publish_keys.memory + self.sequences.memory + self.cursors.memory + self.presence.memory
         held += self.hooks.memory + self.web_clients.memory
-        self._charge_other(held + self.users.size_bytes - self._other_bytes)
-
-    def _charge_other(self, memory: int) -> None:
-        self._other_bytes += memory
-        self.store.charge(memory)
+        held += self.users.size_bytes
+        self.store.charge(held - self._other_bytes)
+        self._other_bytes = held
 
     def remember_publish(self, digest: bytes, id_: MessageId) -> None:
-        store, before = self.store, self.publish_keys.memory
-        self.publish_keys.add(digest, id_, self.time_ms, store.epoch, store.window_ms_max)
-        self._charge_other(self.publish_keys.memory - before)  # `recount` would make a keyed publish a tenth slower
+        store = self.store
+        growth = self.publish_keys.add(digest, id_, self.time_ms, store.epoch, store.window_ms_max)
+        self._other_bytes += growth  # `recount` would make a keyed publish a tenth slower
+        store.charge(growth)
 
     def remember_run(self, producer: bytes, first: int, count: int, id_: MessageId) -> None:
-        store, before = self.store, self.sequences.memory
-        self.sequences.add(producer, first, count, id_, self.time_ms, store.window_ms_max, store.epoch)
-        self._charge_other(self.sequences.memory - before)
+        store = self.store
+        growth = self.sequences.add(producer, first, count, id_, self.time_ms, store.window_ms_max, store.epoch)
+        self._other_bytes += growth
+        store.charge(growth)
 
     def invariants(self) -> None:
         logs = {channel.name: channel for channel in self.store if channel.is_explicit}
@@ -454,7 +470,7 @@ class Keyspace:
             channel = logs.get(APART_PREFIX + key.name) or logs.get(key.name)
             assert isinstance(key, StreamKey) == (channel is not None and channel.stream is key)
         assert len(keys) == self.count == len(in_memory) + self.cataloged
-        assert sum(key.memory for key in in_memory) == self.bytes
+        assert sum(key.memory for key in in_memory) == self.store.key_bytes
         for database in range(DATABASES):
             expire = [key.expire_ms != NO_EXPIRY for key in self.of(database, keys) if not self.store.flush_of(key)]
             assert self.sizes(database) == (len(expire), sum(expire))

@@ -11,7 +11,7 @@ from xxhash import xxh3_128_digest
 
 from riverbus._native import Channel, Run, most_fields
 from riverbus.commands import Publish, XAdd
-from riverbus.core.model.levels import STREAM_ORIGINS
+from riverbus.core.model.levels import DERIVED_NODES, STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
@@ -29,7 +29,7 @@ def append(space: Keyspace, name: bytes, kind: int, payloads: Sequence[bytes]) -
 
 def open_channel(
     space: Keyspace, name: bytes, channel: Channel | None, kind: int, count: int, body_bytes: int
-) -> tuple[Channel, MessageId] | ErrorReply:
+) -> tuple[Channel, Id] | ErrorReply:
     """Prepares a log for a run, or refuses the run. Returns it with an id that the run's ids must be above."""
     store = space.store
     if store.may_have_apart:
@@ -46,16 +46,7 @@ def open_channel(
         return store.open(name, space.time_ms), ID_MIN
     converted = channel.memory() if key is None and channel is not None else 0
     memory = COST_MAX + len(name) + 4 * count + body_bytes + converted
-    if (refusal := lack_of_room(space, name, channel, memory)) is not None:
-        return refusal
-    if key is None or channel is None:
-        created = create(space, name) if space.take(name) is None else replies.WRONG_TYPE
-        if isinstance(created, ErrorReply):
-            return created
-        key, channel = created
-    if not _open_stream(space, key, channel, kind, count, key.floor):
-        return replies.EXHAUSTED
-    return channel, key.floor
+    return _open_stream(space, name, key, channel, kind, count, memory)
 
 
 def _log_for(space: Keyspace, name: bytes, channel: Channel | None, kind: int) -> Channel | None:
@@ -71,26 +62,49 @@ def _log_for(space: Keyspace, name: bytes, channel: Channel | None, kind: int) -
     return channel
 
 
-def _open_stream(space: Keyspace, key: StreamKey, channel: Channel, kind: int, count: int, floor: Id) -> bool:
-    """Prepares a stream for messages with ids above `floor`. False if there are not so many ids left."""
+def _open_stream(
+    space: Keyspace,
+    name: bytes,
+    key: StreamKey | None,
+    channel: Channel | None,
+    kind: int,
+    count: int,
+    memory: int,
+    floor: Id | None = None,
+) -> tuple[Channel, Id] | ErrorReply:
+    """Like `open_channel`, for a stream that may have to be made. A client's own `floor` replaces that of the key."""
     store = space.store
-    if not store.is_ready(channel, key.epoch, floor, count):
-        if max((channel.last_ms, channel.last_seq), floor) > (SEQ_MAX, SEQ_MAX - count):
-            return False
-        store.preserve(channel)
-        space.touch(key)
-        if not channel.length:
-            key.node_base = channel.added
-            if key.is_channel is None and store.level >= STREAM_ORIGINS:
-                key.is_channel = kind != XADD
-            if floor >= key.floor > (channel.dropped_ms, channel.dropped_seq):
-                channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the former stream must see a gap
+    if key is None or channel is None or not store.is_ready(channel, key.epoch, floor or key.floor, count, memory):
+        if (refusal := lack_of_room(space, name, channel, memory)) is not None:
+            return refusal
+        if key is None or channel is None:
+            created = create(space, name) if space.take(name) is None else replies.WRONG_TYPE
+            if isinstance(created, ErrorReply):
+                return created
+            key, channel = created
+        if not _prepare(space, key, channel, kind, count, floor or key.floor):
+            return replies.EXHAUSTED
     key.version = space.index
     if key.is_channel is (kind == XADD):
         note_mixed(space, key)
     if space.wants_events and kind == XADD:
         for _ in range(count):
             space.event("t", "xadd", key.name)
+    return channel, floor or key.floor
+
+
+def _prepare(space: Keyspace, key: StreamKey, channel: Channel, kind: int, count: int, floor: Id) -> bool:
+    """Prepares a stream for messages with ids above `floor`. False if there are not so many ids left."""
+    if max((channel.last_ms, channel.last_seq), floor) > (SEQ_MAX, SEQ_MAX - count):
+        return False
+    space.store.preserve(channel)
+    space.touch(key)
+    if not channel.length:
+        key.node_base = channel.added
+        if key.is_channel is None and space.level >= STREAM_ORIGINS:
+            key.is_channel = kind != XADD
+        if floor >= key.floor > (channel.dropped_ms, channel.dropped_seq):
+            channel.dropped_ms, channel.dropped_seq = key.floor  # readers of the former stream must see a gap
     return True
 
 
@@ -117,23 +131,23 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
             return first.to_bytes()
         if not space.admits(COST_MAX):  # producers are in memory, also those of a disk stream
             return replies.OUT_OF_MEMORY
-    if (refusal := lack_of_room(space, name, channel, COST_MAX + len(name) + 4 + len(body))) is not None:
-        return refusal
-    floor = None
+    memory, floor = COST_MAX + len(name) + 4 + len(body), None
     if given is not None and (floor := _id_before(given, is_seq_auto, top := _top(space, channel))) is None:
-        return replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL
-    if key is None or channel is None:
-        if isinstance(created := create(space, name), ErrorReply):
-            return created
-        key, channel = created
-    if not _open_stream(space, key, channel, XADD, 1, floor := floor or key.floor):
-        return replies.EXHAUSTED
+        refusal = replies.EXHAUSTED if top == ID_MAX else replies.ID_TOO_SMALL
+        return lack_of_room(space, name, channel, memory) or refusal
+    opened = _open_stream(space, name, key, channel, XADD, 1, memory, floor)
+    if isinstance(opened, ErrorReply):
+        return opened
+    channel, floor = opened
+    key = key or channel.stream
+    assert key is not None
     reply = store.append_entry(name, channel, body, space.time_ms if given is None else 0, floor)
     if producer is not None and iid is not None:
         before = key.producers.memory
         key.producers.add(producer, iid, channel.last_id, space.time_ms, store.epoch)
         space.charge_stream(key, key.producers.memory - before)
-    if how is not None and trim(space, key, channel, how) and space.wants_events:
+    count = 0 if how is None else channel.count_to_trim(how, key.node_base, store.level >= DERIVED_NODES)
+    if how is not None and count and trim(space, key, channel, how, count) and space.wants_events:
         space.event("t", "xtrim", name)
     return reply
 

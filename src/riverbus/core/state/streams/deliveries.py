@@ -61,7 +61,7 @@ def xreadgroup(space: Keyspace, command: XReadGroup) -> Outcome:
     targets = []
     for name in names:
         target = find_group(space, name, group_name)
-        if not isinstance(target, FoundGroup):
+        if type(target) is not FoundGroup:
             return target or replies.no_group_to_read(name, group_name)
         targets.append(target)
     is_whole = len(targets) > 1 and space.level >= ALL_OR_NOTHING
@@ -71,7 +71,7 @@ def xreadgroup(space: Keyspace, command: XReadGroup) -> Outcome:
     for target in targets:
         space.touch(target.key)
         consumer = target.group.consumers.get(consumer_name) or consumer_of(space, target, consumer_name)
-        if isinstance(consumer, ErrorReply):
+        if type(consumer) is not Consumer:
             return consumer
         consumer.seen_ms = space.time_ms
         consumers.append(consumer)
@@ -105,8 +105,9 @@ def _hand_out(space: Keyspace, target: FoundGroup, consumer: Consumer, no_ack: b
     if no_ack:
         return
     if target.group.pending.append(new, space.time_ms, consumer.number):
-        consumer.pending += len(new)
-        space.charge_stream(target.key, PENDING_COST * len(new))
+        consumer.pending += (count := len(new))
+        target.key.memory += PENDING_COST * count  # a key with groups stays in its partition
+        space.store.charge_keys(PENDING_COST * count)
     else:  # after XGROUP SETID some of them may be pending already
         for id_ in new.ids():
             _give(space, target, consumer, PendingEntry(id_, space.time_ms, 1, consumer.number))
@@ -203,7 +204,7 @@ def _claim_idle(space: Keyspace, target: FoundGroup, consumer: Consumer, claim_m
 
 def xack(space: Keyspace, command: XAck) -> Reply:
     target = find_group(space, command.key, command.group)
-    if not isinstance(target, FoundGroup):
+    if type(target) is not FoundGroup:
         return target or 0
     space.touch(target.key)
     return acknowledge(space, target.key, command.group, command.ids)

@@ -7,7 +7,7 @@ has read, as far as that can be known. deliveries.py hands out entries; inspecti
 from __future__ import annotations
 
 from sys import getsizeof
-from typing import TypeVar
+from typing import TypeVar, final
 
 import msgspec
 
@@ -39,6 +39,7 @@ Name = TypeVar("Name")
 Item = TypeVar("Item")
 
 
+@final
 class FoundGroup(msgspec.Struct, gc=False):
     """A group for a command that may change it. `touch` the key before the change."""
 
@@ -49,7 +50,7 @@ class FoundGroup(msgspec.Struct, gc=False):
 
 def find_group(space: Keyspace, name: bytes, group_name: bytes) -> FoundGroup | ErrorReply | None:
     key = space.take(name)
-    if not isinstance(key, StreamKey):
+    if type(key) is not StreamKey:
         return None if key is None else replies.WRONG_TYPE
     group, channel = key.groups.get(group_name), space.store.get(key.log_name)
     assert channel is not None, "a stream has a channel"
@@ -240,21 +241,14 @@ def estimate_read(key: StreamKey, channel: Channel, id_: MessageId) -> int:
     return UNKNOWN
 
 
-def _can_count(target: FoundGroup) -> bool:
-    """Can the group simply count its next entry? Then it can count all that follow."""
-    group = target.group
-    is_counted = group.entries_read != UNKNOWN and group.last_id >= target.channel.first_id
-    return is_counted and not has_tombstones(target.key, target.channel, group.last_id)
-
-
 def advance(target: FoundGroup, new: Excerpt) -> None:
-    """The group delivers these entries, which are above its last one."""
-    group, left = target.group, len(new)
-    for id_ in () if _can_count(target) else new.ids():
-        if target.channel.added:
-            group.entries_read = estimate_read(target.key, target.channel, id_)
-        group.last_id, left = id_, left - 1
-        if _can_count(target):
-            break
+    """The group delivers these entries, which are above its last one. It estimates until it can count the rest."""
+    key, channel, group = target.key, target.channel, target.group
+    first_id, left, ids = channel.first_id, len(new), None
+    while left and not (group.entries_read != UNKNOWN and first_id <= group.last_id > key.max_deleted):
+        ids = ids or new.ids()
+        group.last_id, left = ids[-left], left - 1
+        if channel.added:
+            group.entries_read = estimate_read(key, channel, group.last_id)
     group.entries_read += left
     group.last_id = new.last_id

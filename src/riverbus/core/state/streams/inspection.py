@@ -60,13 +60,10 @@ class _Room:
 
 def log_to_read(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorReply | None:
     """The channel that has the messages of this name; an error if the key has another type."""
-    key = space.see(name, now_ms)
-    if key is not None and not isinstance(key, StreamKey):
-        return replies.WRONG_TYPE
-    channel = space.store.log_of(name) if key is None else space.store.get(key.log_name)
-    if channel is None or (channel.is_explicit and key is None):
-        return None
-    return channel
+    if (key := space.see(name, now_ms)) is not None:
+        return space.store.get(key.log_name) if type(key) is StreamKey else replies.WRONG_TYPE
+    channel = space.store.log_of(name)
+    return None if channel is None or channel.is_explicit else channel
 
 
 def _messages(space: Keyspace, channel: Channel, wanted: XRange, step: int = _PAGE) -> Iterator[Message]:

@@ -23,11 +23,8 @@ from riverbus.core.state.streams.stream import Found, find
 from riverbus.messages import ID_MIN, MessageId, Reply
 
 
-def trim(space: Keyspace, key: StreamKey, channel: Channel, how: Trim) -> int:
-    """Returns how many entries it removed."""
-    count = channel.count_to_trim(how, key.node_base, space.store.level >= DERIVED_NODES)
-    if not count:
-        return 0
+def trim(space: Keyspace, key: StreamKey, channel: Channel, how: Trim, count: int) -> int:
+    """`count` is from `Channel.count_to_trim`, and above 0. Returns how many entries it removed."""
     if how.references == "keepref" or not key.groups:
         drop(space, channel, count)
         return count
@@ -111,8 +108,8 @@ def acknowledge(space: Keyspace, key: StreamKey, group_name: bytes, ids: Sequenc
     for number, taken in group.pending.remove(ids):
         group.numbers[number].pending -= taken
         count += taken
-    if count:
-        space.charge_stream(key, -PENDING_COST * count)
+    key.memory -= PENDING_COST * count  # a key with groups stays in its partition
+    space.store.charge_keys(-PENDING_COST * count)
     return count
 
 
@@ -120,9 +117,10 @@ def xtrim(space: Keyspace, command: XTrim) -> Reply:
     found = find(space, command.key)
     if not isinstance(found, Found):
         return found or 0
-    count = trim(space, *found, command.trim)
-    if count:
-        space.changed(found.key)
+    key, channel = found
+    count = channel.count_to_trim(command.trim, key.node_base, space.level >= DERIVED_NODES)
+    if count and (count := trim(space, key, channel, command.trim, count)):
+        space.changed(key)
         space.event("t", "xtrim", command.key)
     return count
 
