@@ -1,5 +1,5 @@
 //! `riverbus._native`: Raft (raft-rs) and its durable log (raft-engine), behind the face of `_native.pyi`. And ways to
-//! write to many sockets at once (sockets.rs), to remove large files (removal.rs), and to go through the runs of an
+//! serve the sockets of clients (sockets.rs), to remove large files (removal.rs), and to go through the runs of an
 //! entry (runs.rs) and the messages of a run (payloads.rs). The RESP codec is in resp/. The retained
 //! messages of a channel are in channel.rs, and the entries that a consumer group has handed out in pending.rs.
 //! Hashes, sets, sorted sets and lists are in collections.rs, and history on disk in history.rs.
@@ -102,7 +102,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(channel::trim::node_entries, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
     module.add_function(wrap_pyfunction!(batch::apply_batch, module)?)?;
-    module.add_function(wrap_pyfunction!(sockets::send_each, module)?)?;
+    sockets::register(module)?;
     module.add_function(wrap_pyfunction!(sizes::size_of, module)?)?;
     module.add_function(wrap_pyfunction!(resp::doubles::format_double, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;

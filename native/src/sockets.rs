@@ -1,120 +1,29 @@
-//! Writes to many sockets in one call, with the interpreter released.
+//! The listeners and the sockets of clients: all their system calls, buffers and TLS.
 //!
-//! A write to a socket takes the kernel several microseconds, and an event may go to thousands of clients. So a second
-//! thread takes part where there is one core more. Nobody waits long for it: it takes few sockets at a time, and the
-//! calling thread all that are left.
+//! `Sockets` (poll.rs) polls them, and shows the event loop one descriptor. A `Socket` (socket.rs) is a transport in
+//! asyncio's sense, on a `Stream` (stream.rs) that knows nothing of Python. The usual input of all sockets reaches
+//! Python in one call (intake.rs), and their output leaves it in one (output.rs).
+//!
+//! A request costs one read and one write. Each socket is registered once, edge-triggered, and a short read or write
+//! shows that the next one would block. Python keeps the time and the limits (runtime/clients/ports.py).
 
-use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
-use std::thread;
+mod backlog;
+mod certificates;
+mod helper;
+mod intake;
+mod output;
+mod poll;
+mod socket;
+mod stream;
+mod tls;
 
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
 
-use crate::system;
-
-const STEP: usize = 4; // sockets that a thread takes at once: some 30 us
-const SHARED_MIN: usize = 32; // fewer are written before the other thread is awake
-const LARGE_BYTES: usize = 32 << 10; // to copy so much into a socket takes as long as a step
-
-struct Piece {
-    socket: i32,
-    data: *const u8,
-    size: usize,
-    sent: AtomicIsize, // -1: an error
-}
-
-struct Work {
-    pieces: Vec<Piece>,
-    step: usize,
-    next: AtomicUsize, // the first one that no thread has taken
-    done: AtomicUsize,
-}
-
-// SAFETY: `send_each` keeps the data alive until all pieces are done, and nobody reads a piece's data after that.
-unsafe impl Send for Work {}
-unsafe impl Sync for Work {}
-
-impl Work {
-    fn take_part(&self) {
-        loop {
-            let start = self.next.fetch_add(self.step, Ordering::Relaxed);
-            if start >= self.pieces.len() {
-                return;
-            }
-            let end = self.pieces.len().min(start + self.step);
-            for piece in &self.pieces[start..end] {
-                // SAFETY: see above.
-                let data = unsafe { std::slice::from_raw_parts(piece.data, piece.size) };
-                let sent = match system::send(piece.socket, data) {
-                    Ok(count) => count as isize,
-                    Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => 0,
-                    Err(_) => -1,
-                };
-                piece.sent.store(sent, Ordering::Relaxed);
-            }
-            self.done.fetch_add(end - start, Ordering::Release);
-        }
-    }
-}
-
-#[derive(Default)]
-struct Helper {
-    work: Mutex<Option<Arc<Work>>>,
-    wake: Condvar,
-}
-
-impl Helper {
-    fn run(&self) {
-        loop {
-            let mut work = self.work.lock().unwrap();
-            while work.is_none() {
-                work = self.wake.wait(work).unwrap();
-            }
-            let taken = work.take().unwrap();
-            drop(work);
-            taken.take_part();
-        }
-    }
-}
-
-/// None where there is a single core.
-fn helper() -> Option<&'static Helper> {
-    static HELPER: OnceLock<Option<&'static Helper>> = OnceLock::new();
-    *HELPER.get_or_init(|| {
-        if thread::available_parallelism().map_or(1, usize::from) < 2 {
-            return None;
-        }
-        let helper: &'static Helper = Box::leak(Box::default());
-        let started = thread::Builder::new().name("sockets".into()).spawn(|| helper.run());
-        started.ok().map(|_| helper)
-    })
-}
-
-/// `data[i]` to `sockets[i]`. Returns those that did not take all: position, and bytes taken or -1 for an error.
-#[pyfunction]
-pub fn send_each(py: Python<'_>, sockets: Vec<i32>, data: Vec<Bound<'_, PyBytes>>) -> Vec<(usize, isize)> {
-    let piece = |(&socket, data): (&i32, &Bound<'_, PyBytes>)| {
-        let bytes = data.as_bytes();
-        Piece { socket, data: bytes.as_ptr(), size: bytes.len(), sent: AtomicIsize::new(0) }
-    };
-    let pieces: Vec<Piece> = sockets.iter().zip(&data).map(piece).collect();
-    let count = pieces.len();
-    let large = pieces.iter().map(|piece| piece.size).sum::<usize>() / LARGE_BYTES;
-    let step = if large >= count { 1 } else { STEP };
-    let work = Arc::new(Work { pieces, step, next: AtomicUsize::new(0), done: AtomicUsize::new(0) });
-    py.detach(|| {
-        if count + STEP * large >= SHARED_MIN {
-            if let Some(helper) = helper() {
-                *helper.work.lock().unwrap() = Some(work.clone());
-                helper.wake.notify_one();
-            }
-        }
-        work.take_part();
-        while work.done.load(Ordering::Acquire) < count {
-            thread::yield_now();
-        }
-    });
-    let sent = work.pieces.iter().map(|piece| (piece.sent.load(Ordering::Relaxed), piece.size)).enumerate();
-    sent.filter(|(_, (sent, size))| *sent != *size as isize).map(|(at, (sent, _))| (at, sent)).collect()
+pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<certificates::TlsConfig>()?;
+    module.add_class::<intake::Intake>()?;
+    module.add_class::<output::SocketOutput>()?;
+    module.add_class::<poll::Sockets>()?;
+    module.add_class::<socket::Socket>()?;
+    module.add_function(wrap_pyfunction!(output::write_each, module)?)
 }

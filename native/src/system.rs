@@ -8,6 +8,7 @@
 
 use std::fs::File;
 use std::io::{Error, Read, Result, Write};
+use std::net::TcpStream;
 use std::os::fd::{AsRawFd, RawFd};
 
 /// Calls a function of the form that is in use.
@@ -85,6 +86,24 @@ pub fn send(socket: RawFd, data: &[u8]) -> Result<usize> {
     usize::try_from(sent).map_err(|_| Error::last_os_error())
 }
 
+/// Bytes that the kernel took and the peer has not acknowledged. None if that is no longer known.
+pub fn queued_bytes(socket: &TcpStream) -> Option<u64> {
+    dispatch!(queued_bytes(socket))
+}
+
+fn send_queue(socket: &TcpStream) -> Option<u64> {
+    let mut queued: libc::c_int = 0;
+    // SAFETY: each call writes one `c_int`, and the descriptor is open as long as `socket`.
+    #[cfg(target_os = "macos")]
+    let status = unsafe {
+        let mut size = size_of::<libc::c_int>() as libc::socklen_t;
+        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_NWRITE, (&raw mut queued).cast(), &mut size)
+    };
+    #[cfg(not(target_os = "macos"))]
+    let status = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &mut queued) };
+    u64::try_from(queued).ok().filter(|_| status == 0)
+}
+
 #[cfg(target_os = "linux")]
 mod linux {
     use std::os::fd::FromRawFd;
@@ -112,6 +131,11 @@ mod linux {
     pub fn uncache(file: &File, start: u64, bytes: u64) {
         // SAFETY: as above.
         unsafe { libc::posix_fadvise(file.as_raw_fd(), start as i64, bytes as i64, libc::POSIX_FADV_DONTNEED) };
+    }
+
+    /// Linux keeps the number after a reset.
+    pub fn queued_bytes(socket: &TcpStream) -> Option<u64> {
+        send_queue(socket)
     }
 
     /// A third of another thread's share, so it can't starve.
@@ -153,6 +177,11 @@ mod portable {
 
     /// The kernel evicts the pages when it needs them.
     pub fn uncache(_: &File, _: u64, _: u64) {}
+
+    /// A reset may empty the queue, so the number holds only if there is still a peer afterwards.
+    pub fn queued_bytes(socket: &TcpStream) -> Option<u64> {
+        send_queue(socket).filter(|_| socket.peer_addr().is_ok())
+    }
 
     /// Outside Linux, `nice` applies to the whole process.
     pub fn lower_priority() {}

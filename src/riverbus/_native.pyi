@@ -7,6 +7,7 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar, final, overload
 from riverbus._native_channels import *  # noqa: F403
 from riverbus._native_channels import Channel, ChannelStore, Excerpt, _Open
 from riverbus._native_history import *  # noqa: F403
+from riverbus._native_sockets import *  # noqa: F403
 from riverbus.commands import Command, Publish, Trim, XAdd
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Message, MessageId, Reply
@@ -171,12 +172,6 @@ class Groups:
         """The log's last batch with anything of the group."""
     def in_batch(self, batch: int) -> list[tuple[int, bool]]:
         """The groups that have something in the log's next batch, and whether an answer to a heartbeat waits for it."""
-
-def send_each(sockets: list[int], data: list[bytes]) -> list[tuple[int, int]]:
-    """Write `data[i]` to the descriptor `sockets[i]`. Returns those that did not take all of it.
-
-    That is: position, and how many bytes it took, or -1 for an error.
-    """
 
 def size_of(command: tuple[object, ...], item_bytes: int = 0, /) -> int: ...
 def format_double(number: float) -> str: ...

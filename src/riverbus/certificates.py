@@ -55,14 +55,14 @@ def load(context: ssl.SSLContext, cert: File, key: File | None = None, ca: File 
         raise ValueError(f"{ca}: {_reason(error)}") from None
 
 
-def _pem_of(path: File) -> bytes:
+def pem_of(path: File) -> bytes:
     return read_text(path, errors="replace").encode()  # the comments around the blocks may be in any encoding
 
 
 @contextmanager
 def _for_openssl(path: File) -> Iterator[File]:
     """The file, or a private copy in plain UTF-8. `ssl` takes keys only by path, and OpenSSL reads no UTF-16."""
-    pem = _pem_of(path)
+    pem = pem_of(path)
     if os.path.isfile(path) and Path(path).read_bytes().replace(b"\r\n", b"\n") == pem:
         yield path
         return
@@ -79,7 +79,7 @@ def _refuse() -> NoReturn:
 def _fault_of(cert: File, key: File, error: OSError | _EncryptedError) -> str:
     for path, kind in ((cert, "CERTIFICATE"), (key, "PRIVATE KEY")):
         try:
-            text = _pem_of(path)
+            text = pem_of(path)
         except OSError as unreadable:
             return f"{path}: {_reason(unreadable)}"
         if f"{kind}-----".encode() not in text:

@@ -22,7 +22,7 @@ from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.config.users import Tls
 from riverbus.runtime.http_server import REQUEST_DEADLINE_S
-from riverbus.runtime.security.tls import Certificates, Gate
+from riverbus.runtime.security.tls import Certificates
 from tests.kit.cluster import until
 from tests.kit.half_close import half_closed
 from tests.runtime.certificates import Authority
@@ -55,7 +55,7 @@ async def asgi_port(certificates=None):
 
     server = asgi_server(Starlette(routes=[Route("/pusher/user-auth", echo, methods=["POST"])]))
     try:
-        yield server, await server.start(Address("127.0.0.1", 0), certificates and Gate(certificates))
+        yield server, await server.start(Address("127.0.0.1", 0), certificates)
     finally:
         await server.close()
 

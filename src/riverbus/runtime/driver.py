@@ -119,7 +119,12 @@ class Driver(Turning):
         self._opened.callback(self._close_engine, log)
         encoders = Resp2Encoder(), Resp3Encoder()
         self.clients = ClientServer(
-            engine.registry, self.turn, encoders, self._sessions_max(), new_connection=self._new_connection
+            engine.registry,
+            self.turn,
+            encoders,
+            self._sessions_max(),
+            new_connection=self._new_connection,
+            take=self.take,
         )
         self._running = engine, self.clients
         self._opened.push_async_callback(self._close_clients, self.clients)

@@ -6,7 +6,6 @@ A subclass of `HttpConnection` answers the requests: runtime/pusher/dispatch.py 
 from __future__ import annotations
 
 import asyncio
-import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -18,11 +17,12 @@ import msgspec
 
 from riverbus import limits
 from riverbus.core.access.logins import host_of
+from riverbus.runtime.clients.ports import Port
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.http_refusals import HttpRefusal, check_head, head_too_long, unparsable
 from riverbus.runtime.listening import listen_at_first
-from riverbus.runtime.security.tls import Gate, allow_half_close, close_half_closed
+from riverbus.runtime.security.tls import Certificates
 
 REQUEST_DEADLINE_S = 10.0  # for a request's head, from its first byte or the start of the connection
 _LINGER_S = 2.0  # a refused client has so long to finish sending, and to read the refusal
@@ -67,33 +67,30 @@ class HttpServer:
         self.evictable: Newcomers[HttpConnection] = Newcomers()
         self.tasks: set[asyncio.Task[None]] = set()  # of requests in flight
         self.is_draining = False
-        self._listeners: list[asyncio.Server] = []
+        self._ports: list[Port] = []
 
     async def start(
-        self, address: Address, gate: Gate | None = None, is_shared: bool = False, accepts: int = 1
+        self, address: Address, certificates: Certificates | None = None, is_shared: bool = False
     ) -> Address:
-        """Returns the address. If the port was 0, the system has chosen one. A gate turns HTTPS on. Raises OSError.
+        """Returns the address. If the port was 0, the system has chosen one. Certificates turn HTTPS on.
 
-        `accepts`: so many connections are accepted in a turn. uvloop takes one from a socket, and gets it that often.
+        Raises OSError.
         """
         listening = await listen_at_first(address, is_shared)
-        for each in [listening, *[listening.dup() for _ in range(accepts - 1)]]:
-            await self.serve(each, gate)
-        return Address(*listening.getsockname()[:2])
+        bound = Address(*listening.getsockname()[:2])
+        self.port(certificates).listen(listening, limits.HTTP_BACKLOG)
+        return bound
 
-    def arrival(self, gate: Gate | None) -> Callable[[], asyncio.Protocol]:
-        """Makes the protocol for each accepted socket."""
-        return lambda: self.connect(self) if gate is None else gate.behind(self.connect(self), may_half_close=True)
-
-    async def serve(self, listening: socket.socket, gate: Gate | None = None) -> None:
-        loop, accept = asyncio.get_running_loop(), self.arrival(gate)
-        self._listeners.append(await loop.create_server(accept, sock=listening, backlog=limits.HTTP_BACKLOG))
+    def port(self, certificates: Certificates | None = None) -> Port:
+        """A way in for clients. Certificates turn HTTPS on."""
+        self._ports.append(Port(lambda: self.connect(self), certificates))
+        return self._ports[-1]
 
     def drain(self) -> None:
         """Stop accepting connections, and close each open one after its next response. Idempotent."""
         self.is_draining = True
-        while self._listeners:
-            self._listeners.pop().close()
+        for port in self._ports:
+            port.stop_listening()
 
     def close_idle(self) -> None:
         for connection in list(self.connections):
@@ -102,6 +99,8 @@ class HttpServer:
 
     async def close(self) -> None:
         self.drain()
+        for port in self._ports:
+            port.close()
         for connection in list(self.connections):
             connection.shutdown()
         with suppress(TimeoutError):
@@ -167,7 +166,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         So its input is discarded for a while (RFC 9112, section 9.6).
         """
         if self._is_half_closed:
-            close_half_closed(self.transport)
+            self.transport.close()
         elif is_sending and not self.transport.is_closing() and self.transport.can_write_eof():
             self._parser, self._refusal, self._unparsed, self._head_bytes = None, None, b"", 0
             self._requests.clear()
@@ -192,9 +191,8 @@ class HttpConnection(asyncio.Protocol, ABC):
         self.server.evictable.leave(self)
         self._requests.clear()
         if self._is_half_closed and not self.transport.is_closing():  # the next protocol would never learn of it
-            close_half_closed(self.transport)
+            self.transport.close()
         self._unparsed, self._is_half_closed = b"", False
-        allow_half_close(self.transport, None)
         self._pause_reading(False)
         if self._timer is not None:
             self._timer.cancel()
@@ -305,7 +303,6 @@ class HttpConnection(asyncio.Protocol, ABC):
             server.evictable.give_up().on_evicted()
         server.evictable.enter(self, host_of(str(self.peer)))
         server.connections.add(self)
-        allow_half_close(self.transport, self.eof_received)
         self._reset_parser()
         self.set_timeout(REQUEST_DEADLINE_S)
 

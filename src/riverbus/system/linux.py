@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import signal
 import socket
-import struct
 import sys
 import tempfile
-import termios
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -19,8 +16,6 @@ from riverbus.system import cgroups
 
 assert sys.platform == "linux"
 
-COUNTS_ACKNOWLEDGED = True
-_TCP_INFO = struct.Struct("=120xQ")  # struct tcp_info (linux/tcp.h) up to tcpi_bytes_acked
 _PR_SET_PDEATHSIG = 1
 
 # --- files ------------------------------------------------------------------------------------------------------------
@@ -74,16 +69,6 @@ def bind_private(unix_socket: socket.socket, path: str) -> None:
 
 def cork(tcp: socket.socket) -> None:
     tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
-
-
-def acknowledged_bytes(tcp: socket.socket) -> int:
-    info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-    return int(_TCP_INFO.unpack(info)[0]) if len(info) == _TCP_INFO.size else 0
-
-
-def queued_bytes(tcp: socket.socket) -> int:
-    """Linux keeps the number after a reset."""
-    return int.from_bytes(fcntl.ioctl(tcp.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
 
 
 # --- processes and the machine ----------------------------------------------------------------------------------------

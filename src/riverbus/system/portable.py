@@ -16,11 +16,8 @@ from pathlib import Path
 if sys.platform != "win32":  # the client imports this module, too
     import fcntl
     import resource
-    import termios
 
-COUNTS_ACKNOWLEDGED = False  # whether `acknowledged_bytes` knows anything
 _SOCKET_PATH_BYTES_MAX = 103
-_SO_NWRITE = 0x1024  # sys/socket.h of macOS
 
 # --- files ------------------------------------------------------------------------------------------------------------
 
@@ -116,26 +113,6 @@ def keep_alive(tcp: socket.socket, idle_s: int, interval_s: int, probes: int) ->
 
 def cork(tcp: socket.socket) -> None:
     """A hint to hold partial packets back, for 200 ms at most. TCP_NOPUSH of macOS has no such bound."""
-
-
-def acknowledged_bytes(tcp: socket.socket) -> int:
-    """Bytes that the peer has acknowledged since the connection began, or 0 if unknown. Raises OSError."""
-    return 0
-
-
-def queued_bytes(tcp: socket.socket) -> int:
-    """Bytes that the kernel took and the peer has not acknowledged. Raises OSError if that is no longer known."""
-    if sys.platform == "darwin":
-        queued = tcp.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
-    else:
-        queued = int.from_bytes(fcntl.ioctl(tcp.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
-    # A reset may empty the queue, so the number holds only if there is still a peer. uvloop's sockets cache theirs.
-    uncached = socket.socket(tcp.family, socket.SOCK_STREAM, 0, tcp.fileno())
-    try:
-        uncached.getpeername()
-    finally:
-        uncached.detach()
-    return queued
 
 
 # --- processes and the machine ----------------------------------------------------------------------------------------

@@ -7,7 +7,9 @@ import socket
 
 import pytest
 
-from riverbus.runtime.clients.output import ClientSocket, write_each
+from riverbus._native import write_each
+from riverbus.runtime.clients.output import ClientSocket
+from riverbus.runtime.clients.ports import sockets_of
 
 COUNT = 50
 LARGE = bytes(range(256)) * 50_000  # more than a socket takes
@@ -28,7 +30,8 @@ async def test_clients_that_read_slowly_or_have_gone_do_not_change_what_the_othe
         for _ in range(COUNT):
             ours, theirs = socket.socketpair()
             theirs.setblocking(False)
-            transport, client = await loop.connect_accepted_socket(ClientSocket, ours)
+            transport, client = sockets_of(loop).adopt(ours.detach()), ClientSocket()
+            transport.set_protocol(client)
             client.take_socket(transport)
             clients.append(client)
             readers.append(theirs)

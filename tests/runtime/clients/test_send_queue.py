@@ -14,7 +14,6 @@ from riverbus.client.connection import encode_command
 from riverbus.commands import Publish
 from riverbus.core.ports.interfaces import Output
 from riverbus.messages import Kind
-from riverbus.runtime.clients.send_queue import acknowledged_bytes
 from riverbus.runtime.config.users import ClientTls
 from riverbus.runtime.security.tls import Certificates
 from tests.core.fakes import FakeNode
@@ -24,28 +23,6 @@ from tests.runtime.clients.serving import Client, Front, serving
 pytestmark = pytest.mark.uvloop
 
 RESET = struct.pack("ii", 1, 0)  # SO_LINGER: closing sends RST
-
-
-@pytest.mark.linux
-def test_the_kernel_knows_what_arrived_also_after_a_reset() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        client = socket.create_connection(listener.getsockname())
-        server, _ = listener.accept()
-        with server:
-            assert acknowledged_bytes(server) == 0
-            server.setblocking(False)
-            sent = 0
-            while True:
-                try:
-                    sent += server.send(bytes(65_536))
-                except BlockingIOError:
-                    break
-            arrived = acknowledged_bytes(server)
-            assert 0 < arrived < sent
-            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
-            client.close()
-            assert arrived <= acknowledged_bytes(server) < sent
-    assert acknowledged_bytes(server) == 0
 
 
 def certificates_of(path: Path) -> tuple[Certificates, ssl.SSLContext]:

@@ -39,6 +39,7 @@ from riverbus.core.sessions.writing import Warming
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
+    from riverbus.commands import Command
     from riverbus.core.access.rules import User
     from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder, WriteEach
     from riverbus.core.sessions.pipeline import Handler
@@ -100,6 +101,12 @@ class Registry(Delivery):
         self.by_id[session.id] = session
         self.counters.connections_opened += 1
         return session
+
+    def receive(self, sessions: list[Session], command_lists: Sequence[Sequence[Command]]) -> list[Session]:
+        """Carries out the commands of each session. Returns the sessions that may not want to be read any more."""
+        for session, commands in zip(sessions, command_lists, strict=True):
+            session.handle(commands)
+        return sessions
 
     def next_id(self) -> int:
         self._last_id += 1

@@ -29,13 +29,14 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from riverbus.console import static_files
 from riverbus.core.model.status import Status
 from riverbus.core.observe.health import alarming
+from riverbus.limits import HTTP_BACKLOG
 from riverbus.messages import BusError
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, bind_in
 from riverbus.runtime.admin.operating import OPERATIONS, Operation, answer
 from riverbus.runtime.asgi import asgi_server, exempt_from_eviction
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.security.tls import Certificates, Gate
+from riverbus.runtime.security.tls import Certificates
 
 if TYPE_CHECKING:
     from riverbus.runtime.operated import OperatedNode
@@ -150,13 +151,13 @@ class AdminServer:
 
         Raises OSError.
         """
-        return await self._server.start(address, None if certificates is None else Gate(certificates))
+        return await self._server.start(address, certificates)
 
     async def start_in(self, data: Path) -> None:
         """Listen on a socket in the data directory, which only this user can open. Raises OSError."""
         listening = bind_in(data)
         self._file = data / SOCKET_NAME
-        await self._server.serve(listening)
+        self._server.port().listen(listening, HTTP_BACKLOG)
 
     async def close(self) -> None:
         await self._server.close()

@@ -2,8 +2,7 @@
 
 If a socket is closed with unread input, the kernel resets the connection, and the client may lose the last reply. It
 then takes this for a network failure, and tries again. So the node closes only its own direction first. It reads and
-drops what the client still sends, up to a time and a size. TLS has its own way to end a connection, which takes as long
-if the client does not answer.
+drops what the client still sends, up to a time and a size.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ from __future__ import annotations
 import asyncio
 
 from riverbus import limits
+from riverbus._native import Socket
 from riverbus.runtime.descriptors import NEWCOMERS_RESERVED, Newcomers, newcomers_max
 
 
@@ -21,7 +21,7 @@ class Lingering:
         self._loop = loop
         self._sinks: Newcomers[_Sink] = Newcomers()
 
-    def close(self, transport: asyncio.Transport, host: str) -> None:
+    def close(self, transport: Socket, host: str) -> None:
         """Take over the transport. Its protocol will not be notified when the connection ends."""
         if transport.is_closing():
             return
@@ -30,11 +30,7 @@ class Lingering:
         sink = _Sink(self._sinks, transport, self._loop.call_later(limits.CLOSE_LINGER_S, transport.abort))
         self._sinks.enter(sink, host)
         transport.set_protocol(sink)
-        if transport.can_write_eof():
-            transport.write_eof()
-            transport.resume_reading()
-        else:
-            transport.close()
+        transport.linger(limits.LINGER_BYTES_MAX)
 
     @property
     def count(self) -> int:
@@ -53,16 +49,10 @@ class Lingering:
 
 
 class _Sink(asyncio.Protocol):
-    def __init__(self, room: Newcomers[_Sink], transport: asyncio.Transport, deadline: asyncio.TimerHandle) -> None:
+    def __init__(self, room: Newcomers[_Sink], transport: Socket, deadline: asyncio.TimerHandle) -> None:
         self._room = room
         self.transport = transport
         self._deadline = deadline
-        self._bytes = 0
-
-    def data_received(self, data: bytes) -> None:
-        self._bytes += len(data)
-        if self._bytes > limits.LINGER_BYTES_MAX:
-            self.transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._deadline.cancel()

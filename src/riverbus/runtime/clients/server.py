@@ -1,6 +1,8 @@
 """Connects clients' sockets with their sessions.
 
-Received bytes become commands (wire/redis/protocol.py), which the session executes. At the end of each turn,
+Received bytes become commands (wire/redis/protocol.py), which the session executes. The crate does that for the small
+pieces of clients that are logged in, and `ClientServer._receive` gets the commands of them all. Input that has to be
+measured, held back or read in another mode comes to `ClientConnection.data_received`. At the end of each turn,
 `ClientServer.flush` writes the output of each session (output.py).
 
 When the transport's buffer passes OUTBOX_HIGH_BYTES, the session gets `on_blocked`, and keeps a cursor instead of
@@ -13,8 +15,10 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from time import thread_time
+from typing import cast
 
-from riverbus import limits
+from riverbus import limits, system
+from riverbus._native import Intake, write_each
 from riverbus.commands import Command, count_of
 from riverbus.core.access.logins import host_of
 from riverbus.core.ports.interfaces import ReplyEncoder
@@ -22,12 +26,13 @@ from riverbus.core.pusher.tally import CLIENTS, HOST_CLIENTS, Tally
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.runtime.clients.lingering import Lingering
-from riverbus.runtime.clients.output import ClientSocket, write_each
+from riverbus.runtime.clients.output import ClientSocket
+from riverbus.runtime.clients.ports import Port
 from riverbus.runtime.clients.rates import Budget, Rates
-from riverbus.runtime.clients.sockets import end_at_once, hold_for_end
-from riverbus.runtime.config.units import Address, cannot_listen
+from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import Newcomers, are_short
-from riverbus.runtime.security.tls import Certificates, FailureLog, Gate
+from riverbus.runtime.listening import listen_at_all
+from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Turn
 from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
 
@@ -60,13 +65,13 @@ class ClientConnection(ClientSocket):
         "_fresh_bytes",
         "_protocol",
         "host",
+        "is_ending",
         "is_throttled",
         "session",
     )
     protocol_type: type[RedisProtocol | GatewayProtocol] = RedisProtocol
 
     def __init__(self, clients: ClientServer) -> None:
-        super().__init__()
         self._clients = clients
         self._fresh_bytes = 0  # received since the session was weighed (core/sessions/client_memory.py)
         self._protocol = self.protocol_type()
@@ -75,6 +80,7 @@ class ClientConnection(ClientSocket):
         self._cost_s = limits.COSTLY_S  # processor time for a large piece of input; a guess at first
         self._asked = 0  # commands before the login
         self.host = ""
+        self.is_ending = False  # the node stops: the connection ends behind the next reply (drain.py)
         self.is_throttled = False  # it has sent more than its rate, and is not read for now
         self.session: Session | None = None
 
@@ -85,10 +91,13 @@ class ClientConnection(ClientSocket):
         clients = self._clients
         address = text_of(transport.get_extra_info("peername"))
         self.host = host_of(address)
-        is_short = transport.get_extra_info("socket") is not None and are_short()  # in the node's own process: no file
+        is_short = self.socket is not None and are_short()  # in the node's own process: no file
         if (refusal := clients.refusal(self.host, is_short)) is not None:
             self.transport.write(refusal)
-            clients.lingering.close(self.transport, self.host)
+            if self.socket is None:
+                self.transport.close()
+            else:
+                clients.lingering.close(self.socket, self.host)
             return
         clients.turn.enter()
         self.take_budget()
@@ -96,6 +105,7 @@ class ClientConnection(ClientSocket):
         if not session.is_authenticated:
             clients.strangers.enter(self, self.host)
             self._deadline = clients.loop.call_later(limits.AUTHENTICATION_DEADLINE_S, self._on_deadline)
+        self._maybe_set_reader(session)
 
     def data_received(self, data: bytes) -> None:
         session = self.session
@@ -117,13 +127,29 @@ class ClientConnection(ClientSocket):
             self._spend(self._budget, user, commands, size)
         if self.is_ending and commands:
             session.let_go()
-        self._fresh_bytes += size
+        self._fresh_bytes += size if self.socket is None else size + self.socket.clear_reader()
         if self._fresh_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
             self._fresh_bytes = 0
             session.registry.client_memory.weigh(session)
-        if protocol.has_more or not session.wants_read:
+        self._maybe_set_reader(session)
+        self.after_input(session)
+
+    def _maybe_set_reader(self, session: Session) -> None:
+        """Lets the crate read its small pieces, until so many have come that the session has to be weighed."""
+        protocol, intake = self._protocol, self._clients.intake
+        if self.socket is None or not intake.is_on or self.is_ending or protocol.has_more:
+            return
+        if session.is_authenticated and not session.is_closed:
+            protocol.authenticated, protocol.is_traced = True, False
+            self.socket.set_reader(protocol, session, intake, limits.CLIENT_MEMORY_SMALL_BYTES - self._fresh_bytes)
+
+    def after_input(self, session: Session) -> None:
+        """Stops reading if the session has no room. After RESET, the next input is a stranger's."""
+        if not session.is_authenticated and self.socket is not None:
+            self.socket.clear_reader()
+        if self._protocol.has_more or not session.wants_read:
             self.transport.pause_reading()
-            clients.on_read_paused(self)
+            self._clients.on_read_paused(self)
 
     def _handle_metered(self, session: Session, data: bytes) -> list[Command]:
         """Large input, and input before a login, is charged to the turn. If that is used up, the input waits."""
@@ -184,18 +210,13 @@ class ClientConnection(ClientSocket):
             self._clients.turn.enter()  # at the end of the turn it is read again
 
     def eof_received(self) -> bool:
-        """The client has closed its side. True: it may still read, as TLS does not allow."""
+        """The client has closed its side. True: it may still read."""
         session = self.session
         if session is None or session.is_closed:
             return False
         self._clients.turn.enter()
-        if self.transport.get_extra_info("sslcontext") is None:
-            session.registry.hung_up.on_half_closed(session)
-            return True
-        self._take_rest(session)
-        self.write(session.take_output())
-        session.registry.hung_up.on_lost(session)
-        return False
+        session.registry.hung_up.on_half_closed(session)
+        return True
 
     def _take_rest(self, session: Session) -> None:
         """Carries out the input that waited for a later turn, because this client gets no more turns."""
@@ -215,7 +236,6 @@ class ClientConnection(ClientSocket):
         self._take_rest(session)
         self._clients.strangers.leave(self)
         self._clients.on_lost(self, session)
-        self._descriptor = -1
         self.session = None  # break the reference cycle, because nobody collects it (runtime/collector.py)
 
     def pause_writing(self) -> None:
@@ -238,14 +258,19 @@ class ClientConnection(ClientSocket):
 
     # --- the session's side (Output) --------------------------------------------------------------------------------
 
-    def on_last_write(self) -> None:
-        if self.session is not None and self.session.is_closing:
-            hold_for_end(self.transport.get_extra_info("socket"))
+    def write(self, data: bytes) -> None:
+        """When the node stops, the last reply waits for the end of the connection, 200 ms at most.
+
+        Both then reach the client together. If the end came later, the client could have sent another command by then.
+        """
+        if self.is_ending and self.socket is not None and self.session is not None and self.session.is_closing:
+            system.cork(self.socket.get_extra_info("socket"))
+        super().write(data)
 
     def on_unsent(self, size: int) -> None:
         """The client reads slowly. If memory is short, give it a smaller buffer, so that it uses its cursor earlier."""
         session = self.session
-        if session is None or size < limits.CLIENT_MEMORY_SMALL_BYTES:
+        if session is None:
             return
         session.registry.client_memory.weigh(session)
         if session.is_held_back:
@@ -265,15 +290,15 @@ class ClientConnection(ClientSocket):
         if session.durable is not None and not session.durable.is_ended:
             session.unsubscribe_all()
             return
-        self.is_ending = True
+        self.is_ending, self.direct = True, None
+        if self.socket is not None:
+            self.socket.clear_reader()
         if session.durable is not None or session.is_awaiting or session.idle_s >= idle_s:
             session.let_go()
 
     def close(self) -> None:
-        if self.is_ending and self._is_direct:
-            end_at_once(self._descriptor)
-        if (self._protocol.is_broken or self.is_ending) and self._descriptor >= 0:
-            self._clients.lingering.close(self.transport, self.host)
+        if (self._protocol.is_broken or self.is_ending) and self.socket is not None:
+            self._clients.lingering.close(self.socket, self.host)
             self.connection_lost(None)
         else:
             if self.transport.get_write_buffer_size():  # the client may never read this
@@ -298,8 +323,13 @@ class ClientServer:
         rates: Rates | None = None,
         new_connection: Callable[[ClientServer], ClientConnection] = ClientConnection,
         tally: Tally | None = None,
+        take: Callable[..., None] | None = None,
     ) -> None:
-        """`per_host_max` limits the connections from one address. 0 means no limit. `tally` is a worker's."""
+        """`per_host_max` limits the connections from one address. 0 means no limit. `tally` is a worker's.
+
+        `take` is `Turning.take`, for a node that must stop at an exception though its loop goes on.
+        """
+        self.intake = Intake(self._receive if take is None else partial(take, self._receive), limits.QUICK_BYTES)
         self._tally = tally or Tally()
         self.new_connection: Callable[[], ClientConnection] = partial(new_connection, self)
         self.turn = turn
@@ -308,7 +338,7 @@ class ClientServer:
         registry.write_each = write_each
         self._encoders = encoders
         self._per_host: dict[str, int] = {}
-        self._gates: list[Gate] = []
+        self._ports: list[Port] = []
         self.connections: dict[ClientConnection, None] = {}
         self._read_paused: dict[ClientConnection, None] = {}  # connections that are not read for now
         self.strangers: Newcomers[ClientConnection] = Newcomers()  # connections without a login
@@ -316,7 +346,6 @@ class ClientServer:
         self.stranger_commands = 0  # commands in this turn from clients without a login
         self.busy_s = 0.0  # processor time in this turn for large pieces of input
         self.configure(sessions_max, per_host_max, rates)
-        self._servers: list[asyncio.Server] = []
         self._emptied: asyncio.Future[None] | None = None
         for reason in REASONS:
             registry.counters.dropped.setdefault(reason, 0)
@@ -330,34 +359,35 @@ class ClientServer:
             rates.share(self._tally)
         for connection in self.connections:
             connection.take_budget()
+        self._switch_intake()
 
-    def arrival(self, certificates: Certificates | None) -> Callable[[], asyncio.Protocol]:
-        """Makes the protocol for each accepted socket. Certificates turn TLS on."""
-        if certificates is None:
-            return self.new_connection
-        failures = FailureLog(certificates.name)
+    def _switch_intake(self) -> None:
+        """Rates and MONITOR need to see each piece of input."""
+        self.intake.is_on = self.rates is None and not self._registry.monitors.are_on
 
-        def on_failure(address: str, reason: str) -> None:
-            self.drop(TLS_FAILED)
-            failures.say(address, reason)
+    def _receive(self, sessions: list[Session], commands: list[list[Command]], size: int) -> None:
+        """The usual input of one poll."""
+        self.turn.enter()
+        self._registry.counters.bytes_read += size
+        for session in self._registry.receive(sessions, commands):
+            if not session.is_closed:
+                cast(ClientConnection, session.output).after_input(session)
 
-        gate = Gate(certificates, on_failure)
-        self._gates.append(gate)
-        return lambda: gate.behind(self.new_connection())
+    def port(self, certificates: Certificates | None) -> Port:
+        """A way in for clients. Certificates turn TLS on."""
+        self._ports.append(Port(self.new_connection, certificates, partial(self.drop, TLS_FAILED)))
+        return self._ports[-1]
 
     async def listen(self, address: Address, certificates: Certificates | None = None) -> Address:
         """Returns the address, with the port that the system chose if it was 0. Certificates turn TLS on.
 
         Raises OSError.
         """
-        arrival = self.arrival(certificates)
-        try:
-            server = await self.loop.create_server(arrival, address.host, address.port, backlog=ACCEPT_BACKLOG)
-        except OSError as error:
-            raise cannot_listen(address, error) from error
-        self._servers.append(server)
-        host, port = server.sockets[0].getsockname()[:2]
-        return Address(host, port)
+        listeners, port = await listen_at_all(address, ACCEPT_BACKLOG), self.port(certificates)
+        bound = Address(*listeners[0].getsockname()[:2])
+        for listening in listeners:
+            port.listen(listening, ACCEPT_BACKLOG)
+        return bound
 
     async def close(self) -> None:
         """Accept no more connections, write what is due, save the offsets of durable subscribers, and close all.
@@ -396,13 +426,13 @@ class ClientServer:
 
     def refuse_all(self) -> None:
         """Accept no more connections. Idempotent."""
-        for server in self._servers:
-            server.close()
-        for gate in self._gates:
-            gate.close()
+        for port in self._ports:
+            port.close()
 
     def flush(self) -> None:
         """The last step of a turn: write the output of each session."""
+        if self.rates is None and self.intake.is_on == self._registry.monitors.are_on:
+            self._switch_intake()
         self._registry.flush()
         self.stranger_commands = 0
         self.busy_s = 0.0

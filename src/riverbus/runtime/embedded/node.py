@@ -202,12 +202,13 @@ class EmbeddedConnection(ClientConnection):
     def hold(self) -> None:
         """Send nothing more to the client, as if it did not read its socket."""
         if self._held is None and self.session is not None:
-            self._held = []
+            self._held, self.direct = [], None
             self.session.on_blocked()
 
     def release(self) -> None:
         held, self._held = self._held, None
         if held is not None:
+            self.direct = None if self.is_ending else self.socket
             self.write(b"".join(held))
             self.resume_writing()
 

@@ -33,7 +33,6 @@ class WebConnection(ClientSocket):
     __slots__ = ("_server", "_websocket", "session")
 
     def __init__(self, server: PusherServer, transport: asyncio.Transport) -> None:
-        super().__init__()
         self._server = server
         self._websocket: WebSocket | None = None
         self.session: WebSession | None = None
@@ -87,7 +86,6 @@ class WebConnection(ClientSocket):
             self.close()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._descriptor = -1
         self._server.pace.hear(self.transport, self._end, b"")
 
     def _end(self, _: bytes) -> None:

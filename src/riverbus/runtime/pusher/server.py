@@ -32,7 +32,7 @@ from riverbus.runtime.pusher.connection import WebConnection
 from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, PusherConnection, Route, Router
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
-from riverbus.runtime.security.tls import Certificates, Gate
+from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.event_stream import EventStreamEncoder
@@ -106,13 +106,7 @@ class PusherServer:
 
     async def start(self, address: Address, certificates: Certificates | None, is_shared: bool) -> Address:
         """Raises OSError."""
-        if certificates is None:
-            return await self.http.start(address, None, is_shared, limits.HTTP_ACCEPTS)
-        return await self.http.start(address, Gate(certificates), is_shared, limits.HTTP_ACCEPTS_SEALED)
-
-    def arrival(self, certificates: Certificates | None) -> Callable[[], asyncio.Protocol]:
-        """Makes the protocols for sockets that another process has accepted."""
-        return self.http.arrival(None if certificates is None else Gate(certificates))
+        return await self.http.start(address, certificates, is_shared)
 
     async def send_away(self, drain_s: float) -> None:
         """Stops accepting clients, and disconnects the present ones over `drain_s`. They reconnect at once."""

@@ -1,7 +1,7 @@
 """TLS for accepted connections, and certificates that change while the node runs.
 
-When the handshake is done, the connection's protocol gets its connection. Until then the connection has one of
-TLS_HANDSHAKES_MAX slots, for TLS_HANDSHAKE_S at most. A new certificate holds for new connections, and open ones stay.
+rustls serves the ports of clients (runtime/clients/ports.py), and OpenSSL the links of nodes and edges (`Gate`).
+A new certificate holds for new connections, and open ones stay.
 If the new files can't be used, the log says why, and the node keeps the old certificate.
 """
 
@@ -12,22 +12,26 @@ import os
 import ssl
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 import structlog
 from uvloop.loop import SSLProtocol  # type: ignore[attr-defined]
 
 from riverbus import limits
-from riverbus.certificates import client_context, load
+from riverbus._native import TlsConfig
+from riverbus.certificates import client_context, load, pem_of
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.users import ClientTls, Tls
 from riverbus.runtime.descriptors import Newcomers, newcomers_max
+from riverbus.runtime.security.client_tls import tls_config
 
 log = structlog.get_logger("riverbus.tls")
 
 WENT_AWAY = "it went away"
 REFUSED = "its certificate is refused: "
+CROWDED = "too many connections are in their handshake"
+_CLIENT_SECTIONS = ("tls", "http.tls", "admin.tls")
 _SAID_EVERY_S = 10.0  # at most one line about failed handshakes in this time
 _PLAIN = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "UNSUPPORTED_PROTOCOL_NAME", "BAD_RECORD_TYPE", "PACKET_LENGTH")
 _CONNECT = {
@@ -73,6 +77,8 @@ def _context(name: str, tls: Tls, protocol: int) -> ssl.SSLContext:
 class Certificates:
     """The contexts for new connections. `poll` reads the files again if one of them has changed."""
 
+    accepting: TlsConfig  # only at a port of clients
+
     def __init__(self, name: str, tls: Tls) -> None:
         """TLS must be on. `name` is that of the configuration's section. Raises ConfigError."""
         self.name = name
@@ -82,7 +88,15 @@ class Certificates:
 
     def _read(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """A node connects to other nodes with the certificate with which it accepts them."""
-        return server_context(self.name, self._tls), _context(self.name, self._tls, ssl.PROTOCOL_TLS_CLIENT)
+        name, tls = self.name, self._tls
+        context, dialing = server_context(name, tls), _context(name, tls, ssl.PROTOCOL_TLS_CLIENT)
+        if name in _CLIENT_SECTIONS:
+            assert tls.cert is not None
+            try:
+                self.accepting = tls_config(context, pem_of(tls.key or tls.cert))
+            except (OSError, ValueError) as error:
+                raise ConfigError([f"{name}: {tls.cert}: {error}"]) from None
+        return context, dialing
 
     def poll(self, is_forced: bool = False) -> bool:
         """True if there are new contexts."""
@@ -177,24 +191,19 @@ class FailureLog:
 
 
 class Gate:
-    """Accepts TLS connections. `on_failure` gets the address of each one whose handshake fails, and the reason.
+    """Accepts the TLS links of nodes and edges. `on_failure` gets the address and the reason of a failed handshake.
 
-    By default, failures are logged.
+    A link has one of TLS_HANDSHAKES_MAX slots until its handshake is done, for TLS_HANDSHAKE_S at most.
     """
 
-    def __init__(self, certificates: Certificates, on_failure: Callable[[str, str], None] | None = None) -> None:
+    def __init__(self, certificates: Certificates, on_failure: Callable[[str, str], None]) -> None:
         self._certificates = certificates
-        self._on_failure = on_failure or FailureLog(certificates.name).say
+        self._on_failure = on_failure
         self._loop = asyncio.get_running_loop()
         self._handshakes: Newcomers[_Arrival] = Newcomers()
 
-    def behind(self, protocol: asyncio.Protocol, may_half_close: bool = False) -> asyncio.Protocol:
-        """A protocol for create_server. When the handshake is done, it gives the connection to `protocol`.
-
-        `may_half_close`: the protocols of this port call `allow_half_close`.
-        """
-        if may_half_close:
-            self._certificates.context.sslobject_class = _HalfClosable
+    def behind(self, protocol: asyncio.Protocol) -> asyncio.Protocol:
+        """A protocol for create_server. When the handshake is done, it gives the connection to `protocol`."""
         arrival = _Arrival(self, self._loop, protocol, self._certificates.context)
         return cast(asyncio.Protocol, arrival)
 
@@ -204,7 +213,7 @@ class Gate:
 
     def begin(self, arrival: _Arrival) -> None:
         if len(self._handshakes) >= newcomers_max(limits.TLS_HANDSHAKES_MAX):
-            self._handshakes.give_up().refuse("too many connections are in their handshake")
+            self._handshakes.give_up().refuse(CROWDED)
         self._handshakes.enter(arrival, host_of(arrival.address))
 
     def end(self, arrival: _Arrival, error: BaseException | None) -> None:
@@ -213,18 +222,6 @@ class Gate:
         reason = arrival.refusal if error is None else reason_of(error, self._certificates.name)
         if reason:
             self._on_failure(arrival.address, reason)
-
-
-class _HalfClosable(ssl.SSLObject):
-    """Hides the client's close_notify from uvloop, which would end both directions."""
-
-    on_eof: Callable[[], bool] | None = None
-
-    def read(self, *arguments: Any, **options: Any) -> bytes:
-        data = super().read(*arguments, **options)
-        if not data and self.on_eof is not None and self.on_eof():
-            raise ssl.SSLWantReadError
-        return data
 
 
 class _Arrival(SSLProtocol):  # type: ignore[misc]
@@ -237,7 +234,6 @@ class _Arrival(SSLProtocol):  # type: ignore[misc]
         self.address = "?"
         self.transport: asyncio.Transport
         self.refusal = ""
-        self.on_eof: Callable[[], bool] | None = None
         self._ended: asyncio.Future[None] = loop.create_future()
         self._ended.add_done_callback(self._on_ended)
         super().__init__(
@@ -257,9 +253,6 @@ class _Arrival(SSLProtocol):  # type: ignore[misc]
             self.refusal = self.refusal or WENT_AWAY  # for uvloop this is a normal end
         super().connection_lost(error)
 
-    def eof_received(self) -> bool:
-        return (self.on_eof is not None and self.on_eof()) or bool(super().eof_received())
-
     def refuse(self, reason: str) -> None:
         self.refusal = reason
         self.transport.abort()
@@ -268,38 +261,31 @@ class _Arrival(SSLProtocol):  # type: ignore[misc]
         self._gate.end(self, None if ended.cancelled() else ended.exception())
 
 
-def sealed_transport(transport: asyncio.Transport) -> asyncio.Transport:
-    """The TCP transport under the TLS transport of a connection that a `Gate` has accepted."""
-    return cast(_Arrival, transport.get_extra_info("uvloop.sslproto")).transport
-
-
-def allow_half_close(transport: asyncio.Transport, on_eof: Callable[[], bool] | None) -> None:
-    """Over TLS, calls `on_eof` at a close_notify or a FIN. If it returns True, the connection stays open for writing.
-
-    It may be called before the last data is delivered. None turns this off.
-    """
-    if (arrival := transport.get_extra_info("uvloop.sslproto")) is not None:
-        arrival.on_eof = transport.get_extra_info("ssl_object").on_eof = on_eof
-
-
-def close_half_closed(transport: asyncio.Transport) -> None:
-    """Closes without waiting for the client's close_notify, which can't follow a FIN."""
-    arrival = transport.get_extra_info("uvloop.sslproto")
-    transport.close()
-    if arrival is not None and not transport.get_write_buffer_size():
-        arrival.transport.close()
-
-
 def reason_of(error: BaseException, name: str) -> str:
+    """Why a handshake of OpenSSL has failed. `name` is that of the configuration's section."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"{REFUSED}{error.verify_message}"
+        return explain("refused", error.verify_message, name)
     if isinstance(error, ssl.SSLError):
         reason = error.reason or str(error)
         if reason.startswith(_PLAIN):
-            return f"it does not speak TLS: {_CONNECT[name]}"
+            return explain("plain", "", name)
         if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-            return f"it showed no certificate, and {name}.ca asks for one"
+            return explain("anonymous", "", name)
         return reason.lower().replace("_", " ")
     if isinstance(error, TimeoutError) or "handshake" in str(error):
-        return f"no handshake within {limits.TLS_HANDSHAKE_S:g} s"
+        return explain("late", "", name)
     return f"{WENT_AWAY}: {error}" if str(error) else WENT_AWAY
+
+
+def explain(kind: str, details: str, name: str) -> str:
+    """The log's words for a failed handshake. The kinds are those of `Socket.tls_failure`, and "late"."""
+    match kind:
+        case "refused":
+            return f"{REFUSED}{details}"
+        case "plain":
+            return f"it does not speak TLS: {_CONNECT[name]}"
+        case "anonymous":
+            return f"it showed no certificate, and {name}.ca asks for one"
+        case "late":
+            return f"no handshake within {limits.TLS_HANDSHAKE_S:g} s"
+    return details

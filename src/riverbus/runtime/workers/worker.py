@@ -10,7 +10,7 @@ import asyncio
 import os
 import pickle
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from functools import partial
 
 import structlog
@@ -19,6 +19,7 @@ import riverbus
 from riverbus import limits
 from riverbus.runtime import collector
 from riverbus.runtime.admin import logs
+from riverbus.runtime.clients.ports import Port
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.machine import client_memory_of
 from riverbus.runtime.config.units import Address
@@ -50,7 +51,7 @@ class Worker(GatewayDriver):
         self._tally = self.gateway.pusher.tally
         self._tally.is_shared = self.gateway.is_worker = True
         self._tasks: set[asyncio.Task[None]] = set()
-        self._arrivals: dict[bool, Callable[[], asyncio.Protocol]] = {}  # by `Deal.is_http`, once it is ready
+        self._ports: dict[bool, Port] = {}  # by `Deal.is_http`, once it is ready
         self._addresses: list[Address] | None = None  # of other nodes, while this one drains
         self._is_drained = False
         self._taken = 0
@@ -83,7 +84,7 @@ class Worker(GatewayDriver):
         sealed, http_sealed = self.certificates.get("tls"), self.certificates.get("http.tls")
         self._control.reads_max = limits.HTTP_ACCEPTS_SEALED if sealed or http_sealed else limits.HTTP_ACCEPTS
         collector.settle()
-        self._arrivals = {False: self.clients.arrival(sealed), True: self.pusher.arrival(http_sealed)}
+        self._ports = {False: self.clients.port(sealed), True: self.pusher.http.port(http_sealed)}
         log.info("a worker is ready")
         self.turn.enter()
 
@@ -105,7 +106,7 @@ class Worker(GatewayDriver):
     def on_message(self, message: Message) -> None:
         match message:
             case Deal(is_http):
-                self._spawn(self._serve(self._control.take_socket(), is_http))
+                self._serve(self._control.take_socket(), is_http)
             case News(rows):
                 self._tally.learn(rows, self.loop.time())
             case Configure():
@@ -119,13 +120,9 @@ class Worker(GatewayDriver):
             case Stop():
                 self.stop()
 
-    async def _serve(self, client: socket.socket | None, is_http: bool) -> None:
+    def _serve(self, client: socket.socket | None, is_http: bool) -> None:
         if client is not None:
-            try:
-                client.setblocking(False)
-                await self.loop.connect_accepted_socket(self._arrivals[is_http], client)
-            except OSError:  # the client has gone
-                client.close()
+            self._ports[is_http].adopt(client)
         self._taken += 1
         self.turn.enter()
 
@@ -150,7 +147,7 @@ class Worker(GatewayDriver):
 
     def _after_work(self) -> None:
         """A client that is answered may connect again at once, to another worker, which must know of it by then."""
-        last, is_ready = self._reported, bool(self._arrivals)
+        last, is_ready = self._reported, bool(self._ports)
         connections = (
             len(self.clients.connections) + len(self.gateway.pusher.sessions) + len(self.pusher.http.connections)
         )

@@ -1,0 +1,182 @@
+//! The bytes of one connection, with or without TLS: what arrives, what waits to be sent, and what was acknowledged.
+
+use std::io::{ErrorKind, Read};
+use std::net::{Shutdown, TcpStream};
+use std::os::fd::{AsRawFd, RawFd};
+
+use bytes::{Buf, Bytes};
+
+use super::backlog::Backlog;
+use super::tls::Tls;
+use crate::system;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Sending {
+    Open,
+    Ending, // the FIN follows the backlog
+    Ended,
+}
+
+pub struct Stream {
+    socket: Option<TcpStream>, // None once it is closed. The calls that are made here also serve a Unix socket
+    pub tls: Option<Box<Tls>>,
+    backlog: Option<Box<Backlog>>, // None if it is empty, as it nearly always is
+    sending: Sending,
+    sent: u64,         // bytes that the kernel took
+    acknowledged: u64, // of those that were written here, so before encryption
+    /// False if the next read would block.
+    pub is_readable: bool,
+    /// The client's FIN waits behind the data. No further event will announce it.
+    pub is_hung_up: bool,
+    /// A FIN or a close_notify was read.
+    pub has_input_ended: bool,
+    pub is_broken: bool,
+}
+
+/// Sends what fits. None if the connection is broken.
+pub fn send(socket: RawFd, data: &[u8]) -> Option<usize> {
+    match system::send(socket, data) {
+        Ok(count) => Some(count),
+        Err(error) => (error.kind() == ErrorKind::WouldBlock).then_some(0),
+    }
+}
+
+impl Stream {
+    /// The socket must be non-blocking.
+    pub fn new(socket: TcpStream) -> Stream {
+        Stream {
+            socket: Some(socket),
+            tls: None,
+            backlog: None,
+            sending: Sending::Open,
+            sent: 0,
+            acknowledged: 0,
+            is_readable: false,
+            is_hung_up: false,
+            has_input_ended: false,
+            is_broken: false,
+        }
+    }
+
+    pub fn socket(&self) -> Option<&TcpStream> {
+        self.socket.as_ref()
+    }
+
+    pub fn unsent_bytes(&self) -> usize {
+        self.backlog.as_ref().map_or(0, |backlog| backlog.size())
+    }
+
+    /// One read. Returns the bytes as they came from the network.
+    pub fn read<'a>(&mut self, buffer: &'a mut [u8]) -> &'a [u8] {
+        let Some(mut socket) = self.socket.as_ref() else { return &[] };
+        match socket.read(buffer) {
+            Ok(0) => self.has_input_ended = true,
+            Ok(count) => {
+                self.is_readable = count == buffer.len() || self.is_hung_up;
+                return &buffer[..count];
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(_) => self.is_broken = true,
+        }
+        &[]
+    }
+
+    /// Encrypts the data if need be, and sends or keeps it.
+    pub fn write(&mut self, data: Bytes) {
+        if let Some(records) = self.seal(data) {
+            self.write_records(records);
+        }
+    }
+
+    /// The bytes for the network. None if nothing more may be sent.
+    pub fn seal(&mut self, data: Bytes) -> Option<Bytes> {
+        if self.sending != Sending::Open || self.is_broken {
+            return None;
+        }
+        let position = self.sent + self.unsent_bytes() as u64;
+        let Some(tls) = &mut self.tls else { return Some(data) };
+        let records = tls.seal(&data, position);
+        self.is_broken = records.is_none();
+        records
+    }
+
+    /// The descriptor, if no earlier bytes wait for it.
+    pub fn idle_descriptor(&self) -> Option<RawFd> {
+        self.socket.as_ref().filter(|_| self.backlog.is_none()).map(AsRawFd::as_raw_fd)
+    }
+
+    pub fn write_records(&mut self, records: Bytes) {
+        if !records.is_empty() && self.sending == Sending::Open {
+            let sent = self.idle_descriptor().map_or(Some(0), |descriptor| send(descriptor, &records));
+            self.on_sent(records, sent);
+        }
+    }
+
+    /// Takes the outcome of `send`, and keeps the rest.
+    pub fn on_sent(&mut self, mut records: Bytes, sent: Option<usize>) {
+        let Some(count) = sent else {
+            self.is_broken = true;
+            return;
+        };
+        self.sent += count as u64;
+        if count < records.len() {
+            records.advance(count);
+            self.backlog.get_or_insert_default().push(records);
+        }
+    }
+
+    /// Sends as much of the backlog as fits.
+    pub fn flush(&mut self) {
+        let (Some(socket), Some(backlog)) = (&self.socket, &mut self.backlog) else { return };
+        while let Some(front) = backlog.front() {
+            let Some(count) = send(socket.as_raw_fd(), front) else {
+                self.is_broken = true;
+                return;
+            };
+            let is_full = count < front.len();
+            self.sent += count as u64;
+            backlog.advance(count);
+            if is_full {
+                return;
+            }
+        }
+        self.backlog = None;
+        self.maybe_shut_down();
+    }
+
+    /// Tells the client that nothing follows what was written. Idempotent.
+    pub fn end_output(&mut self) {
+        if self.sending == Sending::Open {
+            if let Some(records) = self.tls.as_mut().map(|tls| tls.close_notify()) {
+                self.write_records(records);
+            }
+            self.sending = Sending::Ending;
+            self.maybe_shut_down();
+        }
+    }
+
+    fn maybe_shut_down(&mut self) {
+        if let (Sending::Ending, None, Some(socket)) = (self.sending, &self.backlog, &self.socket) {
+            self.sending = Sending::Ended;
+            let _ = socket.shutdown(Shutdown::Write); // if the client has gone, the next read says so
+        }
+    }
+
+    /// How many of the written bytes the client's machine has confirmed, at least: those that left the kernel's queue.
+    pub fn acknowledged_bytes(&mut self) -> u64 {
+        if let Some(queued) = self.socket.as_ref().and_then(system::queued_bytes) {
+            let arrived = self.sent.saturating_sub(queued);
+            let count = self.tls.as_mut().map_or(arrived, |tls| tls.plain_bytes_within(arrived));
+            self.acknowledged = self.acknowledged.max(count);
+        }
+        self.acknowledged
+    }
+
+    /// Drops what waits. The connection closes when the caller drops the socket.
+    pub fn release(&mut self) -> Option<TcpStream> {
+        self.acknowledged_bytes();
+        (self.sending, self.backlog, self.tls) = (Sending::Ended, None, None);
+        self.socket.take()
+    }
+}

@@ -1,0 +1,93 @@
+"""The sockets of clients (native/src/sockets/). `_native.pyi` exports these names."""
+
+from asyncio import AbstractEventLoop, BaseProtocol
+from collections.abc import Callable, Sequence
+from typing import Any, Self, final
+
+@final
+class Sockets:
+    """All listeners and sockets of an event loop, which calls `poll` whenever `fileno()` is readable.
+
+    The exception of a callback goes to the loop's handler, and aborts the socket that it concerns.
+    """
+
+    def __new__(cls, event_loop: AbstractEventLoop) -> Self: ...
+    def fileno(self) -> int: ...
+    def listen(self, descriptor: int, on_accepted: Callable[[Socket], None], accepts: int) -> int:
+        """Takes a listening socket over, TCP or Unix, and returns its number. A poll accepts at most `accepts`."""
+    def stop_listening(self, number: int) -> None: ...
+    def adopt(self, descriptor: int) -> Socket:
+        """Takes a connected socket over. Give it a protocol before the next poll. Raises OSError."""
+    def poll(self) -> None:
+        """Writes what waits, reads each ready socket once, calls each `Intake` that has input, and accepts."""
+
+@final
+class Intake:
+    """Gathers the input of the sockets that have a reader.
+
+    A poll calls `callback(owners, lists, size)` once: the owners whose readers gave items, the list of each, and the
+    bytes that all readers got. A piece of `large_bytes` or more goes to its socket's protocol instead.
+    """
+
+    is_on: bool  # False: all pieces go to the protocols
+    def __new__(cls, callback: Callable[[list[Any], list[Any], int], None], large_bytes: int) -> Self: ...
+
+@final
+class Socket:
+    """A connection. The methods without a description are those of `asyncio.Transport`, and call its protocol alike.
+
+    `connection_lost` always gets None. Over TLS each direction can end by itself, as without TLS.
+    """
+
+    def set_protocol(self, protocol: BaseProtocol) -> None:
+        """Also clears the reader."""
+    def get_protocol(self) -> BaseProtocol | None: ...
+    def start_tls(self, config: TlsConfig) -> None:
+        """Call it before the next poll, and write nothing until the protocol gets `on_handshake()`."""
+    @property
+    def tls_failure(self) -> tuple[str, str] | None:
+        """Why TLS has ended the connection: "plain", "anonymous", "refused" or "other", and details."""
+    def set_reader(self, reader: object, owner: object, intake: Intake, bytes_max: int = ...) -> None:
+        """Input goes to `reader.receive_data(data) -> list`, and not to the protocol, while it is below `bytes_max`.
+
+        If the reader then has a true `has_more`, the protocol gets `data_received(b"")` after the intake's callback.
+        """
+    def clear_reader(self) -> int:
+        """All input goes to the protocol again. Returns how many bytes the reader got."""
+    def pause_reading(self) -> None: ...
+    def resume_reading(self) -> None: ...
+    def is_reading(self) -> bool: ...
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """Does nothing once the connection or its output ends."""
+    def can_write_eof(self) -> bool: ...
+    def write_eof(self) -> None: ...
+    def get_write_buffer_size(self) -> int: ...
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None: ...
+    def acknowledged_bytes(self) -> int:
+        """How many of the written bytes the client's machine has confirmed, at least. The end keeps the number."""
+    def is_closing(self) -> bool: ...
+    def close(self) -> None: ...
+    def linger(self, bytes_max: int) -> None:
+        """Like `close`, but it drops up to so much input until the client closes. The caller sets a deadline."""
+    def abort(self) -> None: ...
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        """Knows "peername", "sockname", "sslcontext" (True with TLS), and "socket", which is this object."""
+    def getpeername(self) -> tuple[str, int] | None: ...
+    def getsockname(self) -> tuple[str, int] | None: ...
+    def setsockopt(self, level: int, name: int, value: int) -> None:
+        """Ignores errors: a Unix socket lacks TCP's options, and macOS refuses options after a reset."""
+
+class SocketOutput:
+    """The base class of an `Output` whose `write` only passes the bytes on to a socket."""
+
+    direct: Socket | None  # None: `write_each` calls `write`
+    unsent_bytes_min: int  # if so many bytes wait after a direct write, `write_each` calls `on_unsent(size)`
+
+def write_each(outputs: Sequence[Any], pieces: Sequence[bytes]) -> None:
+    """The same as `write` of each output with its piece. A `Socket` or a `SocketOutput` costs no call of Python."""
+
+@final
+class TlsConfig:
+    """runtime/security/client_tls.py makes it. `load_key` is called if ring can't use the key. Raises ValueError."""
+
+    def __new__(cls, chain: list[bytes], key_pem: bytes, load_key: Callable[[], object], verifier: object) -> Self: ...

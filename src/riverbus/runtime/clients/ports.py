@@ -1,0 +1,134 @@
+"""Gives the connections of a port to their protocols, on the sockets of native/src/sockets/.
+
+With TLS, a protocol gets its connection when the handshake is done. Until then the connection has one of
+TLS_HANDSHAKES_MAX slots, for TLS_HANDSHAKE_S at most.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from typing import cast
+from weakref import WeakValueDictionary
+
+from riverbus import limits
+from riverbus._native import Socket, Sockets
+from riverbus.core.access.logins import host_of
+from riverbus.runtime.descriptors import Newcomers, newcomers_max
+from riverbus.runtime.security import tls
+from riverbus.runtime.security.tls import Certificates, FailureLog
+
+_by_loop: WeakValueDictionary[asyncio.AbstractEventLoop, Sockets] = WeakValueDictionary()
+
+
+def sockets_of(loop: asyncio.AbstractEventLoop) -> Sockets:
+    """The one object that polls all ports and clients of this loop. The loop keeps it until it closes."""
+    if (sockets := _by_loop.get(loop)) is None:
+        sockets = _by_loop[loop] = Sockets(loop)
+        loop.add_reader(sockets.fileno(), sockets.poll)
+    return sockets
+
+
+class Port:
+    """Gets connections by `listen`, or by `adopt` from a process that listens."""
+
+    def __init__(
+        self,
+        connect: Callable[[], asyncio.Protocol],
+        certificates: Certificates | None = None,
+        on_tls_failure: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`connect` makes the protocol of a connection. Certificates turn TLS on. Failed handshakes are logged."""
+        self._connect = connect
+        self._certificates = certificates
+        self._on_tls_failure = on_tls_failure
+        self._failures = FailureLog("" if certificates is None else certificates.name)
+        self._sockets = sockets_of(asyncio.get_running_loop())
+        self._listeners: list[int] = []
+        self._handshakes: Newcomers[_Handshake] = Newcomers()
+
+    def listen(self, listening: socket.socket, backlog: int) -> None:
+        """Takes a bound socket over. Raises OSError."""
+        accepts = limits.HTTP_ACCEPTS if self._certificates is None else limits.HTTP_ACCEPTS_SEALED
+        with listening:
+            listening.listen(backlog)
+            self._listeners.append(self._sockets.listen(listening.detach(), self._on_accepted, accepts))
+
+    def adopt(self, accepted: socket.socket) -> None:
+        """Takes a connection over. If the system can't watch it, it is closed."""
+        try:
+            client = self._sockets.adopt(accepted.detach())
+        except OSError:
+            return
+        self._on_accepted(client)
+
+    def stop_listening(self) -> None:
+        """Idempotent."""
+        while self._listeners:
+            self._sockets.stop_listening(self._listeners.pop())
+
+    def close(self) -> None:
+        """Stops listening, and drops the connections that are in their handshake. Idempotent."""
+        self.stop_listening()
+        for handshake in self._handshakes:
+            handshake.client.abort()
+
+    def _on_accepted(self, client: Socket) -> None:
+        if self._certificates is None:
+            self._hand_over(client)
+            return
+        if len(self._handshakes) >= newcomers_max(limits.TLS_HANDSHAKES_MAX):
+            self._handshakes.give_up().refuse(tls.CROWDED)
+        client.start_tls(self._certificates.accepting)
+        handshake = _Handshake(self, client)
+        self._handshakes.enter(handshake, host_of(handshake.address))
+
+    def _hand_over(self, client: Socket) -> None:
+        protocol = self._connect()
+        client.set_protocol(protocol)
+        protocol.connection_made(cast(asyncio.Transport, client))
+
+    def on_handshake(self, handshake: _Handshake) -> None:
+        self._handshakes.leave(handshake)
+        self._hand_over(handshake.client)
+
+    def on_handshake_failed(self, handshake: _Handshake) -> None:
+        assert self._certificates is not None
+        self._handshakes.leave(handshake)
+        reason = handshake.refusal
+        if (failure := handshake.client.tls_failure) is not None:
+            reason = tls.explain(*failure, self._certificates.name)
+        self._on_tls_failure()
+        self._failures.say(handshake.address, reason)
+
+
+class _Handshake(asyncio.Protocol):
+    """The protocol of a connection until its handshake is done."""
+
+    __slots__ = ("_deadline", "_port", "address", "client", "refusal")
+
+    def __init__(self, port: Port, client: Socket) -> None:
+        self._port = port
+        self.client = client
+        peer = client.getpeername()
+        self.address = "?" if peer is None else f"{peer[0]}:{peer[1]}"
+        self.refusal = tls.WENT_AWAY
+        self._deadline = asyncio.get_running_loop().call_later(limits.TLS_HANDSHAKE_S, self._on_deadline)
+        client.set_protocol(self)
+
+    def refuse(self, reason: str) -> None:
+        self.refusal = reason
+        self.client.abort()
+
+    def _on_deadline(self) -> None:
+        self._deadline.cancel()  # it would keep this object in a cycle
+        self.refuse(tls.explain("late", "", ""))
+
+    def on_handshake(self) -> None:
+        self._deadline.cancel()
+        self._port.on_handshake(self)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._deadline.cancel()
+        self._port.on_handshake_failed(self)

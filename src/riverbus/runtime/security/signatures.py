@@ -1,0 +1,84 @@
+"""The signatures of TLS handshakes, for all kinds of keys (RFC 8446, section 4.2.3).
+
+ring, which signs for rustls, lacks P-521, Ed448, and RSA keys that are very long or only for PSS. And rustls takes no
+public key from a certificate of X.509 version 1.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec, padding
+from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512, HashAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.x509.oid import PublicKeyAlgorithmOID as Kind
+
+
+class Scheme(NamedTuple):
+    kind: x509.ObjectIdentifier  # of the key
+    arguments: tuple[object, ...] = ()  # of its `sign` and `verify`
+    curve: str = ""  # only TLS 1.3 insists on it
+    is_in_tls13: bool = True
+
+
+def _pss(kind: x509.ObjectIdentifier, digest: HashAlgorithm) -> Scheme:
+    return Scheme(kind, (padding.PSS(padding.MGF1(digest), digest.digest_size), digest))
+
+
+_DIGESTS = (SHA256(), SHA384(), SHA512())
+SCHEMES = {  # by their numbers, in order of preference
+    0x0403: Scheme(Kind.EC_PUBLIC_KEY, (ec.ECDSA(SHA256()),), "secp256r1"),
+    0x0503: Scheme(Kind.EC_PUBLIC_KEY, (ec.ECDSA(SHA384()),), "secp384r1"),
+    0x0603: Scheme(Kind.EC_PUBLIC_KEY, (ec.ECDSA(SHA512()),), "secp521r1"),
+    0x0807: Scheme(Kind.ED25519),
+    0x0808: Scheme(Kind.ED448),
+    **{0x0804 + at: _pss(Kind.RSAES_PKCS1_v1_5, digest) for at, digest in enumerate(_DIGESTS)},
+    **{0x0809 + at: _pss(Kind.RSASSA_PSS, digest) for at, digest in enumerate(_DIGESTS)},
+    **{
+        0x0401 + 0x100 * at: Scheme(Kind.RSAES_PKCS1_v1_5, (padding.PKCS1v15(), digest), is_in_tls13=False)
+        for at, digest in enumerate(_DIGESTS)
+    },
+}
+
+
+class Key:
+    """A server's private key. `schemes` are those in which it signs."""
+
+    def __init__(self, pem: bytes, certificate: bytes) -> None:
+        """Raises ValueError."""
+        try:
+            self._key: Any = load_pem_private_key(pem, None)
+        except (TypeError, UnsupportedAlgorithm) as error:
+            raise ValueError(str(error)) from None
+        kind = x509.load_der_x509_certificate(certificate).public_key_algorithm_oid
+        curve = _curve_of(self._key)
+        self.is_rsa = kind in (Kind.RSAES_PKCS1_v1_5, Kind.RSASSA_PSS)
+        self.schemes = [number for number, each in SCHEMES.items() if (each.kind, each.curve) == (kind, curve)]
+        if not self.schemes:
+            raise ValueError("clients can't use this kind of key")
+
+    def sign(self, scheme: int, message: bytes) -> bytes:
+        signature: bytes = self._key.sign(message, *SCHEMES[scheme].arguments)
+        return signature
+
+
+def verify(certificate: bytes, number: int, message: bytes, signature: bytes, is_tls13: bool) -> None:
+    """Raises ValueError unless the certificate's key has signed the message, in the scheme of this number."""
+    loaded, scheme = x509.load_der_x509_certificate(certificate), SCHEMES.get(number)
+    key: Any = loaded.public_key()
+    if (
+        scheme is None
+        or scheme.kind != loaded.public_key_algorithm_oid
+        or (is_tls13 and not (scheme.is_in_tls13 and scheme.curve == _curve_of(key)))
+    ):
+        raise ValueError("wrong signature type")
+    try:
+        key.verify(signature, message, *scheme.arguments)
+    except InvalidSignature:
+        raise ValueError("bad signature") from None
+
+
+def _curve_of(key: object) -> str:
+    return key.curve.name if isinstance(key, ec.EllipticCurvePrivateKey | ec.EllipticCurvePublicKey) else ""
