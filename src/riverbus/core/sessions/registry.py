@@ -39,6 +39,7 @@ from riverbus.core.sessions.writing import Warming, is_allowed_now, start_all
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
+    from riverbus.commands import Command
     from riverbus.core.access.rules import User
     from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder, WriteEach
     from riverbus.core.sessions.pipeline import Handler
