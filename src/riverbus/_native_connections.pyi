@@ -86,6 +86,9 @@ class Connection:
     @property
     def reply_bytes(self) -> int:
         """Those, and the known replies that wait behind an unknown one."""
+    @property
+    def is_congested(self) -> bool:
+        """Large replies had better wait until some are written. What is held behind them doesn't count."""
     def check_output(self) -> None:
         """Raises AssertionError."""
 

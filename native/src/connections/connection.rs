@@ -235,6 +235,12 @@ impl Connection {
         self.line.reply_bytes()
     }
 
+    #[getter]
+    fn is_congested(&self, py: Python<'_>) -> bool {
+        let most = self.shared.as_ref().map_or(0, |shared| shared.borrow(py).limits.reply_bytes);
+        self.is_blocked || self.is_held_back || self.line.unsent_bytes > most
+    }
+
     fn check_output(&self) -> PyResult<()> {
         let Connection { line, flight, .. } = self;
         let faults = [

@@ -29,7 +29,7 @@ pub struct Limits {
     #[pyo3(attribute("SESSION_READS_PENDING_MAX"))]
     pub reads: usize,
     #[pyo3(attribute("OUTBOX_HIGH_BYTES"))]
-    reply_bytes: usize,
+    pub reply_bytes: usize,
     #[pyo3(attribute("SESSION_INFLIGHT_COMMANDS_MAX"))]
     flight_commands: usize,
     #[pyo3(attribute("SESSION_INFLIGHT_BYTES_MAX"))]

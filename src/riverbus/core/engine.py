@@ -80,7 +80,7 @@ class Engine(CoreBase):
         self._reservations = Reservations(settings.origin, self.timers, partial(self.submit, may_park=False), touch)
         self.questions = Questions(links, self.timers)
         self.members = settings.members
-        self.history = self.local = LocalState(settings.shards, self.shard_of, self.time_ms)
+        self.history = self.local = LocalState(settings.shards, self.shard_of)
         self.query, self.view = self.local.query, self.local.view
         self.registry = Registry(self, HANDLERS, self.local, settings.storage.reads)
         self.registry.reports.add("groups", Groups(self, self.local).report)
@@ -101,6 +101,7 @@ class Engine(CoreBase):
         self._in_memory = [shard for shard in self.shards if shard.memory_acks.has_turn]
         self._flush_delay = FlushDelay([shard.early for shard in self.shards], self.timers, touch)
         self.clocks = Clocks(settings, self.shards, links, self.timers)
+        self.time_ms = self.local.time_ms = self.clocks.time_ms
         self.turns = ShardTurns(
             self.shards, self.replicas, self.members, links, self.clocks, self.timers, self.disk, touch
         )
@@ -372,9 +373,9 @@ class Engine(CoreBase):
 
     def await_read_index(self, numbers: Iterable[int], done: Done) -> None:
         """See `Barriers`. `done` is called once: with None when all shards are current, or with the first error."""
-        numbers = sorted(set(numbers))
-        one_done = done if len(numbers) == 1 else last_of(len(numbers), done)
-        for number in numbers:
+        shards = set(numbers)
+        one_done = done if len(shards) == 1 else last_of(len(shards), done)
+        for number in shards:
             self.shards[number].barriers.add(one_done, self.timers.now)
             if number not in self._dirty:
                 self.mark(number)
@@ -391,9 +392,6 @@ class Engine(CoreBase):
 
     def _ask(self, peers: Sequence[int], question: bytes, done: Callable[[list[bytes]], None]) -> None:
         self.questions.ask(peers, question, self.timers.now + limits.COMMAND_DEADLINE_S, done)
-
-    def time_ms(self, shard: int) -> int:
-        return self.clocks.time_ms(shard)
 
     def status(self) -> Status:
         return health.node_status(self)

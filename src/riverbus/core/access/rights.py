@@ -31,13 +31,14 @@ from riverbus.commands.users import KEY_FIRST
 from riverbus.core.access.rules import Selector, User, bytes_of
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.glob_index import GlobIndex
-from riverbus.core.model.long_names import weight_of
-from riverbus.limits import ACL_MEMO_MAX, DATABASES
+from riverbus.limits import ACL_MEMO_BYTES_MAX, DATABASES
 from riverbus.messages import ErrorReply
 
 ALWAYS = frozenset(("auth", "hello", "quit", "reset", "malformed"))  # Redis' CMD_NO_AUTH, and what is no command
 COMMAND, KEY, CHANNEL = "command", "key", "channel"  # the reasons of ACL LOG
 _RANK = {COMMAND: 0, KEY: 1, CHANNEL: 2}
+_VERDICT_COST = 250  # the bytes of an entry of `Verdicts`, without its name
+_READ = Order.READ  # an enum lookup takes as long as a call
 
 Categories = Mapping[str, frozenset[str]]  # of each command, by its full name: "client|list" -> {"admin", ...}
 IsStream = Callable[[bytes, bool], bool]  # `History.is_stream`
@@ -126,27 +127,52 @@ class _Grants:
         return name in self._literals if space == "pattern" else bool(self._channels.matching(name))
 
 
+_Asked = tuple["Rights", type, str, bytes]  # the type and name of a command, and its one key or channel
+_Denials = tuple[Denial | None, Denial | None]  # if no stream has the name of its channel, and if one has
+
+
+class Verdicts(dict[_Asked, _Denials]):
+    """The answers for plain writes and for reads of one name. All users share it. When it is full it begins anew."""
+
+    _bytes = 0
+
+    def add(self, asked: _Asked, denials: _Denials) -> _Denials:
+        if self._bytes >= ACL_MEMO_BYTES_MAX:
+            self.clear()
+        self._bytes += _VERDICT_COST + 2 * len(asked[-1])
+        self[asked] = denials
+        return denials
+
+    def clear(self) -> None:
+        super().clear()
+        self._bytes = 0
+
+
 class Rights:
     """The rights of one user who is restricted in some way. `user` is the user's name."""
 
-    __slots__ = ("_grants", "_is_stream", "_publishes", "user")
+    __slots__ = ("_grants", "_is_stream", "_verdicts", "user")
 
-    def __init__(self, user: User, categories: Categories, is_stream: IsStream) -> None:
+    def __init__(self, user: User, categories: Categories, is_stream: IsStream, verdicts: Verdicts) -> None:
         self._is_stream = is_stream
         self.user = user.name
         self._grants = [_Grants(each, categories) for each in (user.root, *user.selectors)]
-        # The hot path's answers: for a channel, and for a stream of that name.
-        self._publishes: dict[tuple[bytes, int, str], tuple[Denial | None, Denial | None]] = {}
+        self._verdicts = verdicts
 
     def denial(self, command: Command) -> Denial | None:
         """Why the command is refused. As in Redis, the selector that came nearest to allowing it gives the reason."""
-        if type(command) is Publish:
-            return self.publish_denial(command)
         facts = FACTS[type(command)]
+        is_plain, names = facts.is_plain, facts.keys_of(command)
+        name = facts.name if isinstance(facts.name, str) else facts.name(command)
+        if len(names) == 1 and (facts.order is _READ or is_plain is True or (is_plain and is_plain(command))):
+            # Only its type, its name and its key or channel matter.
+            key = self, type(command), name, names[0]
+            of_channel, of_stream = self._verdicts.get(key) or self._verdicts.add(key, self._denials(command))
+            return of_stream if of_stream is of_channel or self._is_stream(names[0], True) else of_channel
         subjects = facts.subjects_of(command)
         if subjects.channels and facts.order is Order.WRITE:
             subjects = _with_streams(subjects, lambda channel: self._changes_key(command, channel))
-        return self._judge(name_of(command), command, subjects)
+        return self._judge(name, command, subjects)
 
     def _changes_key(self, command: Command, channel: bytes) -> bool:
         if type(command) is commands.Erase:  # in any database, because a queued SELECT may come first
@@ -157,25 +183,17 @@ class Rights:
         """For a publish of any kind: may `denial` ask whether its channel is a stream?"""
         if type(command) is not Publish:
             return True
-        of_channel, of_stream = self._denials(command)
+        key = self, Publish, PUBLISH_NAMES[command.kind, command.style], command.channel
+        of_channel, of_stream = self._verdicts.get(key) or self._verdicts.add(key, self._denials(command))
         return of_channel is not of_stream
 
-    def publish_denial(self, command: Publish) -> Denial | None:
-        of_channel, of_stream = self._denials(command)
-        return of_stream if of_stream is of_channel or self._changes_key(command, command.channel) else of_channel
-
-    def _denials(self, command: Publish) -> tuple[Denial | None, Denial | None]:
-        key = (command.channel, command.kind, command.style)
-        try:
-            of_channel, of_stream = self._publishes[key]
-        except KeyError:
-            if len(self._publishes) * weight_of(command.channel) >= ACL_MEMO_MAX:
-                self._publishes.clear()
-            name, subjects = PUBLISH_NAMES[command.kind, command.style], FACTS[Publish].subjects_of(command)
-            of_channel = self._judge(name, command, subjects)
-            of_stream = of_channel or self._judge(name, command, _with_streams(subjects, lambda _: True))
-            self._publishes[key] = of_channel, of_stream
-        return of_channel, of_stream
+    def _denials(self, command: Command) -> _Denials:
+        facts, name = FACTS[type(command)], name_of(command)
+        subjects = facts.subjects_of(command)
+        of_channel = self._judge(name, command, subjects)
+        if of_channel or not subjects.channels or facts.order is not Order.WRITE:
+            return of_channel, of_channel
+        return of_channel, self._judge(name, command, _with_streams(subjects, lambda _: True))
 
     def may_hear(self, space: str, name: bytes) -> bool:
         """May a subscription of `space` ("channel", "pattern", "shard", "bus") to `name` go on?"""
@@ -197,12 +215,14 @@ def _with_streams(subjects: Subjects, is_key: Callable[[bytes], bool]) -> Subjec
     return subjects._replace(keys=(*subjects.keys, *written)) if written else subjects
 
 
-def rights_of(user: User, categories: Categories, is_stream: IsStream) -> Rights | None:
+def rights_of(
+    user: User, categories: Categories, is_stream: IsStream, verdicts: Verdicts | None = None
+) -> Rights | None:
     """The user's compiled rights. None: the user may do everything."""
     root = user.root
     if root.is_allkeys and root.is_allchannels and root.is_allcommands and not root.commands:
         return None
-    return Rights(user, categories, is_stream)
+    return Rights(user, categories, is_stream, Verdicts() if verdicts is None else verdicts)
 
 
 def allowed_commands(selector: Selector, categories: Categories) -> frozenset[str]:

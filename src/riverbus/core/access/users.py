@@ -18,7 +18,7 @@ from typing import Protocol
 
 from riverbus.core.access.logins import FailedLogins
 from riverbus.core.access.replicated import DEFAULT, AclState
-from riverbus.core.access.rights import IsStream, Rights, rights_of
+from riverbus.core.access.rights import IsStream, Rights, Verdicts, rights_of
 from riverbus.core.access.rules import User, bytes_of, default_user
 from riverbus.limits import ACL_LOG_ENTRIES_MAX, ACL_LOG_TEXT_BYTES_MAX, FAILED_LOGINS_MAX
 from riverbus.messages import Reply
@@ -66,6 +66,7 @@ class Users:
         self._replicated = replicated  # the users in the state of shard 0, as this node has applied it
         self.is_stale = True  # the users of the configuration, or the replicated ones, may have changed
         self._compiled: dict[str, tuple[User, Rights | None]] = {}
+        self._verdicts = Verdicts()
         self.is_current = False  # since the start, the replicated users were once as fresh as any node's
         self.log = DenialLog()
         self.failures = FailedLogins(FAILED_LOGINS_MAX)
@@ -116,7 +117,8 @@ class Users:
         """They are compiled once for each change of the user. None: the user may do everything."""
         compiled = self._compiled.get(user.name)
         if compiled is None or (compiled[0] is not user and compiled[0] != user):
-            compiled = self._compiled[user.name] = (user, rights_of(user, self._access.categories(), self._is_stream))
+            rights = rights_of(user, self._access.categories(), self._is_stream, self._verdicts)
+            compiled = self._compiled[user.name] = user, rights
         return compiled[1]
 
     # --- logging in -------------------------------------------------------------------------------------------------
@@ -142,6 +144,7 @@ class Users:
     def renew(self) -> None:
         """Call it after `is_stale` was set. It forgets the compiled rights of users that no longer exist."""
         self.is_stale = False
+        self._verdicts.clear()
         self._compiled = {name: held for name, held in self._compiled.items() if self.get(name) is not None}
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from math import inf
+from typing import Generic, TypeVar
 
 from riverbus.commands import Order
 from riverbus.core.delivery.replies import PendingReply, error_reply
@@ -16,22 +17,24 @@ from riverbus.core.sessions.session import Session
 from riverbus.limits import POP_PRECEDENCE_S
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply
 
+CommandT = TypeVar("CommandT")
 RETRY_S = 0.1  # after an error that is known to have changed nothing
 
 
-class BlockingCommand(BlockedRead):
+class BlockingCommand(BlockedRead, Generic[CommandT]):
     """A `Waiting`. A subclass calls `block` when it finds nothing, and implements `wake`.
 
     Later commands of the connection wait for its reply. It is never part of a transaction.
     """
 
-    __slots__ = ("_deadline", "_pending", "_session")
+    __slots__ = ("_command", "_deadline", "_pending", "_session")
+    order = Order.READ
 
-    def __init__(self, session: Session, keys: tuple[bytes, ...], order: Order, timeout_ms: int | None) -> None:
+    def __init__(self, session: Session, command: CommandT, keys: tuple[bytes, ...], timeout_ms: int | None) -> None:
         self.channels, self.ticket = keys, 0
-        self._session = session
+        self._session, self._command = session, command
         self._deadline = session.backend.time() + timeout_ms / 1000 if timeout_ms else inf
-        self._pending = PendingReply(session.pipeline, order)
+        self._pending = PendingReply(session.pipeline, self.order)
         session.pipeline.expect(self._pending, is_alone=True)
 
     def block(self) -> None:
@@ -55,16 +58,19 @@ class BlockingCommand(BlockedRead):
             session.blocked_read, self.ticket = None, 0
 
 
-class BlockingWrite(BlockingCommand):
+class BlockingWrite(BlockingCommand[CommandT]):
     """Takes what it waits for, so each attempt is a write. It stays first in line if another node's client was faster.
 
     An attempt that is under way may have taken something. So a timeout or CLIENT UNBLOCK waits for its result.
     """
 
     __slots__ = ("_last_reply", "group", "is_asking")
+    order = Order.WRITE
 
-    def __init__(self, session: Session, keys: tuple[bytes, ...], group: bytes | str, timeout_ms: int | None) -> None:
-        BlockingCommand.__init__(self, session, keys, Order.WRITE, timeout_ms)
+    def __init__(
+        self, session: Session, command: CommandT, keys: tuple[bytes, ...], group: bytes | str, timeout_ms: int | None
+    ) -> None:
+        BlockingCommand.__init__(self, session, command, keys, timeout_ms)
         # Replaces an empty result, once the command may wait no longer.
         self._last_reply: Reply | None = NULL_ARRAY if timeout_ms is None else None
         self.group = group

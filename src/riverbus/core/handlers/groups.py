@@ -43,14 +43,13 @@ def xreadgroup(session: Session, command: XReadGroup) -> Reply:
     return NOTHING
 
 
-class GroupRead(BlockingWrite):
+class GroupRead(BlockingWrite[XReadGroup]):
     """An XREADGROUP that may wait, or that is of several shards."""
 
-    __slots__ = ("_command", "_last_ids", "_parts")
+    __slots__ = ("_last_ids", "_parts")
 
     def __init__(self, session: Session, command: XReadGroup, parts: dict[int, XReadGroup]) -> None:
-        BlockingWrite.__init__(self, session, command.keys, command.group, command.block_ms)
-        self._command = command
+        BlockingWrite.__init__(self, session, command, command.keys, command.group, command.block_ms)
         self._parts = parts
         self._last_ids: list[MessageId] | None = None  # of its streams, when it last asked several shards
 

@@ -41,13 +41,12 @@ def pop(session: Session, command: PopFirst | ListMove) -> Reply:
     return NOTHING
 
 
-class BlockingPop(BlockingWrite):
-    __slots__ = ("_command", "_is_fresh", "_probe_claim", "_refused_since", "_shards")
+class BlockingPop(BlockingWrite[PopFirst | ListMove]):
+    __slots__ = ("_is_fresh", "_probe_claim", "_refused_since", "_shards")
 
     def __init__(self, session: Session, command: PopFirst | ListMove, shards: list[int]) -> None:
         keys, kind = (command.keys, command.key_type) if isinstance(command, PopFirst) else ((command.key,), "list")
-        BlockingWrite.__init__(self, session, keys, kind, command.timeout_ms)
-        self._command = command
+        BlockingWrite.__init__(self, session, command, keys, kind, command.timeout_ms)
         self._shards = shards
         self._is_fresh = False  # the replicas have all that was acknowledged before the command came
         self._refused_since: float | None = None

@@ -21,6 +21,7 @@ from riverbus.messages import Reply, Several, Status
 
 Produce = Callable[[], Reply]
 NO_KEY = Status("none")
+_READ = Order.READ  # an enum lookup takes as long as a call
 
 
 def expect(session: Session, order: Order = Order.FREE, *, is_alone: bool = False) -> PendingReply:
@@ -69,8 +70,10 @@ def read_shards(
     session: Session, shards: Iterable[int], produce: Produce, reserved: PendingReply | None = None
 ) -> Reply:
     """Answers with `produce()` once the local replicas of these shards are fresh. `reserved` is from `expect`."""
-    pending = expect(session, Order.READ) if reserved is None else reserved
-    session.backend.await_read_index(shards, partial(session.pipeline.answer_with, pending, produce))
+    pipeline, pending = session.pipeline, reserved
+    if pending is None:
+        pipeline.expect(pending := PendingReply(pipeline.owner, _READ))
+    session.backend.await_read_index(shards, partial(pipeline.answer_with, pending, produce))
     return NOTHING
 
 

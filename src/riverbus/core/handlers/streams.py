@@ -14,11 +14,11 @@ from collections.abc import Hashable
 from functools import partial
 
 from riverbus._native import Channel, Excerpt, NotYet
-from riverbus.commands import NEWEST, BusLen, ChannelRange, Order, Pairs, Type, XLen, XRange, XRead
+from riverbus.commands import NEWEST, BusLen, ChannelRange, Pairs, Type, XLen, XRange, XRead
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.reads import NO_KEY, query, read_keys
-from riverbus.core.local.state import machine_of, read_time_ms
+from riverbus.core.local.state import LocalState, machine_of
 from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, LazyArray, Steps, Task, streamed
 from riverbus.core.model.rules import APART
@@ -65,17 +65,22 @@ def _reads_channel(session: Session, name: bytes) -> bool:
     return expects_one_log(session, name) and query(session, name, Type(name)) == NO_KEY
 
 
-def _history(session: Session, name: bytes, after: MessageId | None = None) -> View | ErrorReply | None:
+def _history(
+    state: LocalState, name: bytes, after: MessageId | None = None, is_woken: bool = False
+) -> View | ErrorReply | None:
     """The messages of a name, or an error if its key has another type.
 
-    None if the stream is absent, has expired, or never had an id above `after`. It reads no message.
+    None if the stream is absent, has expired, or never had an id above `after`. It reads no message. A reader that
+    `is_woken` reads at the time of the entry that woke it.
     """
-    machine = machine_of(session.registry, name)
-    channel = log_to_read(machine.keyspace, name, read_time_ms(session.registry, session.backend.shard_of(name)))
+    shard = state.shard_of(name)
+    machine = state.machines[shard]
+    channel = log_to_read(machine.keyspace, name, machine.time_ms if is_woken else state.time_ms(shard))
     if not isinstance(channel, Channel):
         return channel
-    has_news = after is None or after < (channel.last_ms, channel.last_seq)
-    return View(channel, machine.store.cut_ms(channel, machine.time_ms)) if has_news else None
+    if after is not None and after >= (channel.last_ms, channel.last_seq):
+        return None
+    return View(channel, -1 if channel.is_explicit else machine.store.cut_ms(channel, machine.time_ms))
 
 
 def _channel_history(session: Session, name: bytes) -> View | None:
@@ -94,7 +99,8 @@ def xrange(session: Session, command: XRange | ChannelRange) -> Reply:
     def produce() -> Reply:
         if is_of_channel and limit == 0:
             return []
-        view = (_channel_history if is_of_channel or _reads_channel(session, name) else _history)(session, name)
+        reads_channel = is_of_channel or _reads_channel(session, name)
+        view = _channel_history(session, name) if reads_channel else _history(session.registry.replicas, name)
         if not isinstance(view, View):
             return view or []
         if limit == 0:
@@ -125,39 +131,40 @@ def xread(session: Session, command: XRead) -> Reply:
             return _read_cold(session, command, starts) if reply is NOTHING else reply
 
         return read_keys(session, command.channels, produce)
-    session.backend.await_read_index(
-        map(session.backend.shard_of, command.channels), TailReader(session, command).on_read_index
-    )
+    reader = TailReader(session, command, command.channels, command.block_ms)
+    session.backend.await_read_index(map(session.backend.shard_of, command.channels), reader.on_read_index)
     return NOTHING
 
 
 def starts_of(session: Session, command: XRead) -> _Starts:
     """After which id each channel is read; `$` is what it has now, `+` begins with its newest entry."""
-    if None not in command.after and NEWEST not in command.after:
-        return command.after  # type: ignore[return-value]
     return tuple(map(partial(_start_of, session), command.channels, command.after))
 
 
 def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> MessageId:
+    if isinstance(after, MessageId):
+        return after
     machine = machine_of(session.registry, name)
     log = machine.store.log_name(name)
     if after is None:
         # A stream that is made anew may get any ids, even lower ones than it had before.
         return machine.last_id(log) if machine.is_stream(name) or machine.length(log) else ID_MIN
-    if not isinstance(after, str):
-        return after
     newest = machine.range(log, ID_MIN, ID_MAX, 1, True)
     return newest[0].id.previous() if newest else machine.last_id(log)
 
 
 def _read(session: Session, command: XRead, starts: _Starts, is_woken: bool = False) -> Reply:
     """The entries above `starts`, or NULL_ARRAY. NOTHING if they need the disk: then call `_read_cold`."""
-    volume = session.registry.reads.volume
+    registry = session.registry
+    volume = registry.reads.volume
     before, volume.may_block = volume.may_block, False
     try:
-        candidates, error = _candidates(session, command, starts)
         tails: list[_Tail] = []
-        for name, view, start in candidates:
+        error = None
+        for name, start in zip(command.channels, starts):  # noqa: B905 - `strict` costs as much as the loop
+            if not isinstance(view := _history(registry.replicas, name, start, is_woken), View):
+                error = error or view
+                continue
             after = start if start.ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
             if Excerpt(view.channel, after, 1, 0):
                 tails.append((name, view, after))
@@ -193,19 +200,17 @@ def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool
 
 def _candidates(session: Session, command: XRead, starts: _Starts) -> tuple[list[_Tail], ErrorReply | None]:
     """It reads no message, and so includes streams whose newer entries were all deleted."""
-    tails: list[_Tail] = []
-    error = None
-    for name, after in zip(command.channels, starts, strict=True):
-        if isinstance(view := _history(session, name, after), View):
-            tails.append((name, view, after))
-        else:
-            error = error or view
-    return tails, error
+    views = list(map(partial(_history, session.registry.replicas), command.channels, starts))
+    named = zip(command.channels, views, starts, strict=True)
+    errors = [view for view in views if isinstance(view, ErrorReply)]
+    return [(name, view, after) for name, view, after in named if isinstance(view, View)], next(iter(errors), None)
 
 
 def _copied(session: Session, tails: list[_Tail], limit: int) -> Pairs | None:
     """The entries, unless they are too many to take at once."""
-    left = min(CHUNK_BYTES if session.registry.queue.left > 0 else SHORT_REPLY_BYTES, session.pipeline.room_bytes)
+    left = CHUNK_BYTES if session.registry.queue.left > 0 else SHORT_REPLY_BYTES
+    if session.pipeline.execution is not None:
+        left = min(left, session.pipeline.room_bytes)
     items = []
     for name, view, after in tails:
         if left <= 0:
@@ -228,15 +233,11 @@ def _lazy(session: Session, frozen: list[_Tail], limit: int) -> Pairs:
     return Pairs(tuple((name, _entries(session, view, at.next(), ID_MAX, limit, False)) for name, view, at in frozen))
 
 
-class TailReader(BlockingCommand):
+class TailReader(BlockingCommand[XRead]):
     """An XREAD BLOCK."""
 
-    __slots__ = ("_command", "_starts")
-
-    def __init__(self, session: Session, command: XRead) -> None:
-        BlockingCommand.__init__(self, session, command.channels, Order.READ, command.block_ms)
-        self._command = command
-        self._starts: _Starts = ()
+    __slots__ = ("_starts",)
+    _starts: _Starts  # known from its read index on. Empty while they have to come from the disk
 
     def on_read_index(self, error: BusError | None) -> None:
         session = self._session
@@ -245,9 +246,13 @@ class TailReader(BlockingCommand):
         if error is not None:
             self.unblock(error_reply(error))
             return
+        command, self._starts = self._command, ()
         try:
-            self._starts = without_blocking(session.registry.reads.volume, partial(starts_of, session, self._command))
-            reply = _read(session, self._command, self._starts)
+            if None in command.after or NEWEST in command.after:
+                self._starts = without_blocking(session.registry.reads.volume, partial(starts_of, session, command))
+            else:
+                self._starts = command.after  # type: ignore[assignment]
+            reply = _read(session, command, self._starts)
         except NotYet:
             reply = NOTHING
         if reply is NULL_ARRAY:

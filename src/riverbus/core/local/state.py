@@ -30,11 +30,12 @@ from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
 class LocalState:
     """Implements `History`."""
 
-    def __init__(self, shards: int, shard_of: Callable[[bytes], int], time_ms: Callable[[int], int]) -> None:
+    time_ms: Callable[[int], int]  # of a shard. The engine sets it, once it has its clocks
+
+    def __init__(self, shards: int, shard_of: Callable[[bytes], int]) -> None:
         self.machines: list[StateMachine] = []
         self.shard_of = shard_of
         self.view = ClusterView(shards, shard_of)
-        self.time_ms = time_ms
 
     def attach(self, machines: list[StateMachine]) -> None:
         """Call it at the start, and when a shard has another state machine."""

@@ -180,7 +180,8 @@ class Clock(Protocol):
     def wall_ms(self) -> int:
         """This machine's clock, which may be wrong. Use it for display, or for values that must differ, and no more."""
 
-    def time_ms(self, shard: int) -> int:
+    @property
+    def time_ms(self) -> Callable[[int], int]:
         """The time by which the shard's ages and expiries are measured."""
 
     def schedule(self, at: float, callback: Callable[[], None]) -> Cancellable:

@@ -110,14 +110,8 @@ class LongReplies:
         self._overdue = 0  # so many replies are made even if the connection is congested
         self._timer: Cancellable | None = None  # it sets `_overdue`
 
-    @property
-    def is_congested(self) -> bool:
-        """True: large replies had better wait until some are written. What is held behind them doesn't count."""
-        session = self._session
-        return session.is_blocked or session.is_held_back or session.ready_reply_bytes > limits.OUTBOX_HIGH_BYTES
-
     def may_advance(self) -> bool:
-        return not self._is_parked and (self._overdue > 0 or not self.is_congested)
+        return not self._is_parked and (self._overdue > 0 or not self._session.is_congested)
 
     def add(self, pending: PendingReply, produce: Callable[[], Reply], read: Command | None = None) -> None:
         """Queues a reply. The keys of `read` are fetched together with those of the other reads that wait."""

@@ -245,7 +245,7 @@ class Pipeline:
         """Calls the command's handler, on behalf of the present owner."""
         self._queue.left -= facts.cost_us
         self._asked = command
-        name = self.command_name = facts.name if type(facts.name) is str else name_of(command)
+        name = self.command_name = facts.name if isinstance(facts.name, str) else facts.name(command)
         self._commands[name] += len(command.payloads) if type(command) is Publish else 1
         if self.owner is self:
             self._session.last_command = name
@@ -323,7 +323,7 @@ class Pipeline:
         if error is not None:
             pending.resolve(error_reply(error))
             return
-        if self._long.tasks or self._queue.left <= 0 or self._long.is_congested:
+        if self._long.tasks or self._queue.left <= 0 or session.is_congested:
             self._long.add(pending, produce, pending.asked)
             return
         volume = self._queue.reads.volume
@@ -376,7 +376,9 @@ class Pipeline:
         elif pending.writes:
             each = list(map(touched_by, pending.writes))
             pending.names = list(chain.from_iterable(each)) if all(each) else ()
-        elif asked is not None and (pending.order is _READ or pending.order is _WRITE):
+        elif asked is not None and pending.order is _READ:
+            pending.names = FACTS[type(asked)].keys_of(asked)
+        elif asked is not None and pending.order is _WRITE:
             pending.names = touched_by(asked)
         pending.slot, pending.is_muted = session.reserve(), self.is_muted
         session.begin(pending.order, pending.count, pending.charge_bytes, pending.names)

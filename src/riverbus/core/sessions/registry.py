@@ -10,7 +10,7 @@ PUBSUB's questions from other nodes come to `answer`; a state that was replaced 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
 from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, in_database
@@ -55,7 +55,7 @@ class Registry(Delivery):
         self,
         backend: Backend,
         handlers: Mapping[type, Handler],
-        replicas: object = None,
+        replicas: Any = None,
         reads: ColdReads | None = None,
     ) -> None:
         super().__init__(backend, reads)
