@@ -7,18 +7,15 @@ import os
 import resource
 import select
 import socket
-import struct
 import subprocess
 import sys
 import threading
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from riverbus.limits import GIB, MIB
 from riverbus.system import portable
-from tests.kit.cluster import until
 from tests.kit.processes import DEADLINE_S
 
 
@@ -34,14 +31,6 @@ def connected():
         with theirs, listener.accept()[0] as ours:
             ours.setblocking(False)
             yield ours, theirs
-
-
-def fill(ours):
-    sent = 0
-    with suppress(BlockingIOError):
-        while sent < GIB:
-            sent += ours.send(bytes(65_536))
-    return sent
 
 
 def test_every_function_has_a_portable_form(form):
@@ -123,26 +112,13 @@ def test_a_private_socket_is_reached_in_a_folder_of_any_length(form, tmp_path, m
     assert (folder / "s").stat().st_mode & 0o777 == 0o600
 
 
-async def test_bytes_are_queued_until_they_arrive(form, connected):
+def test_a_connection_with_keep_alive_and_a_cork_delivers_its_bytes(form, connected):
     ours, theirs = connected
     portable.keep_alive(ours, 60, 20, 3)
     form.cork(ours)
-    sent = fill(ours)
-    assert 0 < form.queued_bytes(ours) <= sent
-    with theirs.makefile("rb") as reader:
-        reader.read(sent)
-    await until(lambda: form.queued_bytes(ours) == 0, "all is acknowledged")
-    assert form.acknowledged_bytes(ours) == (sent if form.COUNTS_ACKNOWLEDGED else 0)
-
-
-def test_the_portable_form_does_not_trust_the_queue_after_a_reset(connected):
-    ours, theirs = connected
-    fill(ours)
-    theirs.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    theirs.close()
-    assert select.select([ours], [], [], DEADLINE_S)[0]
-    with pytest.raises(OSError):
-        portable.queued_bytes(ours)
+    ours.send(b"last")
+    assert ours.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+    assert theirs.recv(10) == b"last"
 
 
 @pytest.mark.parametrize("has_session", [False, True])

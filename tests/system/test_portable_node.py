@@ -47,6 +47,11 @@ def test_the_switch_reaches_both_languages(tmp_path, monkeypatch, switch, expect
 @pytest.mark.variation
 def test_the_log_and_the_clients_sockets_pass_their_own_tests(monkeypatch, pytestconfig, tmp_path):
     monkeypatch.setenv("_RIVERBUS_PORTABLE", "1")
-    files = ["tests/native/log/test_contract.py", "tests/runtime/clients", "tests/runtime/disk/test_snapshots.py"]
+    files = [
+        "tests/native/log/test_contract.py",
+        "tests/native/test_sockets.py",
+        "tests/runtime/clients",
+        "tests/runtime/disk/test_snapshots.py",
+    ]
     command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={tmp_path}", *files]
     assert subprocess.call(command, cwd=pytestconfig.rootpath) == 0

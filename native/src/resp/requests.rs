@@ -6,6 +6,7 @@ use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use super::framing::{Framer, Limits, Request, Stop};
 use super::templates::{list_of, publish, Parsed, Parts, Templates};
+use crate::errors::caught;
 use crate::payloads::slices_of;
 
 /// The data of a publish is its channel, and then its payload.
@@ -80,7 +81,9 @@ impl RequestReader {
         }
         let room = mode.limits.call_commands;
         let mut batch = Batch { mode, commands: &commands, room, run: None, parts: Parts::default() };
-        let outcome = batch.read(&mut self.framer, &mut rest);
+        // A panic concerns only this connection, which ends as after bad input.
+        let outcome = caught(|| batch.read(&mut self.framer, &mut rest))
+            .unwrap_or_else(|panic| Err(ProtocolError::new_err(format!("internal error: {panic:?}"))));
         (self.has_more, self.is_broken) = (matches!(outcome, Ok(true)), outcome.is_err());
         match outcome {
             Ok(_) => self.held = if rest.len() == held.len() { held } else { rest.to_vec() },

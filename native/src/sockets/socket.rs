@@ -4,6 +4,7 @@
 
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
+use std::panic::{catch_unwind, AssertUnwindSafe};
 
 use bytes::Bytes;
 use mio::event::Event;
@@ -19,7 +20,6 @@ use super::intake::{feed, Intake, Reading};
 use super::poll::{Round, Sockets};
 use super::stream::Stream;
 use super::tls::{Failure, Tls};
-use crate::errors::caught;
 
 const HIGH_BYTES: usize = 64 << 10; // asyncio's default
 /// A TLS client may send its close_notify at any time. If the socket were closed by then, the kernel would answer with
@@ -441,7 +441,7 @@ impl Socket {
         }
         let reading = slf.borrow_mut().reading.as_mut().and_then(|reading| reading.admit(py, size));
         let Some(reading) = reading else { return Self::tell(slf, intern!(py, "data_received"), (data,)).map(drop) };
-        match caught(|| feed(&mut round.batches, reading, &data)) {
+        match catch_unwind(AssertUnwindSafe(|| feed(&mut round.batches, reading, &data))) {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => round.unfinished.push(slf.clone()),
             Ok(Err(error)) => Sockets::report(&Self::sockets(slf), error, Some(slf))?,

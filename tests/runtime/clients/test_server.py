@@ -233,3 +233,42 @@ async def test_tls_clients_are_served_and_one_without_the_asked_certificate_is_n
         with contextlib.suppress(OSError):  # an alert, or a reset
             assert await stranger.ask(b"PING") == b""
         assert len(server.node.registry.by_id) == 1
+
+
+async def test_the_usual_input_comes_in_batches_and_monitor_and_reset_change_how_it_is_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    alone: list[bytes] = []
+    plain = front.ClientConnection.data_received
+    monkeypatch.setattr(front.ClientConnection, "data_received", lambda *call: (alone.append(call[1]), plain(*call)))
+    node = FakeNode()
+    node.users["default"] = b"secret"
+    async with serving(node) as server:
+        client, monitor = await server.connect(), await server.connect()
+        for each in (client, monitor):
+            assert await each.ask(b"AUTH", b"secret") == b"+OK"
+            assert await each.ask(b"PING") == b"+PONG"
+        alone.clear()
+        assert await client.ask(b"PUBLISH", b"c", b"unseen") == b":0"
+        assert await monitor.ask(b"MONITOR") == b"+OK"
+        assert not alone
+        assert await client.ask(b"PUBLISH", b"c", b"seen") == b":0"
+        assert (await monitor.line()).endswith(b'"PUBLISH" "c" "seen"')
+        await monitor.close()
+        await server.until(lambda: server.clients.intake.is_on)
+        assert await client.ask(b"PING") == b"+PONG"
+        alone.clear()
+        assert await client.ask(b"RESET") == b"+RESET"
+        assert not alone
+        client.writer.write(b"*11\r\n")
+        assert await client.line() == b"-ERR Protocol error: unauthenticated multibulk length"
+
+
+async def test_a_large_command_that_comes_in_small_pieces_counts_as_client_memory() -> None:
+    async with serving() as server:
+        client, registry = await server.connect(), server.node.registry
+        client.writer.write(b"*2\r\n$4\r\nECHO\r\n$1000000\r\n")
+        for count in range(1, 40):
+            client.writer.write(bytes(900))
+            await server.until(lambda count=count: registry.counters.bytes_read > count * 900)
+        assert registry.client_memory.bytes >= limits.CLIENT_MEMORY_SMALL_BYTES

@@ -1,0 +1,145 @@
+"""The ports of clients take the keys and certificates that OpenSSL takes, and no others. Its command makes them."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import socket
+import ssl
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+from structlog.testing import capture_logs
+
+from riverbus.runtime.clients.server import TLS_FAILED
+from riverbus.runtime.config.users import ClientTls
+from riverbus.runtime.security import signatures
+from riverbus.runtime.security.tls import Certificates
+from tests.runtime.clients.serving import serving
+from tests.runtime.security.test_tls import is_let_in, reasons
+
+pytestmark = [pytest.mark.uvloop, pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")]
+
+TLS12, TLS13 = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
+P256 = "ecparam -genkey -name prime256v1"
+CA = "basicConstraints=critical,CA:TRUE"
+Pair = tuple[Path, Path]
+
+
+def openssl(folder: Path, arguments: str) -> None:
+    subprocess.run(["openssl", *arguments.split()], cwd=folder, check=True, capture_output=True)
+
+
+def make(folder: Path, name: str, issuer: str = "", extensions: str = "", key: str = P256) -> Pair:
+    """Without an issuer it is self-signed. Without extensions, OpenSSL before 3.2 makes one of X.509 version 1."""
+    command, _, options = key.partition(" ")
+    openssl(folder, f"{command} -out {name}.key {options}")
+    openssl(folder, f"req -new -key {name}.key -subj /CN={name} -out {name}.csr")
+    (folder / "extensions").write_text(extensions)
+    signer = f"-CA {issuer}.pem -CAkey {issuer}.key -CAcreateserial" if issuer else f"-signkey {name}.key"
+    more = "-extfile extensions" if extensions else ""
+    openssl(folder, f"x509 -req -in {name}.csr {signer} -days 2 {more} -out {name}.pem")
+    return folder / f"{name}.pem", folder / f"{name}.key"
+
+
+def client_of(ca: Path, own: Pair | None = None, version: ssl.TLSVersion = TLS13) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.maximum_version = False, version
+    context.load_verify_locations(ca)
+    if own is not None:
+        context.load_cert_chain(*own)
+    return context
+
+
+@pytest.mark.parametrize(
+    ("key", "versions"),
+    [
+        (P256, [TLS12, TLS13]),
+        ("ecparam -genkey -name secp384r1", [TLS12, TLS13]),
+        ("ecparam -genkey -name secp521r1", [TLS12, TLS13]),
+        ("genrsa 2048", [TLS12, TLS13]),
+        ("genrsa -3 2048", [TLS12, TLS13]),  # an exponent that ring refuses
+        ("genpkey -algorithm ed25519", [TLS12, TLS13]),
+        ("genpkey -algorithm rsa-pss", [TLS13]),
+    ],
+)
+async def test_one_self_signed_certificate_serves_as_server_client_and_ca(
+    tmp_path: Path, key: str, versions: list[ssl.TLSVersion]
+) -> None:
+    own = make(tmp_path, "all", extensions=CA, key=key)
+    async with serving(tls=Certificates("tls", ClientTls(cert=own[0], key=own[1], ca=own[0]))) as front:
+        for version in versions:
+            assert await is_let_in(front, client_of(own[0], own, version)), version
+
+
+@pytest.mark.parametrize("version", [TLS12, TLS13])
+async def test_certificates_without_extensions_are_taken_and_a_lone_one_is_completed(
+    tmp_path: Path, version: ssl.TLSVersion
+) -> None:
+    root, middle = make(tmp_path, "root", extensions=CA), make(tmp_path, "middle", "root", CA)
+    server, client = make(tmp_path, "server", "middle"), make(tmp_path, "client", "middle")
+    both = tmp_path / "both.pem"
+    both.write_bytes(root[0].read_bytes() + middle[0].read_bytes())
+    async with serving(tls=Certificates("tls", ClientTls(cert=server[0], key=server[1], ca=both))) as front:
+        assert await is_let_in(front, client_of(root[0], client, version))
+
+
+@pytest.mark.parametrize("version", [TLS12, TLS13])
+@pytest.mark.parametrize(
+    ("issuer", "extensions", "reason"),
+    [
+        ("", CA, "signed certificate"),
+        ("root", "extendedKeyUsage=serverAuth", "certificate purpose"),
+        ("server", "extendedKeyUsage=clientAuth", "CA certificate"),
+    ],
+)
+async def test_what_openssl_refuses_is_refused_in_its_words(
+    tmp_path: Path, version: ssl.TLSVersion, issuer: str, extensions: str, reason: str
+) -> None:
+    root = make(tmp_path, "root", extensions=CA)
+    server = make(tmp_path, "server", "root", "basicConstraints=CA:FALSE")
+    client = make(tmp_path, "client", issuer, extensions)
+    if issuer == "server":
+        client[0].write_bytes(client[0].read_bytes() + server[0].read_bytes())
+    async with serving(tls=Certificates("tls", ClientTls(cert=server[0], key=server[1], ca=root[0]))) as front:
+        with capture_logs() as logs:
+            assert not await is_let_in(front, client_of(root[0], client, version))
+            await front.until(lambda: front.node.registry.counters.dropped[TLS_FAILED] == 1)
+        [said] = map(str, reasons(list(map(dict, logs))))
+        assert said.startswith("its certificate is refused: ")
+        assert reason in said
+
+
+@pytest.mark.parametrize("version", [TLS12, TLS13])
+async def test_a_client_whose_signature_is_not_of_its_certificate_is_refused(
+    tmp_path: Path, version: ssl.TLSVersion, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """OpenSSL's client insists on the right key, so the server is made to see another certificate."""
+    own, verify = make(tmp_path, "all", extensions=CA), signatures.verify
+    other = x509.load_pem_x509_certificate(make(tmp_path, "other")[0].read_bytes()).public_bytes(Encoding.DER)
+    monkeypatch.setattr(signatures, "verify", lambda _, *rest: verify(other, *rest))
+    async with serving(tls=Certificates("tls", ClientTls(cert=own[0], key=own[1], ca=own[0]))) as front:
+        with capture_logs() as logs:
+            assert not await is_let_in(front, client_of(own[0], own, version))
+            await front.until(lambda: front.node.registry.counters.dropped[TLS_FAILED] == 1)
+        assert reasons(list(map(dict, logs))) == ["its certificate is refused: bad signature"]
+
+
+async def test_a_client_that_does_not_trust_the_server_is_logged_with_its_alert(tmp_path: Path) -> None:
+    own, other = make(tmp_path, "all", extensions=CA), make(tmp_path, "other", extensions=CA)
+    async with serving(tls=Certificates("tls", ClientTls(cert=own[0], key=own[1]))) as front:
+        with capture_logs() as logs:
+            assert not await asyncio.to_thread(shakes_hands, front.address, client_of(other[0]))
+            await front.until(lambda: front.node.registry.counters.dropped[TLS_FAILED] == 1)
+        assert reasons(list(map(dict, logs))) == ["tlsv1 alert unknown ca"]
+
+
+def shakes_hands(address: tuple[str, int], context: ssl.SSLContext) -> bool:
+    """Unlike asyncio's client, it sends its alert."""
+    with suppress(ssl.SSLError), socket.create_connection(address, timeout=20) as plain, context.wrap_socket(plain):
+        return True
+    return False
