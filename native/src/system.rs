@@ -86,6 +86,16 @@ pub fn send(socket: RawFd, data: &[u8]) -> Result<usize> {
     usize::try_from(sent).map_err(|_| Error::last_os_error())
 }
 
+/// Sets an option whose value is a number. The caller knows this system's `level` and `name`.
+pub fn set_option(socket: &TcpStream, level: i32, name: i32, value: i32) -> Result<()> {
+    let size = size_of::<i32>() as libc::socklen_t;
+    // SAFETY: the call reads `value`, and the descriptor is open as long as `socket`.
+    match unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), size) } {
+        0 => Ok(()),
+        _ => Err(Error::last_os_error()),
+    }
+}
+
 /// Bytes that the kernel took and the peer has not acknowledged. None if that is no longer known.
 pub fn queued_bytes(socket: &TcpStream) -> Option<u64> {
     dispatch!(queued_bytes(socket))

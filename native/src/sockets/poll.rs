@@ -151,7 +151,7 @@ impl Sockets {
             outcome = outcome.and(batch.deliver().or_else(|error| Self::report(slf, error, None)));
         }
         for socket in round.unfinished {
-            outcome = outcome.and(Socket::tell(&socket, intern!(py, "data_received"), (&b""[..],)).map(drop));
+            outcome = outcome.and(Socket::notify(&socket, intern!(py, "data_received"), (&b""[..],)).map(drop));
         }
         let ready: Vec<usize> =
             slf.borrow().listeners.iter().filter(|(_, each)| each.is_ready).map(|(&number, _)| number).collect();
@@ -169,9 +169,9 @@ impl Sockets {
         }
     }
 
-    fn _tell_ended(slf: &Bound<'_, Self>) -> PyResult<()> {
+    fn _report_ended(slf: &Bound<'_, Self>) -> PyResult<()> {
         let ended = std::mem::take(&mut slf.borrow_mut().ended);
-        let outcomes: Vec<_> = ended.iter().map(|socket| Socket::tell_lost(socket.bind(slf.py()))).collect();
+        let outcomes: Vec<_> = ended.iter().map(|socket| Socket::notify_lost(socket.bind(slf.py()))).collect();
         outcomes.into_iter().collect()
     }
 
@@ -293,7 +293,7 @@ impl Sockets {
         drop(this);
         let event_loop = Self::event_loop(slf);
         if is_first && !event_loop.call_method0("is_closed")?.is_truthy()? {
-            event_loop.call_method1("call_soon", (slf.getattr("_tell_ended")?,))?;
+            event_loop.call_method1("call_soon", (slf.getattr("_report_ended")?,))?;
         }
         Ok(())
     }

@@ -3,7 +3,6 @@
 //! Each method changes the state first, and then calls `settle`, which acts on it and may call Python.
 
 use std::net::{SocketAddr, TcpStream};
-use std::os::fd::AsRawFd;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use super::intake::{feed, Intake, Reading};
 use super::poll::{Round, Sockets};
 use super::stream::Stream;
 use super::tls::{Failure, Tls};
+use crate::system;
 
 const HIGH_BYTES: usize = 64 << 10; // asyncio's default
 /// A TLS client may send its close_notify at any time. If the socket were closed by then, the kernel would answer with
@@ -49,10 +49,10 @@ pub struct Socket {
     high_bytes: usize,
     low_bytes: usize,
     droppable_bytes: usize, // of the input, while it lingers
-    is_full: bool,          // the protocol was told to pause
+    is_full: bool,          // the protocol was asked to pause
     is_paused: bool,
     is_writable: bool,
-    has_told_eof: bool,
+    has_reported_eof: bool,
     is_in_line: bool,
     pub is_claimed: bool, // `write_each` is about to write to its descriptor
 }
@@ -169,7 +169,12 @@ impl Socket {
 
     fn close(slf: &Bound<'_, Self>) -> PyResult<()> {
         let phase = if slf.borrow().stream.tls.is_some() { Phase::Parting } else { Phase::Closing };
-        Self::begin_closing(slf, phase, PARTING_BYTES)
+        let was_sent = slf.borrow().stream.unsent_bytes() == 0;
+        Self::begin_closing(slf, phase, PARTING_BYTES)?;
+        if was_sent && slf.borrow().phase == Phase::Parting {
+            Self::linger_briefly(slf)?; // only the close_notify waits, for which the caller has set no deadline
+        }
+        Ok(())
     }
 
     fn linger(slf: &Bound<'_, Self>, bytes_max: usize) -> PyResult<()> {
@@ -207,9 +212,7 @@ impl Socket {
 
     fn setsockopt(&self, level: i32, name: i32, value: i32) {
         if let Some(socket) = self.stream.socket() {
-            let size = size_of::<i32>() as libc::socklen_t;
-            // SAFETY: the call reads `value`, and the descriptor is open.
-            unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), size) };
+            let _ = system::set_option(socket, level, name, value);
         }
     }
 
@@ -243,7 +246,7 @@ impl Socket {
             is_full: false,
             is_paused: false,
             is_writable: false,
-            has_told_eof: false,
+            has_reported_eof: false,
             is_in_line: false,
             is_claimed: false,
         }
@@ -254,7 +257,7 @@ impl Socket {
     }
 
     /// Calls a method of the protocol, and returns whether its result is true.
-    pub fn tell<'py>(
+    pub fn notify<'py>(
         slf: &Bound<'py, Self>,
         method: &Bound<'py, PyString>,
         arguments: impl PyCallArgs<'py>,
@@ -265,8 +268,8 @@ impl Socket {
     }
 
     /// Also breaks the reference cycle with the protocol.
-    pub fn tell_lost(slf: &Bound<'_, Self>) -> PyResult<()> {
-        let outcome = Self::tell(slf, intern!(slf.py(), "connection_lost"), (slf.py().None(),));
+    pub fn notify_lost(slf: &Bound<'_, Self>) -> PyResult<()> {
+        let outcome = Self::notify(slf, intern!(slf.py(), "connection_lost"), (slf.py().None(),));
         let _protocol = slf.borrow_mut().protocol.take();
         outcome.map(drop)
     }
@@ -285,7 +288,13 @@ impl Socket {
         Self::settle(slf)
     }
 
-    /// Ends the connection if that is due, or tells the protocol that the backlog has passed one of its marks.
+    fn linger_briefly(slf: &Bound<'_, Self>) -> PyResult<()> {
+        slf.borrow_mut().phase = Phase::Lingering;
+        let event_loop = Sockets::event_loop(&Self::sockets(slf));
+        event_loop.call_method1("call_later", (PARTING_S, slf.getattr("abort")?)).map(drop)
+    }
+
+    /// Ends the connection if that is due, or notifies the protocol that the backlog has passed one of its marks.
     pub fn settle(slf: &Bound<'_, Self>) -> PyResult<()> {
         let (py, mut this) = (slf.py(), slf.borrow_mut());
         let unsent = this.stream.unsent_bytes();
@@ -299,15 +308,13 @@ impl Socket {
             drop(this);
             Self::abort(slf)
         } else if this.phase == Phase::Parting && unsent == 0 {
-            this.phase = Phase::Lingering;
             drop(this);
-            let event_loop = Sockets::event_loop(&Self::sockets(slf));
-            event_loop.call_method1("call_later", (PARTING_S, slf.getattr("abort")?)).map(drop)
+            Self::linger_briefly(slf)
         } else if this.is_full != (unsent > if this.is_full { this.low_bytes } else { this.high_bytes }) {
             this.is_full = !this.is_full;
             let method = if this.is_full { intern!(py, "pause_writing") } else { intern!(py, "resume_writing") };
             drop(this);
-            Self::tell(slf, method, ()).map(drop)
+            Self::notify(slf, method, ()).map(drop)
         } else {
             Ok(())
         }
@@ -355,7 +362,7 @@ impl Socket {
     fn has_input(&self) -> bool {
         let stream = &self.stream;
         match self.phase {
-            Phase::Open => !self.is_paused && !self.has_told_eof && (stream.is_readable || stream.has_input_ended),
+            Phase::Open => !self.is_paused && !self.has_reported_eof && (stream.is_readable || stream.has_input_ended),
             Phase::Parting | Phase::Lingering => stream.is_readable && !stream.has_input_ended,
             Phase::Closing | Phase::Ended => false,
         }
@@ -399,9 +406,9 @@ impl Socket {
         }
         if received.is_empty() {
             let has_ended = this.stream.has_input_ended;
-            this.has_told_eof = has_ended;
+            this.has_reported_eof = has_ended;
             drop(this);
-            let stays_open = !has_ended || Self::tell(slf, intern!(py, "eof_received"), ())?;
+            let stays_open = !has_ended || Self::notify(slf, intern!(py, "eof_received"), ())?;
             return if stays_open { Ok(()) } else { Self::close(slf) };
         }
         let tls = this.stream.tls.take(); // a handshake may call Python, so the socket can't stay borrowed
@@ -429,7 +436,7 @@ impl Socket {
         }
         drop(this);
         if has_shaken_hands {
-            Self::tell(slf, intern!(slf.py(), "on_handshake"), ())?;
+            Self::notify(slf, intern!(slf.py(), "on_handshake"), ())?;
         }
         Ok(data)
     }
@@ -440,7 +447,7 @@ impl Socket {
             return Ok(());
         }
         let reading = slf.borrow_mut().reading.as_mut().and_then(|reading| reading.admit(py, size));
-        let Some(reading) = reading else { return Self::tell(slf, intern!(py, "data_received"), (data,)).map(drop) };
+        let Some(reading) = reading else { return Self::notify(slf, intern!(py, "data_received"), (data,)).map(drop) };
         match catch_unwind(AssertUnwindSafe(|| feed(&mut round.batches, reading, &data))) {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => round.unfinished.push(slf.clone()),

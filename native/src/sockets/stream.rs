@@ -145,7 +145,7 @@ impl Stream {
         self.maybe_shut_down();
     }
 
-    /// Tells the client that nothing follows what was written. Idempotent.
+    /// Notifies the client that nothing follows what was written. Idempotent.
     pub fn end_output(&mut self) {
         if self.sending == Sending::Open {
             if let Some(records) = self.tls.as_mut().map(|tls| tls.close_notify()) {

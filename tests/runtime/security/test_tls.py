@@ -187,6 +187,24 @@ async def test_what_is_pipelined_behind_the_handshake_is_not_lost(
             writer.close()
 
 
+async def test_a_client_that_closes_its_side_gets_its_answers_and_one_that_never_closes_is_let_go(
+    authority: Authority, server: tuple[Path, Path]
+) -> None:
+    def ask(address: tuple[str, int], data: bytes, closes_its_side: bool) -> ssl.SSLSocket:
+        plain = socket.create_connection(address, timeout=20)
+        client = authority.client().wrap_socket(plain, server_hostname="localhost", suppress_ragged_eofs=False)
+        client.sendall(data)
+        if closes_its_side:
+            socket.socket.shutdown(client, socket.SHUT_WR)
+        assert b"".join(iter(client.recv, b"")) == b"+OK\r\n$1\r\n1\r\n" + (b"" if closes_its_side else b"+OK\r\n")
+        return client
+
+    async with serving(tls=Certificates("tls", ClientTls(cert=server[0], key=server[1]))) as front:
+        for last, closes_its_side in ((b"", True), (b"QUIT\r\n", False)):
+            with await asyncio.to_thread(ask, front.address, b"SET k 1\r\nGET k\r\n" + last, closes_its_side):
+                await front.until(lambda: not front.clients.connections)
+
+
 async def test_the_server_is_not_taken_in_by_a_renegotiating_or_old_client(
     authority: Authority, server: tuple[Path, Path]
 ) -> None:
