@@ -26,11 +26,14 @@ class Intake:
     """Gathers the input of the sockets that have a reader.
 
     A poll calls `callback(owners, lists, size)` once: the owners whose readers gave items, the list of each, and the
-    bytes that all readers got. A piece of `large_bytes` or more goes to its socket's protocol instead.
+    bytes that all readers got. Once the pieces of `large_bytes` or more have taken `large_s` of a poll, further ones go
+    to their sockets' protocols instead.
     """
 
     is_on: bool  # False: all pieces go to the protocols
-    def __new__(cls, callback: Callable[[list[Any], list[Any], int], None], large_bytes: int) -> Self: ...
+    def __new__(
+        cls, callback: Callable[[list[Any], list[Any], int], None], large_bytes: int, large_s: float = 0
+    ) -> Self: ...
 
 @final
 class Socket:

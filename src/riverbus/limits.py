@@ -31,6 +31,7 @@ BYTES_PER_US = 100  # the cost of reading and encoding a reply, if its strings a
 SHORT_REPLY_BYTES = 16 * KIB  # such a reply is encoded even if the budget is spent
 READ_S_PER_TURN = 0.02  # a turn works so long on large pieces of clients' input; further pieces wait for the next
 QUICK_BYTES = 1 * KIB  # a smaller piece has few commands, and does not wait
+PARSE_S_PER_POLL = 0.002  # for so long, large pieces of input may join the batch of a poll; further ones are metered
 COSTLY_S = 0.0005  # a client whose pieces cost less, as those of a large payload do, does not wait either
 STRANGER_COMMANDS_PER_TURN = 16  # for a connection that has not logged in; further commands wait for the next turn
 STRANGER_BYTES_PER_TURN = 16 * KIB  # the bytes of those commands, so that a turn works a millisecond for a stranger

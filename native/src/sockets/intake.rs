@@ -1,7 +1,10 @@
 //! Gathers the input of many sockets for one call of Python.
 //!
-//! A socket that has a `Reading` gives small pieces to its reader, whose items join the batch of its `Intake`. Every
-//! other piece goes to the socket's protocol, which can measure it, hold it back, or charge it to a budget.
+//! A socket that has a `Reading` gives small pieces to its reader, whose items join the batch of its `Intake`. So it
+//! does with large ones, until they have taken their share of the poll's time. Every other piece goes to the socket's
+//! protocol, which can measure it, hold it back, or charge it to a budget.
+
+use std::time::Instant;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
@@ -11,6 +14,7 @@ use pyo3::{intern, PyTraverseError, PyVisit};
 pub struct Intake {
     callback: Option<Py<PyAny>>,
     large_bytes: usize,
+    large_s: f64,
     #[pyo3(get, set)]
     is_on: bool,
 }
@@ -18,8 +22,9 @@ pub struct Intake {
 #[pymethods]
 impl Intake {
     #[new]
-    fn new(callback: Py<PyAny>, large_bytes: usize) -> Self {
-        Intake { callback: Some(callback), large_bytes, is_on: true }
+    #[pyo3(signature = (callback, large_bytes, large_s = 0.0))]
+    fn new(callback: Py<PyAny>, large_bytes: usize, large_s: f64) -> Self {
+        Intake { callback: Some(callback), large_bytes, large_s, is_on: true }
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
@@ -42,9 +47,11 @@ pub struct Reading {
 
 impl Reading {
     /// If the reader may have a piece of this size: counts it, and returns what is needed to feed it.
-    pub fn admit(&mut self, py: Python<'_>, size: usize) -> Option<Reading> {
+    pub fn admit(&mut self, py: Python<'_>, size: usize, batches: &[Batch<'_>]) -> Option<Reading> {
         let intake = self.intake.borrow(py);
-        if !intake.is_on || size >= intake.large_bytes || self.fed_bytes + size >= self.bytes_max {
+        let spent_s = || batches.iter().find(|batch| batch.intake.is(&self.intake)).map_or(0.0, |batch| batch.large_s);
+        let is_late = size >= intake.large_bytes && spent_s() >= intake.large_s;
+        if !intake.is_on || is_late || self.fed_bytes + size >= self.bytes_max {
             return None;
         }
         self.fed_bytes += size;
@@ -65,6 +72,7 @@ pub struct Batch<'py> {
     owners: Bound<'py, PyList>,
     items: Bound<'py, PyList>,
     bytes: usize,
+    large_s: f64, // the time that large pieces have taken
 }
 
 impl Batch<'_> {
@@ -79,14 +87,16 @@ impl Batch<'_> {
 pub fn feed<'py>(batches: &mut Vec<Batch<'py>>, reading: Reading, data: &Bound<'py, PyBytes>) -> PyResult<bool> {
     let py = data.py();
     let reader = reading.reader.bind(py);
+    let began = (data.as_bytes().len() >= reading.intake.borrow(py).large_bytes).then(Instant::now);
     let items = reader.call_method1(intern!(py, "receive_data"), (data,))?;
     let at = batches.iter().position(|batch| batch.intake.is(&reading.intake)).unwrap_or_else(|| {
         let (owners, items) = (PyList::empty(py), PyList::empty(py));
-        batches.push(Batch { intake: reading.intake.into_bound(py), owners, items, bytes: 0 });
+        batches.push(Batch { intake: reading.intake.into_bound(py), owners, items, bytes: 0, large_s: 0.0 });
         batches.len() - 1
     });
     let batch = &mut batches[at];
     batch.bytes += data.as_bytes().len();
+    batch.large_s += began.map_or(0.0, |began| began.elapsed().as_secs_f64());
     if items.is_truthy()? {
         batch.owners.append(reading.owner)?;
         batch.items.append(items)?;

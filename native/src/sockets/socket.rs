@@ -446,7 +446,7 @@ impl Socket {
         if size == 0 || slf.borrow().is_closing() {
             return Ok(());
         }
-        let reading = slf.borrow_mut().reading.as_mut().and_then(|reading| reading.admit(py, size));
+        let reading = slf.borrow_mut().reading.as_mut().and_then(|reading| reading.admit(py, size, &round.batches));
         let Some(reading) = reading else { return Self::notify(slf, intern!(py, "data_received"), (data,)).map(drop) };
         match catch_unwind(AssertUnwindSafe(|| feed(&mut round.batches, reading, &data))) {
             Ok(Ok(false)) => {}

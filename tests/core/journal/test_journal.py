@@ -29,7 +29,7 @@ class Item:
     """A write of one command, which has appended so many messages."""
 
     def __init__(self, by: int, messages: int, submitted_at: float) -> None:
-        self.client, self.id = self, by
+        self.client, self.id, self.tickets, self.commands = self, by, None, [None]
         self.submitted_at = submitted_at
         self.messages = messages
 

@@ -208,9 +208,7 @@ def _candidates(session: Session, command: XRead, starts: _Starts) -> tuple[list
 
 def _copied(session: Session, tails: list[_Tail], limit: int) -> Pairs | None:
     """The entries, unless they are too many to take at once."""
-    left = CHUNK_BYTES if session.registry.queue.left > 0 else SHORT_REPLY_BYTES
-    if session.pipeline.execution is not None:
-        left = min(left, session.pipeline.room_bytes)
+    left = min(CHUNK_BYTES if session.registry.queue.left > 0 else SHORT_REPLY_BYTES, session.pipeline.room_bytes)
     items = []
     for name, view, after in tails:
         if left <= 0:

@@ -329,7 +329,8 @@ class ClientServer:
 
         `take` is `Turning.take`, for a node that must stop at an exception though its loop goes on.
         """
-        self.intake = Intake(self._receive if take is None else partial(take, self._receive), limits.QUICK_BYTES)
+        receive = self._receive if take is None else partial(take, self._receive)
+        self.intake = Intake(receive, limits.QUICK_BYTES, limits.PARSE_S_PER_POLL)
         self._tally = tally or Tally()
         self.new_connection: Callable[[], ClientConnection] = partial(new_connection, self)
         self.turn = turn

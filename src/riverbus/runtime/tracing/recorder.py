@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from inspect import isfunction
 from time import perf_counter_ns as clock
 from typing import Any, TypeAlias, cast
 
@@ -107,7 +106,7 @@ class Recorder:
     def _replace(self, owner: object, name: str, make: Callable[[Function], Function]) -> None:
         """`make` gets the present function, and returns the one that also records."""
         before = getattr(owner, name)
-        is_method = isfunction(getattr(type(owner), name, None))
+        is_method = callable(getattr(type(owner), name, None))
         self._undo.append(partial(delattr, owner, name) if is_method else partial(setattr, owner, name, before))
         setattr(owner, name, make(before))
 
