@@ -57,8 +57,8 @@ class BlockedRead(ABC):
     is_asking = False  # it has a write under way, which will see the change
 
     @abstractmethod
-    def wake(self, shared: dict[Hashable, Reply]) -> None:
-        """Answers and leaves the queue, or goes on waiting. `shared` caches replies for those woken with it."""
+    def wake(self, shared: dict[Hashable, Reply] | None) -> None:
+        """Answers and leaves the queue, or goes on waiting. `shared` caches replies, if others are woken with it."""
 
     def on_timeout(self) -> None:  # noqa: B027 - only those with a deadline need it
         """Its deadline has come."""
@@ -147,7 +147,7 @@ class BlockedReads:
     def _wake(self, marked: Iterable[tuple[int, bytes, list[BlockedRead]]]) -> Task[None]:
         queue = self._queue
         for count, key, reads in marked:
-            shared: dict[Hashable, Reply] = {}
+            shared: dict[Hashable, Reply] | None = {} if len(reads) > 1 else None
             left: dict[bytes | str, int] = {}  # by group: messages that no waiter was woken for
             for read in reads:
                 if not read.ticket or read.is_asking:

@@ -155,23 +155,33 @@ def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> M
 
 def _read(session: Session, command: XRead, starts: _Starts, is_woken: bool = False) -> Reply:
     """The entries above `starts`, or NULL_ARRAY. NOTHING if they need the disk: then call `_read_cold`."""
-    registry = session.registry
+    registry, limit = session.registry, command.limit or SEQ_MAX
     volume = registry.reads.volume
     before, volume.may_block = volume.may_block, False
+    tails: list[_Tail] = []
+    copied: list[tuple[bytes, Entries]] = []  # of the first of those, as far as they can be taken at once
+    error, left = None, 0
     try:
-        tails: list[_Tail] = []
-        error = None
         for name, start in zip(command.channels, starts):  # noqa: B905 - `strict` costs as much as the loop
             if not isinstance(view := _history(registry.replicas, name, start, is_woken), View):
                 error = error or view
                 continue
+            if not tails:
+                left = min(CHUNK_BYTES if registry.queue.left > 0 else SHORT_REPLY_BYTES, session.pipeline.room_bytes)
             after = start if start.ms > view.cut_ms else MessageId(view.cut_ms, SEQ_MAX)
-            if Excerpt(view.channel, after, 1, 0):
-                tails.append((name, view, after))
+            if not (new := Excerpt(view.channel, after, min(limit, 1 + left // BYTES_PER_US), left)):
+                continue
+            tails.append((name, view, after))
+            if left and (len(new) == limit or not Excerpt(view.channel, new.last_id, 1, 0)):
+                copied.append((name, _new(Entries, (new.runs(EntryRun),))))
+                left = max(0, left - new.bytes - len(new) * BYTES_PER_US)
+            else:
+                left = 0
         if not tails:
             return NULL_ARRAY if is_woken else error or NULL_ARRAY  # as in Redis, a wrong type alone wakes nobody
-        limit = command.limit or SEQ_MAX
-        return error or _copied(session, tails, limit) or streamed(_lazy(session, _frozen(tails), limit))
+        if error or len(copied) == len(tails):
+            return error or _new(Pairs, (tuple(copied),))
+        return streamed(_lazy(session, _frozen(tails), limit))
     except NotYet:
         return NOTHING
     finally:
@@ -204,21 +214,6 @@ def _candidates(session: Session, command: XRead, starts: _Starts) -> tuple[list
     named = zip(command.channels, views, starts, strict=True)
     errors = [view for view in views if isinstance(view, ErrorReply)]
     return [(name, view, after) for name, view, after in named if isinstance(view, View)], next(iter(errors), None)
-
-
-def _copied(session: Session, tails: list[_Tail], limit: int) -> Pairs | None:
-    """The entries, unless they are too many to take at once."""
-    left = min(CHUNK_BYTES if session.registry.queue.left > 0 else SHORT_REPLY_BYTES, session.pipeline.room_bytes)
-    items = []
-    for name, view, after in tails:
-        if left <= 0:
-            return None
-        new = Excerpt(view.channel, after, min(limit, 1 + left // BYTES_PER_US), left)
-        if len(new) < limit and Excerpt(view.channel, new.last_id, 1, 0):
-            return None
-        items.append((name, _new(Entries, (new.runs(EntryRun),))))
-        left -= new.bytes + len(new) * BYTES_PER_US
-    return _new(Pairs, (tuple(items),))
 
 
 def _frozen(tails: list[_Tail]) -> list[_Tail]:
@@ -278,15 +273,13 @@ class TailReader(BlockingCommand[XRead]):
         if session.blocked_read is self and (reply is not NULL_ARRAY or session.is_closing):
             self.unblock(streamed(reply))
 
-    def wake(self, shared: dict[Hashable, Reply]) -> None:
-        encoder = self._session.encoder
-        request = (self.channels, self._starts, self._command.limit, encoder.key)
-        if (reply := shared.get(request)) is None:
-            reply = _read(self._session, self._command, self._starts, is_woken=True)
-            if type(reply) is Pairs:
-                reply = _new(Encoded, (encoder.encode(reply),))
-                if len(shared) < _SHARED_MAX:
-                    shared[request] = reply
+    def wake(self, shared: dict[Hashable, Reply] | None) -> None:
+        session, command = self._session, self._command
+        request = None if shared is None else (self.channels, self._starts, command.limit, session.encoder)
+        if shared is None or (reply := shared.get(request)) is None:
+            reply = _read(session, command, self._starts, is_woken=True)
+            if shared is not None and type(reply) is Pairs and len(shared) < _SHARED_MAX:
+                reply = shared[request] = _new(Encoded, (session.encoder.encode(reply),))
         if reply is NOTHING:
             self.give_up()
             self._session.registry.spawn(self._fetch(is_woken=True))
