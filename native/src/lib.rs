@@ -62,6 +62,7 @@ mod sockets;
 mod system;
 mod tally;
 mod values;
+mod web;
 
 use pyo3::prelude::*;
 
@@ -125,5 +126,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("CHUNK_COST", channel::CHUNK_COST)?;
     module.add_function(wrap_pyfunction!(channel::record::channel_of_record, module)?)?;
     module.add_function(wrap_pyfunction!(history::rows::catalog_partition, module)?)?;
+    web::register(module)?;
     history::register(module)
 }

@@ -11,7 +11,7 @@ import riverbus
 from riverbus.contrib.pusher import App
 from riverbus.core.pusher.signatures import is_authorized
 from riverbus.messages.pusher import App as Configured
-from riverbus.wire.pusher.encoder import read_event, text_of
+from riverbus.wire.pusher.encoder import read_event
 
 ENCRYPTION_KEY = bytes([7] * 32)
 APP = App("key", "secret", prefix="1:", encryption_key=ENCRYPTION_KEY)
@@ -24,9 +24,9 @@ async def test_an_event_is_what_pages_get(data: Any) -> None:
         first = await APP.trigger(bus, "chat", "news", data, socket_id="1.2", key="once")
         assert await APP.trigger(bus, "chat", "news", data, key="once") == first
         (message,) = await bus.history("1:chat")
-        event = read_event(message.payload)
+        event, text = read_event(message.payload)
         assert (event.event, event.socket) == ("news", "1.2")
-        assert (text_of(event) if isinstance(data, str) else json.loads(text_of(event))) == data
+        assert (text if isinstance(data, str) else json.loads(text)) == data
 
 
 def test_nodes_accept_what_the_backend_has_signed() -> None:

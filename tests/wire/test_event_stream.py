@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.messages.pusher import Failure, Notice
 from riverbus.wire.event_stream import EventStreamEncoder
-from riverbus.wire.pusher.encoder import read_event, text_of
+from riverbus.wire.pusher.encoder import read_event
 
 ENCODER = EventStreamEncoder("1")
 AT = MessageId(5, 7)
@@ -67,8 +67,8 @@ def test_each_message_is_one_event_with_its_id(payloads: list[bytes]) -> None:
     heard, last = read(ENCODER.deliver("bus", b"1:news", None, AT, payloads))
     events = [read_event(payload) for payload in payloads]
     assert [each.id for each in heard] == [str(AT.plus(at)) for at in range(len(payloads))]
-    assert [lines(each.data) for each in heard] == [lines(text_of(event)) for event in events]
-    assert [each.name for each in heard] == [" ".join(lines(event.event)) or "message" for event in events]
+    assert [lines(each.data) for each in heard] == [lines(data) for _, data in events]
+    assert [each.name for each in heard] == [" ".join(lines(event.event)) or "message" for event, _ in events]
     assert last == heard[-1].id
 
 

@@ -20,8 +20,8 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.server import ServerState
 
 from riverbus.limits import ADMIN_HEAD_BYTES_MAX
-from riverbus.runtime.http_refusals import HttpRefusal
-from riverbus.runtime.http_server import REQUEST_DEADLINE_S, HttpConnection, HttpServer, Request
+from riverbus.runtime.http_server import REQUEST_DEADLINE_S, HttpConnection, HttpServer
+from riverbus.wire.http import HttpRefusal, Request
 
 CONNECTIONS_MAX = 64
 _IDLE_S = 5.0

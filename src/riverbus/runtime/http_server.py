@@ -1,4 +1,4 @@
-"""What all HTTP ports share: the listener, request parsing, and the limits on slow or hostile clients.
+"""What all HTTP ports share: the listener, the order of requests, and the limits on slow or hostile clients.
 
 A subclass of `HttpConnection` answers the requests: runtime/pusher/dispatch.py on the edge port, and asgi.py elsewhere.
 """
@@ -8,52 +8,24 @@ from __future__ import annotations
 import asyncio
 import socket
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from email.utils import formatdate
+from http import HTTPStatus
 from math import inf
 from typing import cast
-
-import httptools
-import msgspec
 
 from riverbus import limits
 from riverbus.core.access.logins import host_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import Newcomers, newcomers_max
-from riverbus.runtime.http_refusals import HttpRefusal, check_head, head_too_long, unparsable
 from riverbus.runtime.listening import listen_at_first
 from riverbus.runtime.security.tls import Gate, allow_half_close, close_half_closed
+from riverbus.wire.http import HttpRefusal, Item, MoreBody, Request, http_reader
 
 REQUEST_DEADLINE_S = 10.0  # for a request's head, from its first byte or the start of the connection
 _LINGER_S = 2.0  # a refused client has so long to finish sending, and to read the refusal
 _SHUTDOWN_S = 1.0  # for requests in flight when the server closes
-_LISTS = (b"x-forwarded-for", b"sec-websocket-protocol", b"upgrade", b"transfer-encoding")  # headers that may repeat
-
-
-class Request(msgspec.Struct):
-    """A request whose head has arrived. Header names are in lower case."""
-
-    peer: Address
-    method: str
-    url: str
-    headers: dict[bytes, bytes]
-    keep_alive: bool = False
-    body: bytearray = bytearray()
-    is_websocket: bool = False
-    is_complete: bool = False  # the whole body has arrived
-    is_answered: bool = False
-
-    def header(self, name: bytes) -> str:
-        return self.headers.get(name, b"").decode("latin-1")
-
-    def tokens(self, name: bytes) -> list[str]:
-        return [token.strip() for token in self.header(name).split(",")]
-
-    def encode_head(self, changes: Mapping[bytes, bytes | None]) -> bytes:
-        """The head for another parser, with no offer of an upgrade. A change to None removes the header."""
-        headers = {**self.headers, b"upgrade": None, b"connection": None if self.keep_alive else b"close", **changes}
-        lines = [b"%b: %b\r\n" % (name, value) for name, value in headers.items() if value is not None]
-        return f"{self.method} {self.url} HTTP/1.1\r\n".encode("latin-1") + b"".join(lines) + b"\r\n"
 
 
 class HttpServer:
@@ -67,6 +39,7 @@ class HttpServer:
         self.evictable: Newcomers[HttpConnection] = Newcomers()
         self.tasks: set[asyncio.Task[None]] = set()  # of requests in flight
         self.is_draining = False
+        self.on_served: Callable[[], None] = lambda: None  # after each batch of requests
         self._listeners: list[asyncio.Server] = []
 
     async def start(
@@ -88,6 +61,14 @@ class HttpServer:
     async def serve(self, listening: socket.socket, gate: Gate | None = None) -> None:
         loop, accept = asyncio.get_running_loop(), self.arrival(gate)
         self._listeners.append(await loop.create_server(accept, sock=listening, backlog=limits.HTTP_BACKLOG))
+
+    def receive(self, connections: Sequence[HttpConnection], batches: Sequence[Sequence[Item]]) -> None:
+        """Serves what the connections' readers have read."""
+        try:
+            for connection, items in zip(connections, batches, strict=True):
+                connection.take(items)
+        finally:
+            self.on_served()
 
     def drain(self) -> None:
         """Stop accepting connections, and close each open one after its next response. Idempotent."""
@@ -115,7 +96,7 @@ class HttpServer:
 
 
 class HttpConnection(asyncio.Protocol, ABC):
-    """Parses requests, and serves them one at a time while the client reads its responses.
+    """Serves requests one at a time while the client reads its responses.
 
     While a pipelined request waits, nothing more is read or parsed. Input ends when the client closes its side, or with
     bytes that are refused. All complete requests before that are still answered, in order.
@@ -129,14 +110,10 @@ class HttpConnection(asyncio.Protocol, ABC):
         self.is_responding = False  # a part of a response is written
         self._loop = asyncio.get_running_loop()
         self._requests: list[Request] = []  # the first is being served
-        self._parser: httptools.HttpRequestParser | None = None
-        self._unparsed = b""
+        self._reader = http_reader(self.head_bytes_max)
+        self._is_over = False  # no more requests are served
         self._refusal: HttpRefusal | None = None  # of the bytes that follow the last complete request
         self._is_half_closed = False
-        self._url = b""
-        self._headers: dict[bytes, bytes] = {}
-        self._head_bytes = self._chunks = 0
-        self._unfinished_bytes = 0  # received since a piece of a body, or the end of a request
         self._is_read_paused = self._is_write_paused = False
         self._deadline = self._timer_at = inf
         self._timer: asyncio.TimerHandle | None = None
@@ -149,7 +126,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         self.transport.abort()
 
     def on_timeout(self) -> None:
-        if self._head_bytes:
+        if self._reader.is_in_request:
             self.refuse(HttpRefusal(408, f"the request has not arrived within {REQUEST_DEADLINE_S:g} s"))
         else:
             self.transport.close()
@@ -158,7 +135,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         """Ends the connection. The incomplete request whose turn it is gets this response, unless it has one."""
         is_answered = self.is_responding or (self._requests and self._requests[0].is_answered)
         if not is_answered and not self.transport.is_closing():
-            self.transport.write(refusal.encode())
+            self.transport.write(_encode(refusal))
         self._close(is_sending=True)
 
     def _close(self, is_sending: bool) -> None:
@@ -169,13 +146,17 @@ class HttpConnection(asyncio.Protocol, ABC):
         if self._is_half_closed:
             close_half_closed(self.transport)
         elif is_sending and not self.transport.is_closing() and self.transport.can_write_eof():
-            self._parser, self._refusal, self._unparsed, self._head_bytes = None, None, b"", 0
-            self._requests.clear()
+            self._stop_serving()
             self._pause_reading(False)
             self.set_timeout(_LINGER_S)
             self.transport.write_eof()
         else:
             self.transport.close()
+
+    def _stop_serving(self) -> None:
+        self._is_over, self._refusal = True, None
+        self._reader.stop()
+        self._requests.clear()
 
     def shutdown(self) -> None:
         """The server closes. It does not wait for a client that is still reading a long response, such as a backup."""
@@ -190,64 +171,84 @@ class HttpConnection(asyncio.Protocol, ABC):
         """The connection has ended, or speaks another protocol now. This breaks its reference cycles."""
         self.server.connections.discard(self)
         self.server.evictable.leave(self)
-        self._requests.clear()
+        self._stop_serving()
         if self._is_half_closed and not self.transport.is_closing():  # the next protocol would never learn of it
             close_half_closed(self.transport)
-        self._unparsed, self._is_half_closed = b"", False
+        self._is_half_closed = False
         allow_half_close(self.transport, None)
         self._pause_reading(False)
         if self._timer is not None:
             self._timer.cancel()
-        self._parser = self._timer = None
+        self._timer = None
 
     # --- the order of requests ----------------------------------------------------------------------------------------
 
-    def finish(self, request: Request) -> None:
-        """The response is written."""
-        request.is_answered = True
-        if not request.keep_alive or self.transport.is_closing():
-            self._close(is_sending=not request.is_complete or len(self._requests) > 1 or bool(self._unparsed))
-        elif request.is_complete:
-            self._next()
-        else:
-            self.set_timeout(REQUEST_DEADLINE_S)  # for the rest of the body, which is discarded
-
-    def _next(self) -> None:
-        del self._requests[0]
-        if self._requests or self._refusal:
-            self.set_timeout(inf)
-            self._pause_reading(True)
-            self._loop.call_soon(self._advance)  # the caller may be in the middle of applying the log
+    def take(self, items: Sequence[Item]) -> None:
+        """Adds to the requests that wait, and serves the first one if it can."""
+        if self._is_over or self.transport.is_closing():
             return
-        self.is_idle = not self._head_bytes
-        self.set_timeout(self.server.idle_s if self.is_idle else REQUEST_DEADLINE_S)
-        if self._is_read_paused:
-            self._pause_reading(False)
-        if self._is_half_closed:
-            self._loop.call_soon(self._end_if_starved)
-
-    def _advance(self) -> None:
-        if self.transport.is_closing():
-            return
-        if self._unparsed:
-            self._parse()
-        if self._refusal and not self._has_complete_request:
+        requests = self._requests
+        for item in items:
+            if isinstance(item, Request):
+                item.keep_alive &= not self.server.is_draining
+                requests.append(item)
+            elif isinstance(item, MoreBody):
+                requests[-1].body += item.data
+                requests[-1].is_complete = item.is_last
+            else:
+                self._refusal = item
+        if self._refusal is not None and not self._has_complete_request:
             self.refuse(self._refusal)
             return
-        if not self._requests:
+        if not requests:
+            self._await_request()
             return
-        is_backed_up = self._is_write_paused or len(self._requests) > 1
+        self.is_idle, request = False, requests[0]
+        is_backed_up = self._is_write_paused or request is not requests[-1] or self._reader.has_more
         if is_backed_up or self._is_read_paused:
             self._pause_reading(is_backed_up)
         if self._is_half_closed:
             self._loop.call_soon(self._end_if_starved)
-        request = self._requests[0]
         if request.is_answered:
             request.body.clear()
             if request.is_complete:
-                self._next()
+                self.finish(request)
         elif not self._is_write_paused:
             self.serve(request)
+
+    def finish(self, request: Request) -> None:
+        """The response is written."""
+        request.is_answered, requests = True, self._requests
+        if not request.keep_alive or self.transport.is_closing():
+            self._close(is_sending=not request.is_complete or len(requests) > 1 or self._reader.is_in_request)
+        elif not request.is_complete:
+            self.set_timeout(REQUEST_DEADLINE_S)  # for the rest of the body, which is discarded
+        elif request is not requests[-1] or self._refusal is not None:
+            del requests[0]
+            self.set_timeout(inf)
+            self._pause_reading(True)
+            self._loop.call_soon(self._go_on)  # the caller may be in the middle of applying the log
+        else:
+            del requests[0]
+            self.is_idle = not self._reader.is_in_request
+            self.set_timeout(self.server.idle_s if self.is_idle else REQUEST_DEADLINE_S)
+            if self._is_read_paused or self._is_half_closed:
+                self._await_request()
+
+    def _await_request(self) -> None:
+        if self.is_idle and self._reader.is_in_request:
+            self.is_idle = False
+            self.set_timeout(REQUEST_DEADLINE_S)
+        self._pause_reading(self._reader.has_more)
+        if self._reader.has_more:
+            self._loop.call_soon(self._go_on)
+        elif self._is_half_closed:
+            self._loop.call_soon(self._end_if_starved)
+
+    def _go_on(self) -> None:
+        """Serves without new input. What the reader still holds is parsed only when no request waits."""
+        may_parse = self._reader.has_more and not self._requests
+        self.server.receive([self], [self._reader.receive_data(b"") if may_parse else []])
 
     @property
     def _has_complete_request(self) -> bool:
@@ -257,7 +258,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         """Ends a half-closed connection that waits for input. It is deferred, since TLS may still deliver some."""
         if not self._is_half_closed or self._has_complete_request or self._is_read_paused:
             return
-        if self._head_bytes:
+        if self._reader.is_in_request:
             self.refuse(HttpRefusal(400, "the client closed its side of the connection in the middle of a request"))
         else:
             self._close(is_sending=False)
@@ -306,7 +307,6 @@ class HttpConnection(asyncio.Protocol, ABC):
         server.evictable.enter(self, host_of(str(self.peer)))
         server.connections.add(self)
         allow_half_close(self.transport, self.eof_received)
-        self._reset_parser()
         self.set_timeout(REQUEST_DEADLINE_S)
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -318,7 +318,7 @@ class HttpConnection(asyncio.Protocol, ABC):
 
     def resume_writing(self) -> None:
         self._is_write_paused = False
-        self._loop.call_soon(self._advance)
+        self._loop.call_soon(self._go_on)
 
     def eof_received(self) -> bool:
         """True keeps the connection open for the responses."""
@@ -329,87 +329,13 @@ class HttpConnection(asyncio.Protocol, ABC):
         return True
 
     def data_received(self, data: bytes) -> None:
-        if self._parser is None or self.transport.is_closing():
-            return
-        self._unparsed += data
-        self._parse()
-        if self.is_idle and not self._requests:
-            self.set_timeout(REQUEST_DEADLINE_S)
-        self.is_idle = False
-        self._advance()
+        self.server.receive([self], [self._reader.receive_data(data)])
 
-    # --- parsing ------------------------------------------------------------------------------------------------------
 
-    def _reset_parser(self) -> httptools.HttpRequestParser:
-        self._parser = httptools.HttpRequestParser(self)
-        # It ignores data after the last request. `check_head` judges the version.
-        self._parser.set_dangerous_leniencies(lenient_data_after_close=True, lenient_version=True)
-        return self._parser
-
-    def _parse(self) -> None:
-        """Parses piece by piece, until a request has to wait for the one before it."""
-        data, at = self._unparsed, 0
-        while at < len(data) and len(self._requests) < 2 and self._parser is not None:
-            self._feed(self._parser, data[at : at + limits.HTTP_PIECE_BYTES])
-            at += limits.HTTP_PIECE_BYTES
-            if self._refusal:
-                self._parser = None
-        self._unparsed = b"" if self._parser is None else data[at:]
-
-    def _feed(self, parser: httptools.HttpRequestParser, data: bytes) -> None:
-        self._unfinished_bytes += len(data)
-        try:
-            parser.feed_data(data)
-        except httptools.HttpParserError as error:
-            self._refusal = unparsable(error, data)
-        except httptools.HttpParserUpgrade as upgrade:
-            self._on_upgrade(data[upgrade.args[0] :])
-        if self._unfinished_bytes > self.head_bytes_max:  # `on_header` never sees an endless header
-            self._refusal = self._refusal or head_too_long(self._url, self.head_bytes_max)
-
-    def _on_upgrade(self, rest: bytes) -> None:
-        request = self._requests[-1]
-        if request.method == "GET" and "websocket" in map(str.lower, request.tokens(b"upgrade")):
-            request.is_websocket, request.keep_alive = True, False
-            self._parser = None
-            return
-        # Java's client offers HTTP/2 with each request. The parser skips the body then, so it starts over.
-        self._feed(self._reset_parser(), self._requests.pop().encode_head({}) + rest)
-
-    def on_url(self, part: bytes) -> None:
-        self._url += part
-        self._head_bytes += len(part)
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        self._head_bytes += len(name) + len(value)
-        if self._head_bytes > self.head_bytes_max:
-            raise head_too_long(self._url, self.head_bytes_max)
-        name, value, headers = name.lower(), value.rstrip(b" \t"), self._headers
-        headers[name] = headers[name] + b"," + value if name in headers and name in _LISTS else value
-
-    def on_headers_complete(self) -> None:
-        if self._head_bytes > self.head_bytes_max:
-            raise head_too_long(self._url, self.head_bytes_max)
-        parser = self._parser
-        assert parser is not None
-        method, url, version = parser.get_method().decode(), self._url.decode("latin-1"), parser.get_http_version()
-        if version == "1.0":
-            self._headers.pop(b"expect", None)  # such a client would take a 100 for the final response
-        check_head(method, version, self._headers)
-        keep_alive = parser.should_keep_alive() and version != "1.0" and not self.server.is_draining
-        self._requests.append(Request(self.peer, method, url, self._headers, keep_alive))
-        self._url, self._headers = b"", {}
-
-    def on_chunk_header(self) -> None:
-        self._chunks += 1
-        if self._chunks > limits.HTTP_CHUNKS_MAX:
-            raise HttpRefusal(400, f"a body may have {limits.HTTP_CHUNKS_MAX} chunks")
-
-    def on_body(self, part: bytes) -> None:
-        self._unfinished_bytes = 0
-        self._requests[-1].body += part
-
-    def on_message_complete(self) -> None:
-        self._head_bytes = self._chunks = self._unfinished_bytes = 0
-        self._headers.clear()  # trailers
-        self._requests[-1].is_complete = True
+def _encode(refusal: HttpRefusal) -> bytes:
+    body = f"{refusal.text}\n".encode()
+    head = (
+        f"HTTP/1.1 {refusal.status} {HTTPStatus(refusal.status).phrase}\r\ndate: {formatdate(usegmt=True)}\r\n"
+        f"content-type: text/plain; charset=utf-8\r\ncontent-length: {len(body)}\r\nconnection: close\r\n\r\n"
+    )
+    return head.encode() + body

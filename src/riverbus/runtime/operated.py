@@ -191,10 +191,10 @@ class OperatedNode(Driver, Service):
 
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
         """`key`: the same message may come again, and has no second effect. Raises BadRequest, BusError."""
-        ids: list[MessageId] = await self.turn.call(
+        ids: list[bytes] = await self.turn.call(
             publishing.publish_one, self._ready_engine().registry, channel, payload, key
         )
-        return ids[0]
+        return MessageId(*map(int, ids[0].split(b"-")))
 
     async def claim(self, given: Mapping[str, str]) -> bool:
         """See console/reports.py. False: the entry is not pending. Raises ValueError, BusError."""

@@ -8,15 +8,17 @@ listeners.py has the web clients that listen to events.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any
 
 import msgspec
 
+from riverbus._native import Answer, WebSocketReader
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import sign
-from riverbus.limits import HOOK_ANSWER_S, WEB_ACTIVITY_S
+from riverbus.limits import HOOK_ANSWER_S, WEB_ACTIVITY_S, WEB_MESSAGE_BYTES_MAX
 from riverbus.messages.pusher import App, Webhook
 from riverbus.sim.clients import SimSocket
 from riverbus.sim.cluster import SimCluster
@@ -24,7 +26,6 @@ from riverbus.sim.presence_checkers import ROOM, PresenceChecker
 from riverbus.sim.process import SimProcess
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read
-from riverbus.wire.pusher.websocket import WebSocket
 
 APP = App(id="1", key="key", secret="a secret", prefix=b"1:", webhooks=(Webhook(url="https://backend", batch=3),))
 OTHER_APP = App(id="2", key="other key", secret="another secret", prefix=b"2:")
@@ -61,7 +62,7 @@ class WebSocketClient(SimSocket):
     def __init__(self, owner: PusherJs, node: SimProcess) -> None:
         super().__init__(owner.clock, owner.random, node, lambda: owner.on_closed(self))
         self._owner = owner
-        self._websocket = WebSocket()
+        self._reader = WebSocketReader(WEB_MESSAGE_BYTES_MAX, sys.maxsize)  # nothing paces it here
         self._frames = b""
         self.sent_code = 0  # with which the session has closed it; that may not arrive
         pusher = node.input().pusher
@@ -81,7 +82,7 @@ class WebSocketClient(SimSocket):
         super().write(data)
 
     def on_sent(self, data: bytes) -> None:
-        self.session.handle(list(map(read, self._websocket.receive(data))))
+        self.session.handle([read(item) for item in self._reader.receive_data(data) if not isinstance(item, Answer)])
 
     def on_received(self, data: bytes) -> None:
         frames, self._frames = _split(self._frames + data)

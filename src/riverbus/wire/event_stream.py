@@ -14,7 +14,7 @@ import msgspec
 
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
 from riverbus.messages.pusher import Failure, Notice
-from riverbus.wire.pusher.encoder import read_event, text_of
+from riverbus.wire.pusher.encoder import read_event
 
 _COMMENT = b":\n\n"
 _LINE_END = re.compile("\r\n|\r|\n")
@@ -51,9 +51,9 @@ class EventStreamEncoder:
         """See `ReplyEncoder`. Client events have no ids."""
         parts = []
         for at, payload in enumerate(payloads):
-            event = read_event(payload)
+            event, data = read_event(payload)
             id_ = first.plus(at) if first != ID_MIN else None
-            parts.append(_event(event.event, text_of(event), id_))
+            parts.append(_event(event.event, data, id_))
         return b"".join(parts)
 
     def gap(self, space: str, channel: bytes, pattern: bytes | None, after: MessageId, until: MessageId) -> bytes:

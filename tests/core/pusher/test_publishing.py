@@ -13,13 +13,13 @@ from riverbus import limits
 from riverbus.core.engine import Engine
 from riverbus.core.model.rules import NONE, ChannelRule, Rules
 from riverbus.core.ports.writes import split
-from riverbus.core.pusher.publishing import BadRequest, NewEvent, publish
+from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications, publish
 from riverbus.messages import ID_MIN, BusError, MessageId, NotAccepted, OutcomeUnknown
 from riverbus.messages.pusher import App
 from tests.core.fakes import FakeNode
 
 APP = App(id="1", key="key", secret="secret", prefix=b"1:")
-Outcome = list[MessageId] | BusError
+Outcome = list[bytes] | BusError
 
 
 def ask(node: FakeNode, *events: NewEvent) -> list[Outcome]:
@@ -41,8 +41,8 @@ def test_an_event_is_a_message_of_each_of_its_channels(node: FakeNode) -> None:
     ((first, second),) = told
     event = {"event": "news", "data": "é", "socket": "1.2"}
     assert history(node, b"1:a") == history(node, b"1:b") == [event]
-    assert first == node.machine(b"1:a").last_id(b"1:a")
-    assert second == node.machine(b"1:b").last_id(b"1:b")
+    assert first == node.machine(b"1:a").last_id(b"1:a").to_bytes()
+    assert second == node.machine(b"1:b").last_id(b"1:b").to_bytes()
     assert node.registry.counters.published_messages == 2
 
 
@@ -59,7 +59,7 @@ def test_a_request_with_a_key_that_comes_again_has_no_second_effect(node: FakeNo
 
 def test_a_channel_that_keeps_nothing_gets_its_event_at_once(make_node) -> None:
     node = make_node(Rules(channels=(ChannelRule("1:fleeting*", durability=NONE), ChannelRule("1:small", payload=50))))
-    assert ask(node, NewEvent("news", "x", channel="fleeting")) == [[ID_MIN]]
+    assert ask(node, NewEvent("news", "x", channel="fleeting")) == [[b"0-0"]]
     with pytest.raises(BadRequest, match="remembers no idempotency keys"):
         ask(node, NewEvent("news", "x", ["a", "fleeting"], idempotency_key="k"))
     with pytest.raises(BadRequest, match="at most 50 bytes") as refused:
@@ -124,3 +124,42 @@ def test_a_refusal_is_certain_or_it_is_none(outcomes: list[BusError | None]) -> 
         assert type(outcome) is NotAccepted
     else:
         assert type(outcome) is OutcomeUnknown
+
+
+def test_requests_that_come_together_share_a_write_and_each_has_its_own_outcome() -> None:
+    node = ScriptedNode([None, NotAccepted("no"), None, OutcomeUnknown("who knows"), None])
+    publications, told = Publications(node.registry), list[Outcome]()
+    for channels in (["a"], ["b"], ["c", "d"], ["a"]):
+        publications.add(APP, [NewEvent("news", "x", channels)], told.append)
+    with pytest.raises(BadRequest):
+        publications.add(APP, [NewEvent("news", "x", ["a"]), NewEvent("", "x", ["a"])], told.append)
+    publications.submit()
+    node.settle()
+    first, last = [each.id.to_bytes() for each in node.machine(b"1:a").range(b"1:a", ID_MIN, MessageId(2**60, 0))]
+    assert (told[0], type(told[1]), type(told[2]), told[3]) == ([first], NotAccepted, OutcomeUnknown, [last])
+    assert node.registry.counters.other_publish_failures == 3
+
+
+def test_a_request_does_not_wait_for_a_shard_that_only_others_need() -> None:
+    node = FakeNode(Rules(), 2)
+    here, there = sorted("ab", key=lambda name: node.engine.shard_of(b"1:" + name.encode()))
+    publications, told = Publications(node.registry), list[int]()
+    for number, channels in enumerate(([there], [here], [here, there], [here])):
+        publications.add(APP, [NewEvent("news", "x", channels)], lambda _, number=number: told.append(number))
+    publications.submit()
+    node.commit(0)
+    assert told == [1, 3]
+    node.settle()
+    assert sorted(told) == [0, 1, 2, 3]
+
+
+def test_a_write_of_many_requests_is_bounded(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    writes = []
+    monkeypatch.setattr(node.engine, "submit", writes.append)
+    publications = Publications(node.registry)
+    for data in ["x"] * limits.BATCH_COMMANDS_MAX + ["x" * APP.data_max] * 100:
+        publications.add(APP, [NewEvent("news", data, ["a"])], print)
+    publications.submit()
+    assert len(writes[0].commands) == limits.BATCH_COMMANDS_MAX
+    assert sum(len(write.commands) for write in writes) == limits.BATCH_COMMANDS_MAX + 100
+    assert max(write.size for write in writes) < limits.ENTRY_BYTES_TARGET + 2 * APP.data_max

@@ -280,7 +280,7 @@ async def test_a_node_without_a_majority_says_within_a_second_that_nothing_is_pu
 async def test_a_refusal_says_whether_the_event_may_be_published(monkeypatch: pytest.MonkeyPatch) -> None:
     async with http_api() as (_, backend):
         for error, status, retry in ((NotAccepted("no"), 503, "1"), (OutcomeUnknown("?"), 504, None)):
-            monkeypatch.setattr(publishing, "publish", lambda *asked, error=error: asked[-1](error))
+            monkeypatch.setattr(publishing.Publications, "add", lambda *asked, error=error: asked[-1](error))
             answer = await backend.post("/events", EVENT)
             assert (answer.status_code, answer.headers.get("retry-after")) == (status, retry)
 
@@ -299,7 +299,7 @@ async def test_requests_leave_nothing_that_only_the_collector_frees(monkeypatch:
                 await ask({**EVENT, "info": "cache,subscription_count", "idempotency_key": "k"}, 200)
                 await ask([], 400)
                 with monkeypatch.context() as patched:
-                    patched.setattr(publishing, "publish", lambda *asked: asked[-1](NotAccepted("no")))
+                    patched.setattr(publishing.Publications, "add", lambda *asked: asked[-1](NotAccepted("no")))
                     await ask(EVENT, 503)
 
         await ask_all()

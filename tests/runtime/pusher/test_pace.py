@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -49,7 +50,7 @@ async def test_a_turn_has_some_milliseconds_for_pages_and_the_rest_waits_in_orde
     loop.set_exception_handler(lambda *_: None)
     line, pages = Pace(loop), [Page() for _ in range(12)]
     for number, page in enumerate(pages):
-        line.hear(page, hear, b"%d" % number)
+        line.hear(page, partial(hear, b"%d" % number))
     counts = [len(heard)]
     assert [page.is_read for page in pages] == [True] * 2 + [False] * 10
     while len(heard) < len(pages):
@@ -81,8 +82,8 @@ async def test_what_a_connection_said_is_heard_in_order_and_its_end_comes_last(m
     monkeypatch.setattr(limits, "WEB_TURN_S", 0.0)
     line, loud, other = Pace(asyncio.get_running_loop()), Page(), Page()
     for said in (b"1", b"2", b"end"):
-        line.hear(loud, heard.append, said)
-    line.hear(other, heard.append, b"other")
+        line.hear(loud, partial(heard.append, said))
+    line.hear(other, partial(heard.append, b"other"))
     while len(heard) < 4:
         assert not loud.is_read
         await asyncio.sleep(0)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from riverbus.messages import MessageId
 from riverbus.messages.pusher import ClientEvent, Event, Join, Malformed, Ping, Pong, Quit, Said, SignIn
-from riverbus.wire.pusher.encoder import read_event, text_of
+from riverbus.wire.pusher.encoder import read_event
 from riverbus.wire.pusher.reading import read
 
 EVENTS = ("pusher:subscribe", "pusher:unsubscribe", "pusher:signin", "pusher:ping", "pusher:pong", "client-a", "x")
@@ -72,8 +72,8 @@ def test_half_an_emoji_becomes_the_sign_for_what_is_unknown(text: str) -> None:
     message = read(json.dumps({"event": "client-a", "channel": "b", "data": {"c": text}}).encode())
     assert isinstance(message, ClientEvent)
     assert msgspec.json.decode(message.data) == {"c": sound}
-    event = read_event(json.dumps({"event": "a", "data": json.dumps(text)}).encode())
-    assert (event.event, text_of(event)) == ("a", json.dumps(text))
+    event, data = read_event(json.dumps({"event": "a", "data": json.dumps(text)}).encode())
+    assert (event.event, data) == ("a", json.dumps(text))
 
 
 @given(
@@ -89,5 +89,6 @@ def test_half_an_emoji_becomes_the_sign_for_what_is_unknown(text: str) -> None:
 def test_a_page_can_send_nothing_that_raises(text: bytes) -> None:
     noun = read(text)
     if isinstance(noun, ClientEvent):  # the others get it as it was sent
-        event = read_event(msgspec.json.encode(Event(noun.event, noun.data, "1.1")))
-        assert (event.event, text_of(event)) == (noun.event, text_of(Event(noun.event, noun.data)))
+        event, data = read_event(msgspec.json.encode(Event(noun.event, noun.data, "1.1")))
+        sent = bytes(noun.data).decode()
+        assert (event.event, data) == (noun.event, json.loads(sent) if sent.startswith('"') else sent)

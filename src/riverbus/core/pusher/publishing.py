@@ -2,6 +2,9 @@
 
 With an idempotency key, a channel remembers the event for a while (`window` of its rule). The same request may then
 come again, at any node, and has no second effect.
+
+Requests that arrive together share one `Write` for each shard. A request with several shards, or with a channel that
+keeps nothing, has its own: it must not make the others wait for a shard that they don't need.
 """
 
 from __future__ import annotations
@@ -16,23 +19,20 @@ from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands import Command, Publish, PublishOnce
 from riverbus.core.delivery.subscriber import Delivery
-from riverbus.core.model.rules import QUORUM
-from riverbus.core.ports.interfaces import Backend
-from riverbus.core.ports.writes import NO_KEYS, Write, ack_of, first_error, split
+from riverbus.core.model.rules import QUORUM, ChannelRule
+from riverbus.core.ports.writes import NO_KEYS, Result, Write, ack_of, first_error, split
 from riverbus.messages import (
     ID_MIN,
     PUBLISH,
     BusError,
     ErrorReply,
-    MessageId,
     NotAccepted,
     OutcomeUnknown,
-    Reply,
     RunIds,
 )
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
 
-OnPublished: TypeAlias = Callable[[list[MessageId] | BusError], None]  # an id per channel; 0-0 if it keeps nothing
+OnPublished: TypeAlias = Callable[[list[bytes] | BusError], None]  # an id per channel; 0-0 if it keeps nothing
 
 
 class BadRequest(Exception):
@@ -66,7 +66,7 @@ class NewEvent(msgspec.Struct):
         for name in names:
             if not is_target(name):
                 raise BadRequest(400, f"{_shown(name)} is no name of a channel")
-        return list(dict.fromkeys(names))
+        return list(dict.fromkeys(names)) if self.channels else names
 
     def payload(self, data_max: int) -> bytes:
         """Raises BadRequest."""
@@ -76,7 +76,7 @@ class NewEvent(msgspec.Struct):
             raise BadRequest(400, f"{_shown(self.socket_id)} is no socket_id")
         if len(self.data.encode()) > data_max:
             raise BadRequest(413, f"an event's data has at most {data_max} bytes")
-        traceparent = self.traceparent if TRACEPARENT.fullmatch(self.traceparent or "") else None
+        traceparent = self.traceparent if self.traceparent and TRACEPARENT.fullmatch(self.traceparent) else None
         data = msgspec.Raw(msgspec.json.encode(self.data))
         return msgspec.json.encode(Event(self.name, data, self.socket_id or None, traceparent=traceparent))
 
@@ -85,57 +85,120 @@ def _shown(name: str) -> str:
     return repr(name[: limits.WEB_CHANNEL_LENGTH_MAX])
 
 
+class _Batch(msgspec.Struct):
+    """The messages of some requests, and how many each of them has."""
+
+    commands: list[Command] = []
+    acks: list[str] = []
+    requests: list[tuple[OnPublished, int]] = []
+    size: int = 0
+
+
+class Publications:
+    """Collects the messages of requests. The caller must `submit` them within the turn."""
+
+    def __init__(self, registry: Delivery) -> None:
+        self._registry = registry
+        self._batches: dict[int, _Batch] = {}  # by shard
+
+    def add(self, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
+        """Raises BadRequest before anything is published."""
+        messages = []
+        for event in events:
+            payload, key = event.payload(app.data_max), event.idempotency_key.encode() if event.idempotency_key else b""
+            for name in event.targets():
+                messages.append((app.prefix + name.encode(), payload, key, name))
+        self.add_messages(messages, on_published)
+
+    def add_messages(self, messages: Sequence[tuple[bytes, bytes, bytes, str]], on_published: OnPublished) -> None:
+        """Each has a channel, a payload, a key, and the channel's name as the caller knows it. Raises BadRequest."""
+        backend = self._registry.backend
+        view, commands, acks, size = backend.view, [], [], 0
+        shard = backend.shard_of(messages[0][0]) if len(view.shards) > 1 else 0
+        can_share = True
+        for channel, payload, key, name in messages:
+            if key and len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
+                raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")
+            command = PublishOnce(channel, PUBLISH, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
+            ack = _ack(command, view.rule_of, name) if view.has_special_rules else QUORUM
+            if ack != QUORUM or (commands and backend.shard_of(channel) != shard):
+                can_share = False
+            commands.append(command)
+            acks.append(ack)
+            size += size_of(command)
+        count = len(commands)
+        if not can_share:
+            self._submit(_Batch(commands, acks, [(on_published, count)], size))
+            return
+        batch = self._batches[shard] = self._batches.get(shard) or _Batch()
+        batch.commands += commands
+        batch.acks += acks
+        batch.requests.append((on_published, count))
+        batch.size += size
+        if len(batch.commands) >= limits.BATCH_COMMANDS_MAX or batch.size >= limits.ENTRY_BYTES_TARGET:
+            self._submit(self._batches.pop(shard))
+
+    def submit(self) -> None:
+        while self._batches:
+            self._submit(self._batches.popitem()[1])
+
+    def _submit(self, batch: _Batch) -> None:
+        backend = self._registry.backend
+        done = partial(_on_written, self._registry, backend.time())
+        whole = Write(batch.commands, done, None, batch.requests, QUORUM, len(batch.commands), batch.size)
+        for ack, part in split(whole, batch.acks).items():
+            part.ack = ack
+            backend.submit(part)
+
+
 def publish(registry: Delivery, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
-    """Raises BadRequest before anything is published."""
-    messages = []
-    for event in events:
-        payload, key = event.payload(app.data_max), (event.idempotency_key or "").encode()
-        for name in event.targets():
-            messages.append(_admit(registry.backend, app.prefix + name.encode(), payload, key, name))
-    _submit(registry, messages, on_published)
+    """One request, at once. Raises BadRequest before anything is published."""
+    publications = Publications(registry)
+    publications.add(app, events, on_published)
+    publications.submit()
 
 
 def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, on_published: OnPublished) -> None:
     """A message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
-    _submit(registry, [_admit(registry.backend, channel, payload, key, channel.decode(errors="replace"))], on_published)
+    publications = Publications(registry)
+    publications.add_messages([(channel, payload, key, channel.decode(errors="replace"))], on_published)
+    publications.submit()
 
 
-def _admit(backend: Backend, channel: bytes, payload: bytes, key: bytes, name: str) -> tuple[Command, str]:
-    """The command and its ack. `name` is the channel's name as the caller knows it. Raises BadRequest."""
-    if len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
-        raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")
-    command = PublishOnce(channel, PUBLISH, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
-    ack = ack_of(command, backend.view.rule_of) if backend.view.has_special_rules else QUORUM
+def _ack(command: Publish | PublishOnce, rule_of: Callable[[bytes], ChannelRule], name: str) -> str:
+    """Raises BadRequest."""
+    ack = ack_of(command, rule_of)
     if ack is NO_KEYS:
         raise BadRequest(400, f"{name} has durability none: it remembers no idempotency keys")
     if isinstance(ack, ErrorReply):
-        raise BadRequest(413, f"a message of {name} has at most {backend.view.rule_of(channel).payload} bytes")
-    return command, ack
-
-
-def _submit(registry: Delivery, messages: Sequence[tuple[Command, str]], on_published: OnPublished) -> None:
-    commands, acks = zip(*messages, strict=True)
-    done = partial(_on_written, registry, registry.backend.time())
-    whole = Write(commands, done, None, on_published, QUORUM, len(commands), sum(map(size_of, commands)))
-    for ack, part in split(whole, acks).items():
-        part.ack = ack
-        registry.backend.submit(part)
+        raise BadRequest(413, f"a message of {name} has at most {rule_of(command.channel).payload} bytes")
+    return ack
 
 
 def _on_written(registry: Delivery, began: float, write: Write) -> None:
-    """The request has failed for certain only if all of its messages have."""
-    results = write.results
-    error = first_error(results) if write.may_have_errors else None
-    registry.counters.count_publishes(len(results), registry.backend.time() - began, error is not None)
-    if error is None:
-        write.slot(list(map(_id_of, results)))
-    elif all(isinstance(each, BusError | ErrorReply) and not isinstance(each, OutcomeUnknown) for each in results):
-        write.slot(error if isinstance(error, BusError) else NotAccepted(error.text))
-    else:
-        write.slot(OutcomeUnknown("some of its channels may have it"))
+    results, seconds, end = write.results, registry.backend.time() - began, 0
+    ids = [result if type(result) is bytes else _id_of(result) for result in results]
+    succeeded = len(results)
+    for on_published, count in write.slot:
+        start, end = end, end + count
+        if write.may_have_errors and (error := _error_of(results[start:end])) is not None:
+            succeeded -= count
+            registry.counters.count_publishes(count, seconds, True)
+            on_published(error)
+        else:
+            on_published(ids[start:end])
+    if succeeded:
+        registry.counters.count_publishes(succeeded, seconds, False)
 
 
-def _id_of(reply: Reply) -> MessageId:
-    if isinstance(reply, bytes):
-        return MessageId(*map(int, reply.split(b"-")))
-    return reply.first if isinstance(reply, RunIds) else ID_MIN
+def _error_of(results: Sequence[Result]) -> BusError | None:
+    """A request has failed for certain only if all of its messages have."""
+    if (error := first_error(results)) is None:
+        return None
+    if all(isinstance(each, BusError | ErrorReply) and not isinstance(each, OutcomeUnknown) for each in results):
+        return error if isinstance(error, BusError) else NotAccepted(error.text)
+    return OutcomeUnknown("some of its channels may have it")
+
+
+def _id_of(result: Result) -> bytes:
+    return (result.first if isinstance(result, RunIds) else ID_MIN).to_bytes()

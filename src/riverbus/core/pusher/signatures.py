@@ -8,31 +8,21 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
 from hashlib import md5
 
+from riverbus._native import hmac_sha256, sorted_query
 from riverbus.messages.pusher import App
 
 TIMESTAMP_APART_S = 600
-
-
-def sign(secret: str, text: str) -> str:
-    mac = _keyed(secret).copy()
-    mac.update(text.encode())
-    return mac.hexdigest()
-
-
-@lru_cache(maxsize=1024)
-def _keyed(secret: str) -> hmac.HMAC:
-    """Setting up a key takes OpenSSL longer than signing a request."""
-    return hmac.new(secret.encode(), digestmod="sha256")
+sign = hmac_sha256
 
 
 def is_signed(app: App, signature: str, text: str) -> bool:
     """Is the text signed with the present secret, or with the old one while the secret is being changed?"""
-    given = signature.encode()
-    matches = [hmac.compare_digest(sign(secret, text).encode(), given) for secret in app.secrets]
-    return True in matches
+    if not signature.isascii():
+        return False
+    is_present = hmac.compare_digest(sign(app.secret, text), signature)
+    return is_present or (app.old_secret != "" and hmac.compare_digest(sign(app.old_secret, text), signature))
 
 
 def is_authorized(app: App, auth: str, text: str) -> bool:
@@ -41,7 +31,7 @@ def is_authorized(app: App, auth: str, text: str) -> bool:
     return key == app.key and is_signed(app, signature, text)
 
 
-def request_refusal(app: App, method: str, paths: Sequence[str], query: Mapping[str, str], now_s: float) -> str | None:
+def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str, str], now_s: float) -> str | None:
     """Why a backend's request is not authentic, or None. `query` has names in lower case, and unescaped values.
 
     The body's digest is one of the signed values. So a forged request is refused before its body is read.
@@ -56,7 +46,7 @@ def request_refusal(app: App, method: str, paths: Sequence[str], query: Mapping[
     timestamp = query["auth_timestamp"]
     if not timestamp.isdecimal() or abs(int(timestamp[:20]) - now_s) > TIMESTAMP_APART_S:
         return f"auth_timestamp is more than {TIMESTAMP_APART_S} s apart from this node's clock"
-    signed = "&".join([f"{name}={query[name]}" for name in sorted(query) if name != "auth_signature"])
+    signed = sorted_query(query, "auth_signature")
     for path in paths:
         if is_signed(app, query["auth_signature"], f"{method}\n{path}\n{signed}"):
             return None

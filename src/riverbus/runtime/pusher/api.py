@@ -10,31 +10,29 @@ read.
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Awaitable, Sequence
 from functools import partial
 from typing import TypeVar
-from urllib.parse import parse_qsl
 
 import msgspec
 
 from riverbus import limits
+from riverbus._native import parse_query
 from riverbus.core.model.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST
 from riverbus.core.pusher import publishing, users
-from riverbus.core.pusher.publishing import BadRequest, NewEvent
+from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.core.pusher.tally import EVENTS, Rates
-from riverbus.messages import BusError, MessageId
+from riverbus.messages import BusError
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json
-from riverbus.runtime.pusher.channel_info import PRESENCE, Attributes, ChannelInfo
+from riverbus.runtime.pusher.channel_info import PRESENCE, ChannelInfo
 from riverbus.runtime.pusher.dispatch import GET, POST, Exchange, Handler, Route
 from riverbus.runtime.pusher.origins import is_foreign
-from riverbus.runtime.pusher.responses import Response, failure, json, text
+from riverbus.runtime.pusher.responses import JSON, Response, failure, json, text
 from riverbus.runtime.turn import Core, Turn
 
 ATTRIBUTES = ("user_count", "subscription_count", "cache")
 _COUNTED = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
-_PLAIN_QUERY = re.compile(r"[a-z0-9_]++=[^&=%+]*+(?:&[a-z0-9_]++=[^&=%+]*+)*+")
 _CHANNELS = "channels[]"  # a list in a query; its values stay joined as they are signed
 _EVENT_FIELDS = frozenset((*NewEvent.__struct_fields__, _CHANNELS))
 _ACCEPTED = text(202, "202 ACCEPTED")  # early libraries compare the body
@@ -54,6 +52,7 @@ class Api:
     def __init__(self, core: Core, turn: Turn) -> None:
         self._core = core
         self._turn = turn
+        self.publications = Publications(core.registry)  # the server submits them after each batch of requests
         self._info = ChannelInfo(core, turn)
         self._rates = Rates(core.pusher.tally, EVENTS)  # the rates of messages, by the app's id
         rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
@@ -74,30 +73,27 @@ class Api:
 
     def _count(self, exchange: Exchange, response: Response) -> None:
         counters = self._core.registry.counters
-        counters.api_answers[str(response.status)] += 1
-        if (reason := _COUNTED.get(response.status)) is not None:
-            counters.drop(reason, exchange.connection.port.address_of(exchange.request).host)
+        counters.api_answers[f"{response.status}"] += 1
+        if response.status in _COUNTED:
+            counters.drop(_COUNTED[response.status], exchange.connection.port.address_of(exchange).host)
 
     def _authorize(self, exchange: Exchange) -> None:
         """Finds the app, and checks the signature. Raises BadRequest."""
-        request, query = exchange.request, query_of(exchange.raw_query)
-        app = self._app(exchange.params.get("app"), query.get("auth_key"))
-        if is_foreign(app, request.headers):
+        request, target, core = exchange.request, exchange.target, self._core
+        query, id_ = parse_query(request.query, _CHANNELS), target.params.get("app")
+        for app in core.pusher.apps.values():  # by its id, or else by its key. The built-in app takes any id.
+            if (app.key == query.get("auth_key")) if id_ is None else (app.is_local or app.id == id_):
+                break
+        else:
+            raise BadRequest(404, "there is no such app")
+        if app.is_local and is_foreign(app, request.headers):
             raise BadRequest(403, "the built-in app is for this machine: add an [[app]] to the configuration")
         if not app.is_enabled:
             raise BadRequest(403, "this app is disabled")
-        now_s = self._core.wall_ms() / 1000
-        if refusal := request_refusal(app, request.method, _spellings(exchange), query, now_s):
+        if refusal := request_refusal(app, request.method, target.spellings, query, core.wall_ms() / 1000):
             raise BadRequest(401, refusal)
-        self._core.pusher.traffic[app.id].api_requests += 1
+        core.pusher.traffic[app.id].api_requests += 1
         exchange.app, exchange.query = app, query
-
-    def _app(self, id_: str | None, key: str | None) -> App:
-        """By its id, or by its key if the path has no id. The built-in app takes any id. Raises BadRequest."""
-        for app in self._core.pusher.apps.values():
-            if (app.key == key) if id_ is None else (app.is_local or app.id == id_):
-                return app
-        raise BadRequest(404, "there is no such app")
 
     # --- events -------------------------------------------------------------------------------------------------------
 
@@ -113,10 +109,10 @@ class Api:
         except UnicodeDecodeError:
             raise BadRequest(400, "an event's data must be UTF-8") from None
         name, socket_id = exchange.query.get("name", ""), exchange.query.get("socket_id")
-        events = [NewEvent(name, data, channel=exchange.params["channel"], socket_id=socket_id)]
+        events = [NewEvent(name, data, channel=exchange.target.params["channel"], socket_id=socket_id)]
         self._admit(exchange, events)
         ids = await self._turn.call(publishing.publish, self._core.registry, exchange.app, events)
-        return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(exchange.app, ids, {}).headers)
+        return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(exchange.app, ids).headers)
 
     def _batch(self, exchange: Exchange) -> Awaitable[Response] | None:
         events = decode(exchange, _batches).batch
@@ -127,26 +123,26 @@ class Api:
     def _publish(self, exchange: Exchange, events: Sequence[NewEvent], is_batch: bool) -> Awaitable[Response] | None:
         if self._admit(exchange, events):
             return self._publish_with_info(exchange.app, events, is_batch)
-        publishing.publish(self._core.registry, exchange.app, events, partial(self._on_published, exchange))
+        self.publications.add(exchange.app, events, partial(self._on_published, exchange))
         return None
 
     def _admit(self, exchange: Exchange, events: Sequence[NewEvent]) -> bool:
         """Applies the request's headers and the app's rate. True if an event asks for `info`. Raises BadRequest."""
-        key, traceparent = exchange.request.header(b"idempotency-key"), exchange.request.header(b"traceparent")
-        wants_info = False
-        for at, event in enumerate(events):
-            if key and not event.idempotency_key:
-                event.idempotency_key = f"{key}/{at}" if at else key
-            event.traceparent = event.traceparent or traceparent
-            wants_info |= bool(event.info)
+        request, app, wants_info = exchange.request, exchange.app, False
+        if b"idempotency-key" in request.headers or b"traceparent" in request.headers:
+            _apply_headers(events, request.header(b"idempotency-key"), request.header(b"traceparent"))
+        for event in events:
+            if event.info:
+                wants_info = True
         self._turn.enter()
-        self._spend(exchange.app, events)
+        if app.events_per_second:
+            count = sum(len(event.targets()) for event in events)
+            if self._rates.is_over(app.id, app.events_per_second, self._core.time(), count):
+                raise BadRequest(429, f"this app may publish {app.events_per_second} events a second at each node")
         return wants_info
 
-    def _on_published(self, exchange: Exchange, outcome: list[MessageId] | BusError) -> None:
-        exchange.respond(
-            failure(outcome) if isinstance(outcome, BusError) else self._receipt(exchange.app, outcome, {})
-        )
+    def _on_published(self, exchange: Exchange, outcome: list[bytes] | BusError) -> None:
+        exchange.respond(self._receipt(exchange.app, outcome) if isinstance(outcome, list) else failure(outcome))
 
     async def _publish_with_info(self, app: App, events: Sequence[NewEvent], is_batch: bool) -> Response:
         """Asks the nodes for the attributes of each event's channels meanwhile. If that fails, the events stand."""
@@ -154,21 +150,13 @@ class Api:
         queries = asyncio.gather(*[self._info.check(app, *each) for each in wanted], return_exceptions=True)
         ids = await self._turn.call(publishing.publish, self._core.registry, app, events)
         found = [{} if isinstance(each, BaseException) else each for each in await queries]
-        if is_batch:
-            return self._receipt(app, ids, {"batch": [next(iter(each.values()), {}) for each in found]})
-        return self._receipt(app, ids, {"channels": found[0]})
+        info = {"batch": [next(iter(each.values()), {}) for each in found]} if is_batch else {"channels": found[0]}
+        return self._receipt(app, ids, msgspec.json.encode(info))
 
-    def _receipt(self, app: App, ids: Sequence[MessageId], info: Attributes) -> Response:
+    def _receipt(self, app: App, ids: Sequence[bytes], body: bytes = b"{}") -> Response:
         if (traffic := self._core.pusher.traffic.get(app.id)) is not None:  # a reload may have removed the app
             traffic.published_events += len(ids)
-        return json(info, f"riverbus-ids: {', '.join(map(str, ids))}")
-
-    def _spend(self, app: App, events: Sequence[NewEvent]) -> None:
-        """Raises BadRequest if the app has published too much in this second."""
-        if app.events_per_second:
-            count = sum(len(event.targets()) for event in events)
-            if self._rates.is_over(app.id, app.events_per_second, self._core.time(), count):
-                raise BadRequest(429, f"this app may publish {app.events_per_second} events a second at each node")
+        return Response(200, body, JSON, (f"riverbus-ids: {b', '.join(ids).decode()}",))
 
     # --- channels and users -------------------------------------------------------------------------------------------
 
@@ -200,7 +188,7 @@ class Api:
 
     def _terminate(self, exchange: Exchange) -> None:
         self._turn.enter()
-        users.terminate(self._core, exchange.app, exchange.params["user"], partial(acknowledge, exchange))
+        users.terminate(self._core, exchange.app, exchange.target.params["user"], partial(acknowledge, exchange))
 
 
 def acknowledge(exchange: Exchange, outcome: object) -> None:
@@ -208,22 +196,12 @@ def acknowledge(exchange: Exchange, outcome: object) -> None:
     exchange.respond(failure(outcome) if isinstance(outcome, BusError) else json({}))
 
 
-def _spellings(exchange: Exchange) -> list[str]:
-    """Libraries sign the path with or without a proxy's prefix, and with or without its percent escapes."""
-    paths = [exchange.path.removeprefix(exchange.prefix)]
-    if paths[0] != exchange.raw_path:
-        paths += [exchange.path, exchange.raw_path.removeprefix(exchange.prefix), exchange.raw_path]
-    return paths
-
-
-def query_of(raw: str) -> dict[str, str]:
-    """The parameters, with names in lower case. Those of an event need no decoding, so a split reads them."""
-    if _PLAIN_QUERY.fullmatch(raw):
-        words = raw.replace("&", "=").split("=")
-        return dict(zip(words[::2], words[1::2], strict=True))
-    pairs = [(name.lower(), value) for name, value in parse_qsl(raw, keep_blank_values=True)]
-    channels = [value for name, value in pairs if name == _CHANNELS]
-    return dict(pairs) | ({_CHANNELS: f"&{_CHANNELS}=".join(channels)} if channels else {})
+def _apply_headers(events: Sequence[NewEvent], key: str, traceparent: str) -> None:
+    """An event's own fields come first."""
+    for at, event in enumerate(events):
+        if key and not event.idempotency_key:
+            event.idempotency_key = f"{key}/{at}" if at else key
+        event.traceparent = event.traceparent or traceparent
 
 
 def _event_of_query(exchange: Exchange) -> NewEvent:
@@ -269,7 +247,7 @@ def _attributes(info: str) -> list[str]:
 
 
 def _channel_of(exchange: Exchange) -> str:
-    name = exchange.params["channel"]
+    name = exchange.target.params["channel"]
     if CHANNEL_NAME.fullmatch(name) is None:
         raise BadRequest(400, f"{name!r} is no name of a channel")
     return name

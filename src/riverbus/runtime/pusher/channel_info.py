@@ -25,7 +25,7 @@ from riverbus.core.pusher.ports import AppTraffic
 from riverbus.messages import Kind, Unavailable
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.runtime.turn import Core, Turn
-from riverbus.wire.pusher.encoder import read_event, text_of
+from riverbus.wire.pusher.encoder import read_event
 
 PRESENCE = "presence-"
 TTL_S_MAX = 2**31 - 1  # the TTL of an event that is kept for ever
@@ -120,7 +120,7 @@ class ChannelInfo:
             return None
         age_ms = core.time_ms(core.shard_of(channel)) - messages[0].id.ms
         ttl_s = (core.view.rule_of(channel).age_ms - age_ms) // 1000
-        return {"data": text_of(read_event(messages[0].body)), "ttl": max(0, min(ttl_s, TTL_S_MAX))}
+        return {"data": read_event(messages[0].body)[1], "ttl": max(0, min(ttl_s, TTL_S_MAX))}
 
     async def _ask(
         self, question: cluster_query.Question, kind: type[cluster_query.AnswerT]

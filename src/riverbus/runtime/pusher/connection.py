@@ -8,9 +8,11 @@ from __future__ import annotations
 import asyncio
 import re
 import socket
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from riverbus import limits
+from riverbus._native import Answer, WebSocketReader
 from riverbus.core.pusher import subscribing
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
@@ -18,7 +20,6 @@ from riverbus.runtime.clients.output import ClientSocket
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read
-from riverbus.wire.pusher.websocket import WebSocket
 
 if TYPE_CHECKING:
     from riverbus.runtime.pusher.server import PusherServer
@@ -30,12 +31,13 @@ _NO_RESUME = Failure(4302, "this client won't resume: the name after /page/ has 
 class WebConnection(ClientSocket):
     """Its session's `Output`. `open` it, let it `listen`, or `refuse` it."""
 
-    __slots__ = ("_server", "_websocket", "session")
+    __slots__ = ("_reader", "_server", "_unheard", "session")
 
     def __init__(self, server: PusherServer, transport: asyncio.Transport) -> None:
         super().__init__()
         self._server = server
-        self._websocket: WebSocket | None = None
+        self._reader: WebSocketReader | None = None
+        self._unheard: Sequence[str | bytes | Answer] = ()  # these wait for their turn
         self.session: WebSession | None = None
         transport.set_protocol(self)
         self.take_socket(transport)
@@ -46,7 +48,7 @@ class WebConnection(ClientSocket):
 
     def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, web_client: str) -> None:
         """`web_client` is the name by which the client wants to resume, or empty."""
-        self._websocket = WebSocket()
+        self._reader = WebSocketReader(limits.WEB_MESSAGE_BYTES_MAX, limits.WEB_PIECE_BYTES)
         self._server.turn.enter()
         name = web_client if _RESUME_NAME.fullmatch(web_client) else ""
         self.session = self._server.pusher.open(self, encoders, app, address, web_client=name)
@@ -64,37 +66,52 @@ class WebConnection(ClientSocket):
         self.write(PusherEncoder("", b"").fail(failure))
         self.close()
 
+    def update_limit(self) -> None:
+        """The longest message depends on the client's subscriptions, and on its app's settings."""
+        if self._reader is not None and self.session is not None:
+            self._reader.message_bytes_max = self.session.message_bytes_max
+
     # --- the transport's side -----------------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        hear, size = self._server.pace.hear, limits.WEB_PIECE_BYTES
-        for at in range(0, len(data), size):
-            hear(self.transport, self._receive, data[at : at + size])
+        if self._reader is not None:
+            self.take(self._reader.receive_data(data))
 
-    def _receive(self, data: bytes) -> None:
-        session, websocket = self.session, self._websocket
-        if session is None or websocket is None or websocket.is_over:
-            return
+    def take(self, items: Sequence[str | bytes | Answer]) -> None:
+        """Bytes have arrived, and the reader has made these items of them."""
+        self._unheard = [*self._unheard, *items] if self._unheard else items
+        self._server.pace.hear(self.transport, self._hear)
+
+    def _hear(self) -> bool:
+        """Handles one piece of the input. True if there is more."""
+        session, reader, items = self.session, self._reader, self._unheard
+        self._unheard = ()
+        if session is None or reader is None:
+            return False
         self._server.turn.enter()
-        self._server.pusher.registry.counters.bytes_read += len(data)
-        session.traffic.received_bytes += len(data)
-        messages = websocket.receive(data, session.message_bytes_max)
-        if websocket.held_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
-            self._server.pusher.registry.client_memory.weigh(session)
-        self.write(websocket.take_answer())
-        session.handle(list(map(read, messages)))
-        if websocket.is_over:
+        registry, size = self._server.pusher.registry, reader.take_received_bytes()
+        registry.counters.bytes_read += size
+        session.traffic.received_bytes += size
+        if reader.held_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
+            registry.client_memory.weigh(session)
+        self.write(b"".join([item.frames for item in items if isinstance(item, Answer)]))
+        session.handle([read(item) for item in items if not isinstance(item, Answer)])
+        self.update_limit()
+        if reader.is_over:
+            self._reader = None
             self.close()
+        elif reader.has_more:
+            self._unheard = reader.receive_data(b"")
+            return True
+        return False
 
     def connection_lost(self, error: Exception | None) -> None:
         self._descriptor = -1
-        self._server.pace.hear(self.transport, self._end, b"")
+        self._server.pace.hear(self.transport, self._end)
 
-    def _end(self, _: bytes) -> None:
-        session, websocket = self.session, self._websocket
-        self.session = self._websocket = None  # break the reference cycle, because nobody collects it
-        if websocket is not None:
-            websocket.release()
+    def _end(self) -> None:
+        session = self.session
+        self.session = self._reader = None  # break the reference cycle, because nobody collects it
         if session is not None and not session.is_closed:
             self._server.turn.enter()
             session.on_closed()
@@ -120,5 +137,5 @@ class WebConnection(ClientSocket):
         self.transport.close()
 
     def held_bytes(self) -> int:
-        held = 0 if self._websocket is None else self._websocket.held_bytes
+        held = 0 if self._reader is None else self._reader.held_bytes
         return held + self.transport.get_write_buffer_size()

@@ -44,7 +44,7 @@ def routes(core: Core, turn: Turn) -> list[Route]:
         return None if app is None or origins.is_foreign(app, exchange.request.headers) else app
 
     def home(exchange: Exchange) -> Response:
-        if built_in(exchange) is None or exchange.prefix:  # the chat's own URLs have no prefix
+        if built_in(exchange) is None or exchange.target.prefix:  # the chat's own URLs have no prefix
             return HEALTHY
         return Response(200, (_STATIC / "chat.html").read_bytes(), "text/html; charset=utf-8")
 

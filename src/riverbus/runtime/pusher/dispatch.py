@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import lru_cache, partial
 from math import inf
 from typing import NamedTuple, Protocol
 from urllib.parse import unquote
 
+import msgspec
 import structlog
 from starlette.routing import compile_path
 
@@ -25,18 +26,18 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.messages import BusError
 from riverbus.messages.pusher import App
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.http_refusals import HttpRefusal
-from riverbus.runtime.http_server import HttpConnection, HttpServer, Request
+from riverbus.runtime.http_server import HttpConnection, HttpServer
 from riverbus.runtime.pusher import responses
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import Response
+from riverbus.wire.http import HttpRefusal, Request
 
 ANSWER_S = 1.0  # if a handler takes so much longer than a command may wait, the client gets a 504
-_SCHEME_AND_HOST = re.compile(r"\A[A-Za-z]+://[^/?]*(?=/)")  # the absolute form of RFC 9112, section 3.2.2
 GET = ("GET", "HEAD")
 POST = ("POST",)
 PROBE = (*GET, "OPTIONS")  # for health checks: HAProxy uses OPTIONS by default
 PREFIX_SEGMENTS_MAX = 8  # each costs an attempt with every route
+_PATHS_CACHED = 32  # backends repeat a few paths
 _OF_AN_APP = re.compile("/(?:apps?|sse)/[^/]")  # a wrong path of these must not pass for a prefix
 log = structlog.get_logger()
 
@@ -53,8 +54,22 @@ class Route(NamedTuple):
     observe: Callable[[Exchange, Response], None] | None = None  # sees every response, errors too
 
 
+class Target(msgspec.Struct, frozen=True):
+    """What a request's path leads to."""
+
+    route: Route
+    path: str = ""  # unescaped
+    prefix: str = ""  # of the path, left there by a proxy
+    params: Mapping[str, str] = {}
+    # Libraries sign the path with or without a proxy's prefix, and with or without its percent escapes.
+    spellings: Sequence[str] = ()
+
+
 class Router:
-    def __init__(self, routes: Sequence[Route]) -> None:
+    def __init__(self, routes: Sequence[Route], missing: Route) -> None:
+        """`missing` is the route of all other paths."""
+        self._missing = missing
+        self.find = lru_cache(_PATHS_CACHED)(self._find)
         self._patterns = [(compile_path(route.path)[0], route) for route in routes if route.path != "/"]
         self._root = next(route for route in routes if route.path == "/")
 
@@ -65,7 +80,12 @@ class Router:
                 return route, found.groupdict()
         return None
 
-    def find(self, path: str) -> tuple[str, Route | None, dict[str, str]]:
+    def _find(self, escaped: str) -> Target:
+        prefix, route, params = self._split(path := unquote(escaped))
+        spellings = dict.fromkeys((path.removeprefix(prefix), path, escaped.removeprefix(prefix), escaped))
+        return Target(route, path, prefix, params, tuple(spellings))
+
+    def _split(self, path: str) -> tuple[str, Route, dict[str, str]]:
         """The shortest prefix that a route follows, the route, and its parameters."""
         at = 0
         for _ in range(PREFIX_SEGMENTS_MAX + 1):
@@ -76,7 +96,7 @@ class Router:
         is_prefix = path.endswith("/") and path.count("/") <= PREFIX_SEGMENTS_MAX + 1 and not _OF_AN_APP.search(path)
         if is_prefix and not self.match(path[path.rfind("/", 0, -1) : -1]):  # unlike /ready/
             return path[:-1], self._root, {}
-        return "", None, {}
+        return "", self._missing, {}
 
 
 class Port(Protocol):
@@ -86,26 +106,22 @@ class Port(Protocol):
     pace: Pace
     body_bytes: int
 
-    def route(self, exchange: Exchange) -> Route: ...
+    def route(self, request: Request) -> Target: ...
 
-    def address_of(self, request: Request) -> Address: ...
+    def address_of(self, exchange: Exchange) -> Address: ...
 
 
 class Exchange:
     """A request on its way to a response."""
 
-    route: Route
+    __slots__ = ("app", "body_bytes", "connection", "is_dispatched", "query", "request", "target")
     app: App  # the route's `authorize` sets these two
     query: dict[str, str]
 
-    def __init__(self, connection: PusherConnection, request: Request) -> None:
+    def __init__(self, connection: PusherConnection, request: Request, target: Target) -> None:
         self.connection = connection
         self.request = request
-        url = request.url if request.url.startswith("/") else _SCHEME_AND_HOST.sub("", request.url)
-        self.raw_path, _, self.raw_query = url.partition("?")
-        self.path = unquote(self.raw_path)
-        self.prefix = ""  # of the path, left there by a proxy
-        self.params: dict[str, str] = {}
+        self.target = target
         self.body_bytes = 0  # its share of `Port.body_bytes`
         self.is_dispatched = False
 
@@ -116,8 +132,8 @@ class Exchange:
             return
         connection.exchange = None
         connection.port.body_bytes -= self.body_bytes
-        if self.route.observe is not None:
-            self.route.observe(self, response)
+        if (observe := self.target.route.observe) is not None:
+            observe(self, response)
         if not connection.transport.is_closing():
             connection.transport.write(response.encode(request))
         request.body.clear()
@@ -127,7 +143,7 @@ class Exchange:
         if isinstance(error, BadRequest | BusError | TimeoutError):
             self.respond(responses.failure(error))
         else:
-            log.error("an HTTP request failed", route=self.route.path, exc_info=error)
+            log.error("an HTTP request failed", route=self.target.route.path, exc_info=error)
             self.request.keep_alive = False
             self.respond(responses.text(500, "Internal Server Error"))
 
@@ -141,51 +157,56 @@ class PusherConnection(HttpConnection):
         self.exchange: Exchange | None = None
 
     def serve(self, request: Request) -> None:
-        exchange = self.exchange or Exchange(self, request)
+        port, exchange = self.port, self.exchange
+        is_new = exchange is None
+        if exchange is None:
+            exchange = self.exchange = Exchange(self, request, port.route(request))
+        elif exchange.is_dispatched:
+            return
+        route = exchange.target.route
         try:
-            if self.exchange is None:
-                self._begin(exchange)
-            if exchange.is_dispatched or not self._read_body(exchange):
-                return
+            if is_new and route.authorize is not None:
+                route.authorize(exchange)
+            if route.body_max:
+                if is_new and not request.is_complete:
+                    self._await_body(request, route)
+                size = len(request.body)
+                port.body_bytes += size - exchange.body_bytes
+                exchange.body_bytes = size
+                if size > route.body_max:
+                    raise _too_large(route)
+                if port.body_bytes > limits.API_BODIES_BYTES_MAX:
+                    raise BadRequest(503, "this node has too many requests under way")
+                if not request.is_complete:
+                    return
         except Exception as error:  # noqa: BLE001 - no request may stop the node
             exchange.fail(error)
             return
         exchange.is_dispatched = True
         if request.method == "GET":  # a storm of new clients is paced, and backends that publish do not wait for it
             self.set_timeout(inf)
-            self.port.pace.hear(self.transport, partial(self._handle, exchange), b"")
+            port.pace.hear(self.transport, partial(self._handle_paced, exchange))
         else:
             self._handle(exchange)
 
-    def _begin(self, exchange: Exchange) -> None:
-        self.exchange = exchange
-        route = exchange.route = self.port.route(exchange)
-        if route.authorize is not None:
-            route.authorize(exchange)
-        if route.body_max and not exchange.request.is_complete:
-            _check_size(int(exchange.request.headers.get(b"content-length", 0)), route)
-            self.set_timeout(limits.API_BODY_S)
-            if exchange.request.header(b"expect").lower() == "100-continue":
-                self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+    def _await_body(self, request: Request, route: Route) -> None:
+        """Raises BadRequest."""
+        if int(request.headers.get(b"content-length", b"").lstrip(b"0") or 0) > route.body_max:
+            raise _too_large(route)
+        self.set_timeout(limits.API_BODY_S)
+        if request.header(b"expect").lower() == "100-continue":
+            self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
-    def _read_body(self, exchange: Exchange) -> bool:
-        """Counts what has arrived, and returns whether the handler can run. Raises BadRequest."""
-        if not exchange.route.body_max:
-            return True
-        size = len(exchange.request.body)
-        self.port.body_bytes += size - exchange.body_bytes
-        exchange.body_bytes = size
-        _check_size(size, exchange.route)
-        if self.port.body_bytes > limits.API_BODIES_BYTES_MAX:
-            raise BadRequest(503, "this node has too many requests under way")
-        return exchange.request.is_complete
-
-    def _handle(self, exchange: Exchange, _: bytes = b"") -> None:
+    def _handle_paced(self, exchange: Exchange) -> None:
         self.restore_backpressure()  # `Pace` resumes reading
+        if self.transport.is_closing() or exchange.request.is_answered:
+            exchange.fail(BadRequest(400, "the client has gone"))
+        else:
+            self._handle(exchange)
+
+    def _handle(self, exchange: Exchange) -> None:
         try:
-            if self.transport.is_closing() or exchange.request.is_answered:
-                raise BadRequest(400, "the client has gone")
-            response = exchange.route.handle(exchange)
+            response = exchange.target.route.handle(exchange)
         except Exception as error:  # noqa: BLE001
             exchange.fail(error)
             return
@@ -213,7 +234,7 @@ class PusherConnection(HttpConnection):
             super().refuse(refusal)
         else:
             self.exchange.request.keep_alive = False
-            self.exchange.fail(BadRequest(refusal.status, str(refusal)))
+            self.exchange.fail(BadRequest(refusal.status, refusal.text))
 
     def on_evicted(self) -> None:
         self.port.pusher.registry.counters.drop(API_CROWDED, self.peer.host)
@@ -226,9 +247,8 @@ class PusherConnection(HttpConnection):
         super().detach()
 
 
-def _check_size(size: int, route: Route) -> None:
-    if size > route.body_max:
-        raise BadRequest(413, f"a request's body has at most {route.body_max} bytes")
+def _too_large(route: Route) -> BadRequest:
+    return BadRequest(413, f"a request's body has at most {route.body_max} bytes")
 
 
 async def _respond_with(exchange: Exchange, response: Awaitable[Response], timeout_s: float) -> None:

@@ -6,8 +6,8 @@ import re
 from base64 import b64encode
 from hashlib import sha1
 
-from riverbus.runtime.http_server import Request
 from riverbus.runtime.pusher.responses import Response, text
+from riverbus.wire.http import Request
 
 _SUBPROTOCOLS = ("pusher-channels-protocol-7", "pusher")  # Pusher's Swift library offers the first
 _KEY = re.compile(rb"[A-Za-z0-9+/]{22}==")

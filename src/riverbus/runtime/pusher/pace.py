@@ -14,28 +14,31 @@ from time import perf_counter
 
 from riverbus import limits
 
+Act = Callable[[], bool | None]  # True: it has more to do, and is called again
+
 
 class Pace:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        # What each connection has said. A plain dict would be slow: to find its first item it passes all deleted ones.
-        self._line: OrderedDict[asyncio.Transport, list[tuple[Callable[[bytes], None], bytes]]] = OrderedDict()
+        # What each connection waits for. A plain dict would be slow: to find its first item it passes all deleted ones.
+        self._line: OrderedDict[asyncio.Transport, list[Act]] = OrderedDict()
         self._left_s = limits.WEB_TURN_S
         self._is_scheduled = False
 
-    def hear(self, transport: asyncio.Transport, act: Callable[[bytes], None], data: bytes) -> None:
-        """Call `act(data)` now, or after the connections that wait. By then the connection may have ended."""
+    def hear(self, transport: asyncio.Transport, act: Act) -> None:
+        """Call `act` now, or after the connections that wait. By then the connection may have ended."""
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._go_on)
-        if self._line or self._left_s <= 0:
-            if not transport.is_closing():
-                transport.pause_reading()
-            self._line.setdefault(transport, []).append((act, data))
-            return
-        began = perf_counter()
-        act(data)
-        self._left_s -= perf_counter() - began
+        if not self._line and self._left_s > 0:
+            began = perf_counter()
+            has_more = act()
+            self._left_s -= perf_counter() - began
+            if not has_more:
+                return
+        if not transport.is_closing():
+            transport.pause_reading()
+        self._line.setdefault(transport, []).append(act)
 
     def _go_on(self) -> None:
         """Serves the connections that wait. It runs after the loop has read all that it could."""
@@ -44,13 +47,16 @@ class Pace:
         line, until = self._line, perf_counter() + limits.WEB_TURN_S
         try:
             while line:
-                transport, said = line.popitem(last=False)
-                act, data = said.pop(0)
-                if said:
-                    line[transport] = said
+                transport, acts = line.popitem(last=False)
+                act = acts.pop(0)
+                if acts:
+                    line[transport] = acts
                 elif not transport.is_closing():
                     transport.resume_reading()
-                act(data)
+                if act():
+                    if not transport.is_closing():
+                        transport.pause_reading()
+                    line.setdefault(transport, []).insert(0, act)
                 if perf_counter() >= until:
                     break
         finally:

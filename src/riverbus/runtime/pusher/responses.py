@@ -16,11 +16,18 @@ import msgspec
 
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import OutcomeUnknown
-from riverbus.runtime.http_server import Request
+from riverbus.wire.http import Request
 
 EVENT_STREAM = "text/event-stream"
+JSON = "application/json"
 _ORIGIN = re.compile(rb"[!-~]+")
 UNCACHED = "cache-control: no-store"
+_ANY_ORIGIN = "access-control-allow-origin: *\r\n"
+_ONE_ORIGIN = (  # a browser that sends credentials does not accept `*`
+    "access-control-allow-origin: {}\r\n"
+    "access-control-allow-credentials: true\r\n"
+    "access-control-expose-headers: retry-after, riverbus-ids\r\n"
+)
 _METHODS = ("GET", "HEAD", "POST")
 
 
@@ -31,28 +38,24 @@ class Response(msgspec.Struct):
     headers: tuple[str, ...] = ()  # lines such as "allow: GET"
 
     def encode(self, request: Request) -> bytes:
-        lines = [_first_lines(self.status, self.content_type, int(time.time())), *self.headers]
+        head = _first_lines(self.status, self.content_type, time.time() // 1)
+        for line in self.headers:
+            head += f"{line}\r\n"
         origin = request.headers.get(b"origin")
-        if origin and _ORIGIN.fullmatch(origin):  # a browser that sends credentials does not accept `*`
-            lines.append(f"access-control-allow-origin: {origin.decode()}")
-            lines.append("access-control-allow-credentials: true")
-            lines.append("access-control-expose-headers: retry-after, riverbus-ids")
-        else:
-            lines.append("access-control-allow-origin: *")
+        head += _ONE_ORIGIN.format(origin.decode()) if origin and _ORIGIN.fullmatch(origin) else _ANY_ORIGIN
         if self.content_type != EVENT_STREAM:  # a stream ends with its connection
-            lines.append(f"content-length: {len(self.body)}")
-        if not request.keep_alive:
-            lines.append("connection: close")
-        return b"%b\r\n\r\n%b" % ("\r\n".join(lines).encode("latin-1"), b"" if request.method == "HEAD" else self.body)
+            head += f"content-length: {len(self.body)}\r\n"
+        head += "\r\n" if request.keep_alive else "connection: close\r\n\r\n"
+        return head.encode("latin-1") + (b"" if request.method == "HEAD" else self.body)
 
 
 HEALTHY = Response(200, b"OK", headers=(UNCACHED,))
 
 
 @lru_cache(maxsize=16)
-def _first_lines(status: int, content_type: str, now_s: int) -> str:
+def _first_lines(status: int, content_type: str, now_s: float) -> str:
     phrase, date = HTTPStatus(status).phrase, formatdate(now_s, usegmt=True)
-    return f"HTTP/1.1 {status} {phrase}\r\ndate: {date}\r\ncontent-type: {content_type}\r\nvary: Origin"
+    return f"HTTP/1.1 {status} {phrase}\r\ndate: {date}\r\ncontent-type: {content_type}\r\nvary: Origin\r\n"
 
 
 def text(status: int, line: str, *headers: str) -> Response:
@@ -60,7 +63,7 @@ def text(status: int, line: str, *headers: str) -> Response:
 
 
 def json(value: object, *headers: str) -> Response:
-    return Response(200, msgspec.json.encode(value), "application/json", headers)
+    return Response(200, msgspec.json.encode(value), JSON, headers)
 
 
 def failure(error: Exception) -> Response:

@@ -17,6 +17,8 @@ from random import randrange
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, unquote
 
+from msgspec.structs import replace
+
 from riverbus import limits
 from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED
 from riverbus.core.model.membership import name_of
@@ -25,17 +27,18 @@ from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
-from riverbus.runtime.http_server import HttpServer, Request
+from riverbus.runtime.http_server import HttpServer
 from riverbus.runtime.pusher import demo, handshake, origins
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection
-from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, PusherConnection, Route, Router
+from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, PusherConnection, Route, Router, Target
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
 from riverbus.runtime.security.tls import Certificates, Gate
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.event_stream import EventStreamEncoder
+from riverbus.wire.http import Request
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read_since
 from riverbus.wire.redis.parsing import CommandError
@@ -49,6 +52,7 @@ _RETRY_MS = (1000, 3000)
 _UNBUFFERED = (UNCACHED, "x-accel-buffering: no")
 _KEEP_ALIVE_S = 75.0  # most proxies give up an idle connection after 60 s
 _NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others"
+_MISSING = Route("", (), lambda _: text(404, _NO_ROUTE))
 _STOPS = Failure(4200, "this node stops")
 _ABOUT_S = 1.0
 _SLICE_S = 0.1  # a draining node disconnects its clients in slices, so far apart
@@ -81,7 +85,9 @@ class PusherServer:
             Route("/ready", PROBE, self._readiness),
             Route("/accept-traffic", PROBE, self._readiness),
         ]
-        self._router = Router([*Api(core, turn).routes, *checks, *demo.routes(core, turn), self._stream])
+        api = Api(core, turn)
+        self.http.on_served = api.publications.submit
+        self._router = Router([*api.routes, *checks, *demo.routes(core, turn), self._stream], _MISSING)
 
     @property
     def about(self) -> dict[str, object]:
@@ -103,6 +109,9 @@ class PusherServer:
 
             self._poster = self.pusher.hooks.poster = HttpPoster(self.turn)
         self.pusher.configure(apps)
+        for session in self.pusher.sessions.values():
+            if session.is_let_in and isinstance(session.output, WebConnection):
+                session.output.update_limit()
 
     async def start(self, address: Address, certificates: Certificates | None, is_shared: bool) -> Address:
         """Raises OSError."""
@@ -139,31 +148,35 @@ class PusherServer:
 
     # --- routing ------------------------------------------------------------------------------------------------------
 
-    def route(self, exchange: Exchange) -> Route:
-        """The route that answers a request. Sets the exchange's prefix and parameters."""
-        request, path = exchange.request, exchange.path
+    def route(self, request: Request) -> Target:
         if request.is_websocket:
-            return self._websocket
+            return Target(self._websocket)
         if request.method == "OPTIONS" and {b"origin", b"access-control-request-method"} <= request.headers.keys():
-            return _constant(preflight(request))
-        exchange.prefix, route, exchange.params = self._router.find(path)
-        if route is None and path.startswith("/sse/"):  # these two explain what is wrong
+            return Target(_constant(preflight(request)))
+        target = self._router.find(request.path)
+        if request.method in target.route.methods:
+            return target
+        return replace(target, route=self._explaining(request, target.path, target.route))
+
+    def _explaining(self, request: Request, path: str, route: Route) -> Route:
+        """A route that says what is wrong with the path or the method."""
+        if route is _MISSING and path.startswith("/sse/"):
             route = self._stream
-        elif route is None and _WEBSOCKET.search(path):
+        elif route is _MISSING and _WEBSOCKET.search(path):
             route = self._websocket
-        if route is not None:
+        if route is not _MISSING:
             return route if request.method in route.methods else _constant(_wrong_method(route))
-        if exchange.raw_path.endswith("/") and self._router.match(path.rstrip("/")):
-            location = f"{exchange.raw_path.rstrip('/')}?{exchange.raw_query}".removesuffix("?")
+        if request.path.endswith("/") and self._router.match(path.rstrip("/")):
+            location = f"{request.path.rstrip('/')}?{request.query}".removesuffix("?")
             return _constant(text(307, "Temporary Redirect", f"location: {location}"))
-        return _constant(text(404, _NO_ROUTE))
+        return _MISSING
 
     def _readiness(self, _: Exchange) -> Response:
         is_ready = not self.http.is_draining and not self._core.is_unfit()
         return HEALTHY if is_ready else Response(503, b"not ready", headers=(UNCACHED,))
 
-    def address_of(self, request: Request) -> Address:
-        return origins.address_of(request.peer, request.headers, self.proxies)
+    def address_of(self, exchange: Exchange) -> Address:
+        return origins.address_of(exchange.connection.peer, exchange.request.headers, self.proxies)
 
     # --- WebSockets and event streams ---------------------------------------------------------------------------------
 
@@ -171,10 +184,10 @@ class PusherServer:
         """`open_` takes the connection over, or returns its last response. Until that is read, it can be evicted."""
         exchange.request.keep_alive = False
         if are_short():  # no answer: over TLS, that would keep it open
-            self.pusher.registry.counters.drop(WEB_FULL, exchange.request.peer.host)
+            self.pusher.registry.counters.drop(WEB_FULL, exchange.connection.peer.host)
             exchange.connection.transport.abort()
             return None
-        response = open_(exchange, str(self.address_of(exchange.request)))
+        response = open_(exchange, str(self.address_of(exchange)))
         if response is None:
             exchange.connection.detach()
         return response
@@ -186,7 +199,7 @@ class PusherServer:
             return refusal
         transport.write(handshake.acceptance(request))
         connection = WebConnection(self, transport)
-        *path, folder, app_key = ["", "", *map(unquote, exchange.raw_path.rstrip("/").split("/"))]
+        *path, folder, app_key = ["", "", *map(unquote, request.path.rstrip("/").split("/"))]
         app = self._admit(app_key if folder == "app" else "", request, address)
         if isinstance(app, Failure):
             connection.refuse(app)
@@ -197,8 +210,8 @@ class PusherServer:
     def _open_stream(self, exchange: Exchange, address: str) -> Response | None:
         """At `/sse/KEY/CHANNEL`. A browser reconnects only after a status of 200."""
         request, transport = exchange.request, exchange.connection.transport
-        app_key, _, channel = exchange.path.removeprefix(f"{exchange.prefix}/sse/").partition("/")
-        query = dict(parse_qsl(exchange.raw_query))
+        app_key, _, channel = exchange.target.path.removeprefix(f"{exchange.target.prefix}/sse/").partition("/")
+        query = dict(parse_qsl(request.query))
         head = Response(200, event_stream.retry(randrange(*_RETRY_MS)), EVENT_STREAM, _UNBUFFERED)
         app = self._admit(app_key, request, address)
         if isinstance(app, Failure):

@@ -6,22 +6,32 @@ is not an event arrives as the event `message` with the payload as data, or as `
 
 from __future__ import annotations
 
-import contextlib
 from base64 import b64encode
 from collections.abc import Sequence
 
 import msgspec
 
+from riverbus._native import close_frame, data_frame
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
 from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, Notice, SparingFrames, decode_json
-from riverbus.wire.pusher.websocket import PING_FRAME, close_frame, text_frame
 
 OVER_CAPACITY = 4100
 GAP = "pusher:gap"
+PING_FRAME = b"\x89\x00"
 
+_MESSAGE, _BINARY = Event("message"), Event("binary")
 _events = msgspec.json.Decoder(Event)
 _texts = msgspec.json.Decoder(str)
 _encode = msgspec.json.Encoder(enc_hook=str).encode  # a MessageId is a tuple, and is written as text before
+
+
+class _Delivered(msgspec.Struct, omit_defaults=True):
+    event: str
+    channel: str
+    data: str
+    user_id: int | str | None = None
+    traceparent: str | None = None
+    id: str | None = None
 
 
 class PusherEncoder:
@@ -39,7 +49,7 @@ class PusherEncoder:
             message["channel"] = notice.channel
         if notice.id is not None and self._has_ids:
             message["id"] = str(notice.id)
-        return text_frame(_encode(message))
+        return data_frame(_encode(message))
 
     def keepalive(self) -> bytes:
         return PING_FRAME
@@ -50,7 +60,7 @@ class PusherEncoder:
         if failure.channel is not None:
             message["channel"] = failure.channel
         message["data"] = {"code": failure.code, "message": failure.message}
-        frame = text_frame(_encode(message))
+        frame = data_frame(_encode(message))
         return frame + close_frame(failure.code, failure.message) if failure.is_final else frame
 
     def encode(self, reply: Reply) -> bytes:
@@ -64,18 +74,12 @@ class PusherEncoder:
         self, space: str, channel: bytes, pattern: bytes | None, first: MessageId, payloads: Sequence[bytes]
     ) -> bytes:
         """See `ReplyEncoder`. Clients are subscribed in the space "bus"."""
-        name = _encode(channel[self._prefix_size :].decode(errors="replace"))
-        frames, spared, size = [], [], 0
+        name = channel[self._prefix_size :].decode(errors="replace")
+        frames, spared, size, has_ids = [], [], 0, self._has_ids and first != ID_MIN
         for at, payload in enumerate(payloads):
-            event = read_event(payload)
-            text = b'{"event":%b,"channel":%b,"data":%b' % (_encode(event.event), name, _encode(text_of(event)))
-            if event.user_id is not None:
-                text += b',"user_id":%b' % _encode(event.user_id)
-            if event.traceparent is not None:
-                text += b',"traceparent":%b' % _encode(event.traceparent)
-            if self._has_ids and first != ID_MIN:
-                text += b',"id":"%b"' % first.plus(at).to_bytes()
-            frame = text_frame(text + b"}")
+            event, data = read_event(payload)
+            id_ = str(first.plus(at)) if has_ids else None
+            frame = data_frame(_encode(_Delivered(event.event, name, data, event.user_id, event.traceparent, id_)))
             if event.socket is not None:
                 spared.append((event.socket, size, size + len(frame)))
             frames.append(frame)
@@ -91,21 +95,17 @@ class PusherEncoder:
         return self.notice(Notice(GAP, {"after": str(after), "until": str(until)}, name, until))
 
 
-def read_event(payload: bytes) -> Event:
-    """The event that a message of the bus is, whoever published it."""
+def read_event(payload: bytes) -> tuple[Event, str]:
+    """The event that a message of the bus is, whoever published it, and its data as clients get it."""
     if payload.startswith(b"{"):
-        with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        try:
             event = decode_json(_events, payload)
-            text_of(event)
+            data = bytes(event.data)
             if not event.event.startswith(RESERVED_EVENTS):
-                return event
+                return event, _texts.decode(data) if data.startswith(b'"') else data.decode()
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            pass
     try:
-        return Event("message", msgspec.Raw(_encode(payload.decode())))
+        return _MESSAGE, payload.decode()
     except UnicodeDecodeError:
-        return Event("binary", msgspec.Raw(_encode(b64encode(payload).decode())))
-
-
-def text_of(event: Event) -> str:
-    """Its data as clients get it. Raises DecodeError or UnicodeDecodeError if it is damaged."""
-    data = bytes(event.data)
-    return _texts.decode(data) if data.startswith(b'"') else data.decode()
+        return _BINARY, b64encode(payload).decode()

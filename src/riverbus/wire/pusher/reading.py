@@ -82,7 +82,7 @@ _READERS: dict[str, Callable[[_Message], Any]] = {
 }
 
 
-def read(text: bytes) -> Said:
+def read(text: str | bytes) -> Said:
     """One message of a client. What can't be read is `Malformed`, which says why."""
     try:
         message = decode_json(_messages, text)
