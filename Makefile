@@ -19,7 +19,7 @@ SYSTEM_PYTHON := /usr/bin/python3
 PYTHON ?= $(or $(shell $(SYSTEM_PYTHON) tools/usable_python.py 2>/dev/null),python3)
 NATIVE := native/Cargo.toml native/Cargo.lock $(wildcard native/src/*.rs native/src/*/*.rs) $(wildcard native/.cargo/config.toml)
 
-.PHONY: setup clients servers peers suites failover run bytecode test test-full test-variations test-all check wheel bench upgrade lowest sim storm full-size soak storage malformed fuzz lock clean
+.PHONY: setup clients servers peers suites failover run bytecode test test-full test-variations test-all check wheel bench upgrade lowest sim storm full-size soak storage malformed autobahn fuzz lock clean
 .DEFAULT_GOAL := setup
 
 setup: $(VENV)/.installed
@@ -252,6 +252,11 @@ storage: setup
 
 malformed: setup
 	$(BIN)/python -m tests.malformed
+
+# WSTEST is the program of the package autobahntestsuite, which needs Python 2.7.
+WSTEST ?= wstest
+autobahn: setup
+	$(BIN)/python -m tests.autobahn $(WSTEST)
 
 fuzz: setup
 	$(PYTEST) tests/fuzz

@@ -387,7 +387,7 @@ class HttpReader(Generic[_Item]):
 
 @final
 class Answer:
-    frames: bytes  # to be written: pongs, and perhaps the frame that closes the connection
+    frames: bytes  # to be written: pongs, and perhaps the frame that closes the connection; or nothing
 
 @final
 class WebSocketReader:
@@ -399,7 +399,7 @@ class WebSocketReader:
     is_over: bool  # the last `Answer` closes the connection, and all further input is ignored
     def __new__(cls, message_bytes_max: int, piece_bytes: int) -> Self: ...
     def receive_data(self, data: bytes) -> list[str | bytes | Answer]:
-        """Whole text and binary messages, and answers, in the order of the input."""
+        """Whole text and binary messages, and answers, in the order of the input. Any data gives an item."""
     def take_received_bytes(self) -> int:
         """How much has arrived since the last call."""
 

@@ -15,6 +15,7 @@ from tests.malformed.edges import EDGES
 
 INPUTS = {
     "resp": 30_000, "peer": 25_000, "http": 20_000, "page": 8_000, "api": 2_000, "raft": 60_000, "entry": 20_000,
+    "requests": 20_000, "frames": 10_000,
 }  # fmt: skip
 SEED = 20_261_121
 # What shows that the inputs reach what they are meant to reach.
@@ -24,6 +25,8 @@ REACHED = {
     "http": {"answered 200, 1", "refused: 400", "refused: 401", "refused: 404", "refused: 405"},
     "page": {"pusher_internal:subscription_succeeded", "client-a", "message", "published: 3 pages"},
     "api": {"answered 200", "answered 101", "refused: 400", "refused: 401", "refused: 404", "refused: 413"},
+    "requests": {"0 read", "2 read", "refused: 400 this is not a valid HTTP request: invalid chunk size"},
+    "frames": {"open", "closed", "refused: 1002", "refused: 1007", "refused: 1009"},
     "raft": {"stepped 3", "stepped 7", "refused: entries that are not contiguous", "refused: term far ahead"},
     "entry": {"entry", "batch", "slice", "refused slice: the end is missing"},
 }  # fmt: skip

@@ -112,7 +112,7 @@ fn parse_other_version(data: &[u8], bytes_max: usize) -> Result<Option<(Head, us
     let other =
         |version: &str| refusal(505, format!("this server speaks HTTP/1.1 and HTTP/1.0, and not HTTP/{version}"));
     match words[..] {
-        [_, [b'/', ..]] => Err(other("0.9")),
+        [_, _] => Err(other("0.9")),
         [_, _, [b'H', b'T', b'T', b'P', b'/', b'1', b'.', b'2'..=b'9']] if data[end - 1] != b' ' => {
             let mut copy = data.to_vec();
             copy[end - 1] = b'1';

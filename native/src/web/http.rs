@@ -144,7 +144,7 @@ impl Framer {
         let digits = line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
         let is_strict = match &line[digits..] {
             b"\r\n" => true,
-            [b';', extension @ .., b'\r', b'\n'] => extension.iter().all(|it| *it == b'\t' || !it.is_ascii_control()),
+            [b';', extension @ .., b'\r', b'\n'] => is_extension(extension),
             _ => false,
         };
         let size = match httparse::parse_chunk_size(line) {
@@ -211,4 +211,20 @@ fn current(parts: &mut Vec<Part>) -> &mut Part {
         parts.push(Part::default());
     }
     parts.last_mut().expect("it is not empty")
+}
+
+/// Tokens and quoted strings. Behind a quote that stays open, a proxy might read on past the end of the line.
+fn is_extension(text: &[u8]) -> bool {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    for byte in text {
+        match byte {
+            _ if byte.is_ascii_control() && *byte != b'\t' => return false,
+            _ if is_escaped => is_escaped = false,
+            b'"' => is_quoted = !is_quoted,
+            b'\\' if is_quoted => is_escaped = true,
+            _ if is_quoted || byte.is_ascii_alphanumeric() || b";=!#$%&'*+-.^_`|~".contains(byte) => {}
+            _ => return false,
+        }
+    }
+    !is_quoted
 }

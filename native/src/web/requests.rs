@@ -30,12 +30,17 @@ impl HttpReader {
         let items = PyList::empty(py);
         let mut reader = this.borrow_mut();
         let Some(kinds) = reader.kinds.as_ref().map(|kinds| kinds.bind(py).clone()) else { return Ok(items) };
+        let was_in_request = reader.is_in_request();
         let HttpReader { input, framer, .. } = &mut *reader;
         let outcome = caught(|| input.feed(data, |data| framer.read(data, &mut parts))).unwrap_or_else(|panic| {
             reader.stop();
             Err(refusal(500, format!("the server has failed to read this request: {panic}")))
         });
+        let has_begun = parts.is_empty() && !was_in_request && reader.is_in_request();
         drop(reader);
+        if has_begun {
+            items.append(py.None())?;
+        }
         for Part { head, body, is_complete } in parts {
             let body = PyByteArray::new(py, &body);
             items.append(match head {

@@ -50,6 +50,9 @@ impl WebSocketReader {
             *input = Input::default();
             framer.fail(CloseCode::Error, &panic, &mut items);
         }
+        if items.is_empty() && !data.is_empty() && !framer.is_over {
+            items.push(Item::Answer(Vec::new())); // any bytes show that the client is alive, and may be held
+        }
         drop(reader);
         let list = PyList::empty(py);
         for item in items {

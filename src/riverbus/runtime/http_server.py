@@ -195,7 +195,7 @@ class HttpConnection(asyncio.Protocol, ABC):
             elif isinstance(item, MoreBody):
                 requests[-1].body += item.data
                 requests[-1].is_complete = item.is_last
-            else:
+            elif item is not None:
                 self._refusal = item
         if self._refusal is not None and not self._has_complete_request:
             self.refuse(self._refusal)

@@ -52,7 +52,7 @@ class HttpRefusal(msgspec.Struct):
     text: str
 
 
-Item: TypeAlias = Request | MoreBody | HttpRefusal
+Item: TypeAlias = Request | MoreBody | HttpRefusal | None  # None: a head has begun, and its deadline runs
 _KINDS = (Request, MoreBody, HttpRefusal)
 
 
