@@ -6,7 +6,7 @@ A subclass of `HttpConnection` answers the requests: runtime/pusher/dispatch.py 
 from __future__ import annotations
 
 import asyncio
-import socket
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -16,11 +16,13 @@ from math import inf
 from typing import cast
 
 from riverbus import limits
+from riverbus._native import Intake, Socket
 from riverbus.core.access.logins import host_of
+from riverbus.runtime.clients.ports import Port
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.listening import listen_at_first
-from riverbus.runtime.security.tls import Gate, allow_half_close, close_half_closed
+from riverbus.runtime.security.tls import Certificates
 from riverbus.wire.http import HttpRefusal, Item, MoreBody, Request, http_reader
 
 REQUEST_DEADLINE_S = 10.0  # for a request's head, from its first byte or the start of the connection
@@ -39,31 +41,29 @@ class HttpServer:
         self.evictable: Newcomers[HttpConnection] = Newcomers()
         self.tasks: set[asyncio.Task[None]] = set()  # of requests in flight
         self.is_draining = False
+        self.intake = Intake(self.receive, sys.maxsize)
         self.on_served: Callable[[], None] = lambda: None  # after each batch of requests
-        self._listeners: list[asyncio.Server] = []
+        self._ports: list[Port] = []
 
     async def start(
-        self, address: Address, gate: Gate | None = None, is_shared: bool = False, accepts: int = 1
+        self, address: Address, certificates: Certificates | None = None, is_shared: bool = False
     ) -> Address:
-        """Returns the address. If the port was 0, the system has chosen one. A gate turns HTTPS on. Raises OSError.
+        """Returns the address. If the port was 0, the system has chosen one. Certificates turn HTTPS on.
 
-        `accepts`: so many connections are accepted in a turn. uvloop takes one from a socket, and gets it that often.
+        Raises OSError.
         """
         listening = await listen_at_first(address, is_shared)
-        for each in [listening, *[listening.dup() for _ in range(accepts - 1)]]:
-            await self.serve(each, gate)
-        return Address(*listening.getsockname()[:2])
+        bound = Address(*listening.getsockname()[:2])
+        self.port(certificates).listen(listening, limits.HTTP_BACKLOG)
+        return bound
 
-    def arrival(self, gate: Gate | None) -> Callable[[], asyncio.Protocol]:
-        """Makes the protocol for each accepted socket."""
-        return lambda: self.connect(self) if gate is None else gate.behind(self.connect(self), may_half_close=True)
+    def port(self, certificates: Certificates | None = None) -> Port:
+        """A way in for clients. Certificates turn HTTPS on."""
+        self._ports.append(Port(lambda: self.connect(self), certificates))
+        return self._ports[-1]
 
-    async def serve(self, listening: socket.socket, gate: Gate | None = None) -> None:
-        loop, accept = asyncio.get_running_loop(), self.arrival(gate)
-        self._listeners.append(await loop.create_server(accept, sock=listening, backlog=limits.HTTP_BACKLOG))
-
-    def receive(self, connections: Sequence[HttpConnection], batches: Sequence[Sequence[Item]]) -> None:
-        """Serves what the connections' readers have read."""
+    def receive(self, connections: Sequence[HttpConnection], batches: Sequence[Sequence[Item]], _size: int = 0) -> None:
+        """Serves what the connections' readers have read in one poll."""
         try:
             for connection, items in zip(connections, batches, strict=True):
                 connection.take(items)
@@ -73,8 +73,8 @@ class HttpServer:
     def drain(self) -> None:
         """Stop accepting connections, and close each open one after its next response. Idempotent."""
         self.is_draining = True
-        while self._listeners:
-            self._listeners.pop().close()
+        for port in self._ports:
+            port.stop_listening()
 
     def close_idle(self) -> None:
         for connection in list(self.connections):
@@ -83,6 +83,8 @@ class HttpServer:
 
     async def close(self) -> None:
         self.drain()
+        for port in self._ports:
+            port.close()
         for connection in list(self.connections):
             connection.shutdown()
         with suppress(TimeoutError):
@@ -144,7 +146,7 @@ class HttpConnection(asyncio.Protocol, ABC):
         So its input is discarded for a while (RFC 9112, section 9.6).
         """
         if self._is_half_closed:
-            close_half_closed(self.transport)
+            self.transport.close()
         elif is_sending and not self.transport.is_closing() and self.transport.can_write_eof():
             self._stop_serving()
             self._pause_reading(False)
@@ -173,9 +175,8 @@ class HttpConnection(asyncio.Protocol, ABC):
         self.server.evictable.leave(self)
         self._stop_serving()
         if self._is_half_closed and not self.transport.is_closing():  # the next protocol would never learn of it
-            close_half_closed(self.transport)
+            self.transport.close()
         self._is_half_closed = False
-        allow_half_close(self.transport, None)
         self._pause_reading(False)
         if self._timer is not None:
             self._timer.cancel()
@@ -298,7 +299,7 @@ class HttpConnection(asyncio.Protocol, ABC):
 
     # --- the transport's callbacks ------------------------------------------------------------------------------------
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+    def connection_made(self, transport: asyncio.BaseTransport | Socket) -> None:
         server, peer = self.server, transport.get_extra_info("peername")
         self.transport = cast(asyncio.Transport, transport)
         self.peer = Address(*peer[:2]) if isinstance(peer, tuple) else Address("?", 0)
@@ -306,7 +307,8 @@ class HttpConnection(asyncio.Protocol, ABC):
             server.evictable.give_up().on_evicted()
         server.evictable.enter(self, host_of(str(self.peer)))
         server.connections.add(self)
-        allow_half_close(self.transport, self.eof_received)
+        if isinstance(transport, Socket):
+            transport.set_reader(self._reader, self, server.intake)
         self.set_timeout(REQUEST_DEADLINE_S)
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -329,7 +331,9 @@ class HttpConnection(asyncio.Protocol, ABC):
         return True
 
     def data_received(self, data: bytes) -> None:
-        self.server.receive([self], [self._reader.receive_data(data)])
+        """A socket feeds the reader itself. It calls this with no data if the reader has more: `_go_on` gets that."""
+        if data:
+            self.server.receive([self], [self._reader.receive_data(data)])
 
 
 def _encode(refusal: HttpRefusal) -> bytes:

@@ -97,8 +97,10 @@ class _Batch(msgspec.Struct):
 class Publications:
     """Collects the messages of requests. The caller must `submit` them within the turn."""
 
-    def __init__(self, registry: Delivery) -> None:
+    def __init__(self, registry: Delivery, on_answered: Callable[[], None] = lambda: None) -> None:
+        """`on_answered` is called when all requests of a write have got their outcomes."""
         self._registry = registry
+        self._on_answered = on_answered
         self._batches: dict[int, _Batch] = {}  # by shard
 
     def add(self, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
@@ -144,7 +146,7 @@ class Publications:
 
     def _submit(self, batch: _Batch) -> None:
         backend = self._registry.backend
-        done = partial(_on_written, self._registry, backend.time())
+        done = partial(_on_written, self._registry, self._on_answered, backend.time())
         whole = Write(batch.commands, done, None, batch.requests, QUORUM, len(batch.commands), batch.size)
         for ack, part in split(whole, batch.acks).items():
             part.ack = ack
@@ -175,7 +177,7 @@ def _ack(command: Publish | PublishOnce, rule_of: Callable[[bytes], ChannelRule]
     return ack
 
 
-def _on_written(registry: Delivery, began: float, write: Write) -> None:
+def _on_written(registry: Delivery, on_answered: Callable[[], None], began: float, write: Write) -> None:
     results, seconds, end = write.results, registry.backend.time() - began, 0
     ids = [result if type(result) is bytes else _id_of(result) for result in results]
     succeeded = len(results)
@@ -189,6 +191,7 @@ def _on_written(registry: Delivery, began: float, write: Write) -> None:
             on_published(ids[start:end])
     if succeeded:
         registry.counters.count_publishes(succeeded, seconds, False)
+    on_answered()
 
 
 def _error_of(results: Sequence[Result]) -> BusError | None:

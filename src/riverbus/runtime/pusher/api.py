@@ -17,7 +17,7 @@ from typing import TypeVar
 import msgspec
 
 from riverbus import limits
-from riverbus._native import parse_query
+from riverbus._native import parse_query, write_each
 from riverbus.core.model.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST
 from riverbus.core.pusher import publishing, users
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
@@ -52,7 +52,8 @@ class Api:
     def __init__(self, core: Core, turn: Turn) -> None:
         self._core = core
         self._turn = turn
-        self.publications = Publications(core.registry)  # the server submits them after each batch of requests
+        self.publications = Publications(core.registry, self._write_responses)  # the server submits them
+        self._unsent: dict[asyncio.Transport, bytes] = {}
         self._info = ChannelInfo(core, turn)
         self._rates = Rates(core.pusher.tally, EVENTS)  # the rates of messages, by the app's id
         rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
@@ -142,7 +143,12 @@ class Api:
         return wants_info
 
     def _on_published(self, exchange: Exchange, outcome: list[bytes] | BusError) -> None:
-        exchange.respond(self._receipt(exchange.app, outcome) if isinstance(outcome, list) else failure(outcome))
+        response = self._receipt(exchange.app, outcome) if isinstance(outcome, list) else failure(outcome)
+        exchange.respond(response, self._unsent)
+
+    def _write_responses(self) -> None:
+        unsent, self._unsent = self._unsent, {}
+        write_each(list(unsent), list(unsent.values()))
 
     async def _publish_with_info(self, app: App, events: Sequence[NewEvent], is_batch: bool) -> Response:
         """Asks the nodes for the attributes of each event's channels meanwhile. If that fails, the events stand."""

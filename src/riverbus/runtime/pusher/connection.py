@@ -9,7 +9,7 @@ import asyncio
 import re
 import socket
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from riverbus import limits
 from riverbus._native import Answer, WebSocketReader
@@ -24,6 +24,7 @@ from riverbus.wire.pusher.reading import read
 if TYPE_CHECKING:
     from riverbus.runtime.pusher.server import PusherServer
 
+Item: TypeAlias = str | bytes | Answer
 _RESUME_NAME = re.compile(r"[A-Za-z0-9_\-]{1,64}")
 _NO_RESUME = Failure(4302, "this client won't resume: the name after /page/ has up to 64 letters, digits, - and _")
 
@@ -34,10 +35,9 @@ class WebConnection(ClientSocket):
     __slots__ = ("_reader", "_server", "_unheard", "session")
 
     def __init__(self, server: PusherServer, transport: asyncio.Transport) -> None:
-        super().__init__()
         self._server = server
         self._reader: WebSocketReader | None = None
-        self._unheard: Sequence[str | bytes | Answer] = ()  # these wait for their turn
+        self._unheard: Sequence[Item] = ()  # these wait for their turn
         self.session: WebSession | None = None
         transport.set_protocol(self)
         self.take_socket(transport)
@@ -49,6 +49,8 @@ class WebConnection(ClientSocket):
     def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, web_client: str) -> None:
         """`web_client` is the name by which the client wants to resume, or empty."""
         self._reader = WebSocketReader(limits.WEB_MESSAGE_BYTES_MAX, limits.WEB_PIECE_BYTES)
+        if self.socket is not None:
+            self.socket.set_reader(self._reader, self, self._server.intake)
         self._server.turn.enter()
         name = web_client if _RESUME_NAME.fullmatch(web_client) else ""
         self.session = self._server.pusher.open(self, encoders, app, address, web_client=name)
@@ -74,10 +76,11 @@ class WebConnection(ClientSocket):
     # --- the transport's side -----------------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        if self._reader is not None:
+        """A socket feeds the reader itself. It calls this with no data if the reader has more: `_hear` gets that."""
+        if data and self._reader is not None:
             self.take(self._reader.receive_data(data))
 
-    def take(self, items: Sequence[str | bytes | Answer]) -> None:
+    def take(self, items: Sequence[Item]) -> None:
         """Bytes have arrived, and the reader has made these items of them."""
         self._unheard = [*self._unheard, *items] if self._unheard else items
         self._server.pace.hear(self.transport, self._hear)
@@ -106,7 +109,6 @@ class WebConnection(ClientSocket):
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._descriptor = -1
         self._server.pace.hear(self.transport, self._end)
 
     def _end(self) -> None:
@@ -139,3 +141,9 @@ class WebConnection(ClientSocket):
     def held_bytes(self) -> int:
         held = 0 if self._reader is None else self._reader.held_bytes
         return held + self.transport.get_write_buffer_size()
+
+
+def receive(connections: Sequence[WebConnection], batches: Sequence[Sequence[Item]], _size: int) -> None:
+    """What the readers of all WebSockets have read in one poll."""
+    for connection, items in zip(connections, batches, strict=True):
+        connection.take(items)

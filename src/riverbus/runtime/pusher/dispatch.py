@@ -125,8 +125,11 @@ class Exchange:
         self.body_bytes = 0  # its share of `Port.body_bytes`
         self.is_dispatched = False
 
-    def respond(self, response: Response) -> None:
-        """Only the first response counts: a handler's may come after the deadline."""
+    def respond(self, response: Response, unsent: dict[asyncio.Transport, bytes] | None = None) -> None:
+        """Only the first response counts: a handler's may come after the deadline.
+
+        It may be left in `unsent`, which the caller writes before it returns to the event loop.
+        """
         request, connection = self.request, self.connection
         if request.is_answered:
             return
@@ -134,7 +137,9 @@ class Exchange:
         connection.port.body_bytes -= self.body_bytes
         if (observe := self.target.route.observe) is not None:
             observe(self, response)
-        if not connection.transport.is_closing():
+        if unsent is not None and request.keep_alive:
+            unsent[connection.transport] = response.encode(request)
+        else:
             connection.transport.write(response.encode(request))
         request.body.clear()
         connection.finish(request)

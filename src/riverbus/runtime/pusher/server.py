@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import sys
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -20,6 +21,7 @@ from urllib.parse import parse_qsl, unquote
 from msgspec.structs import replace
 
 from riverbus import limits
+from riverbus._native import Intake
 from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED
 from riverbus.core.model.membership import name_of
 from riverbus.core.pusher import subscribing
@@ -30,11 +32,11 @@ from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import HttpServer
 from riverbus.runtime.pusher import demo, handshake, origins
 from riverbus.runtime.pusher.api import Api
-from riverbus.runtime.pusher.connection import WebConnection
+from riverbus.runtime.pusher.connection import WebConnection, receive
 from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, PusherConnection, Route, Router, Target
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
-from riverbus.runtime.security.tls import Certificates, Gate
+from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.event_stream import EventStreamEncoder
@@ -70,6 +72,7 @@ class PusherServer:
         self.pusher = core.pusher
         self.loop = asyncio.get_running_loop()
         self.pace = Pace(self.loop)
+        self.intake = Intake(receive, sys.maxsize)  # of the WebSockets
         self.web_clients_max = web_clients_max
         self.proxies = proxies
         self.body_bytes = 0  # of all requests in flight
@@ -115,13 +118,7 @@ class PusherServer:
 
     async def start(self, address: Address, certificates: Certificates | None, is_shared: bool) -> Address:
         """Raises OSError."""
-        if certificates is None:
-            return await self.http.start(address, None, is_shared, limits.HTTP_ACCEPTS)
-        return await self.http.start(address, Gate(certificates), is_shared, limits.HTTP_ACCEPTS_SEALED)
-
-    def arrival(self, certificates: Certificates | None) -> Callable[[], asyncio.Protocol]:
-        """Makes the protocols for sockets that another process has accepted."""
-        return self.http.arrival(None if certificates is None else Gate(certificates))
+        return await self.http.start(address, certificates, is_shared)
 
     async def send_away(self, drain_s: float) -> None:
         """Stops accepting clients, and disconnects the present ones over `drain_s`. They reconnect at once."""
