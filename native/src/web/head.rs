@@ -66,7 +66,12 @@ pub fn skip_trailers(data: &[u8]) -> Result<Option<usize>, Refusal> {
     let end = data.windows(4).position(|four| four == b"\r\n\r\n").map(|at| at + 4);
     let data = &data[..end.unwrap_or(data.len())];
     check_line_ends(data)?;
-    httparse::parse_headers(data, &mut vec![httparse::EMPTY_HEADER; lines(data)]).map_err(invalid)?;
+    let mut room = vec![httparse::EMPTY_HEADER; lines(data)];
+    if let Status::Complete((_, trailers)) = httparse::parse_headers(data, &mut room).map_err(invalid)? {
+        if joined(trailers).iter().any(|(name, _)| name == "content-length" || name == "transfer-encoding") {
+            return Err(invalid("a trailer has Content-Length or Transfer-Encoding"));
+        }
+    }
     Ok(end)
 }
 

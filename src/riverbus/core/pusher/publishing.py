@@ -9,6 +9,7 @@ keeps nothing, has its own: it must not make the others wait for a shard that th
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeAlias
@@ -17,9 +18,9 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import size_of
-from riverbus.commands import Command, Publish, PublishOnce
+from riverbus.commands import Publish, PublishOnce
 from riverbus.core.delivery.subscriber import Delivery
-from riverbus.core.model.rules import QUORUM, ChannelRule
+from riverbus.core.model.rules import NONE, QUORUM, ChannelRule
 from riverbus.core.ports.writes import NO_KEYS, Result, Write, ack_of, first_error, split
 from riverbus.messages import (
     ID_MIN,
@@ -33,6 +34,7 @@ from riverbus.messages import (
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
 
 OnPublished: TypeAlias = Callable[[list[bytes] | BusError], None]  # an id per channel; 0-0 if it keeps nothing
+_Message: TypeAlias = Publish | PublishOnce
 
 
 class BadRequest(Exception):
@@ -88,8 +90,7 @@ def _shown(name: str) -> str:
 class _Batch(msgspec.Struct):
     """The messages of some requests, and how many each of them has."""
 
-    commands: list[Command] = []
-    acks: list[str] = []
+    commands: list[_Message] = []
     requests: list[tuple[OnPublished, int]] = []
     size: int = 0
 
@@ -101,40 +102,32 @@ class Publications:
         """`on_answered` is called when all requests of a write have got their outcomes."""
         self._registry = registry
         self._on_answered = on_answered
-        self._batches: dict[int, _Batch] = {}  # by shard
+        self._batches = defaultdict[int, _Batch](_Batch)  # by shard
 
     def add(self, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
         """Raises BadRequest before anything is published."""
-        messages = []
+        commands: list[_Message] = []
         for event in events:
-            payload, key = event.payload(app.data_max), event.idempotency_key.encode() if event.idempotency_key else b""
+            payload, key = event.payload(app.data_max), event.idempotency_key
             for name in event.targets():
-                messages.append((app.prefix + name.encode(), payload, key, name))
-        self.add_messages(messages, on_published)
+                channel = app.prefix + name.encode()
+                commands.append(
+                    _once(channel, payload, key.encode()) if key else Publish(channel, PUBLISH, [payload], "id")
+                )
+        self.add_commands(commands, app.prefix, on_published)
 
-    def add_messages(self, messages: Sequence[tuple[bytes, bytes, bytes, str]], on_published: OnPublished) -> None:
-        """Each has a channel, a payload, a key, and the channel's name as the caller knows it. Raises BadRequest."""
+    def add_commands(self, commands: list[_Message], prefix: bytes, on_published: OnPublished) -> None:
+        """The caller knows the channels without `prefix`. Raises BadRequest."""
         backend = self._registry.backend
-        view, commands, acks, size = backend.view, [], [], 0
-        shard = backend.shard_of(messages[0][0]) if len(view.shards) > 1 else 0
-        can_share = True
-        for channel, payload, key, name in messages:
-            if key and len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
-                raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")
-            command = PublishOnce(channel, PUBLISH, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
-            ack = _ack(command, view.rule_of, name) if view.has_special_rules else QUORUM
-            if ack != QUORUM or (commands and backend.shard_of(channel) != shard):
-                can_share = False
-            commands.append(command)
-            acks.append(ack)
-            size += size_of(command)
-        count = len(commands)
-        if not can_share:
-            self._submit(_Batch(commands, acks, [(on_published, count)], size))
+        view, count, size = backend.view, len(commands), sum(map(size_of, commands))
+        acks = [_ack(command, view.rule_of, prefix) for command in commands] if view.has_special_rules else ()
+        shards = {backend.shard_of(command.channel) for command in commands} if len(view.shards) > 1 else {0}
+        shard = shards.pop()
+        if shards or NONE in acks:
+            self._submit(_Batch(commands, [(on_published, count)], size), acks)
             return
-        batch = self._batches[shard] = self._batches.get(shard) or _Batch()
+        batch = self._batches[shard]
         batch.commands += commands
-        batch.acks += acks
         batch.requests.append((on_published, count))
         batch.size += size
         if len(batch.commands) >= limits.BATCH_COMMANDS_MAX or batch.size >= limits.ENTRY_BYTES_TARGET:
@@ -144,11 +137,12 @@ class Publications:
         while self._batches:
             self._submit(self._batches.popitem()[1])
 
-    def _submit(self, batch: _Batch) -> None:
+    def _submit(self, batch: _Batch, acks: Sequence[str] = ()) -> None:
+        """Without `acks`, all commands wait for a quorum."""
         backend = self._registry.backend
         done = partial(_on_written, self._registry, self._on_answered, backend.time())
         whole = Write(batch.commands, done, None, batch.requests, QUORUM, len(batch.commands), batch.size)
-        for ack, part in split(whole, batch.acks).items():
+        for ack, part in split(whole, acks or [QUORUM]).items():
             part.ack = ack
             backend.submit(part)
 
@@ -163,18 +157,26 @@ def publish(registry: Delivery, app: App, events: Sequence[NewEvent], on_publish
 def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, on_published: OnPublished) -> None:
     """A message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
     publications = Publications(registry)
-    publications.add_messages([(channel, payload, key, channel.decode(errors="replace"))], on_published)
+    command = _once(channel, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
+    publications.add_commands([command], b"", on_published)
     publications.submit()
 
 
-def _ack(command: Publish | PublishOnce, rule_of: Callable[[bytes], ChannelRule], name: str) -> str:
+def _once(channel: bytes, payload: bytes, key: bytes) -> PublishOnce:
     """Raises BadRequest."""
-    ack = ack_of(command, rule_of)
+    if len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
+        raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")
+    return PublishOnce(channel, PUBLISH, payload, key)
+
+
+def _ack(command: _Message, rule_of: Callable[[bytes], ChannelRule], prefix: bytes) -> str:
+    """NONE or QUORUM, since an id is given only after the commit. Raises BadRequest."""
+    if not isinstance(ack := ack_of(command, rule_of), ErrorReply):
+        return ack
+    name = command.channel.removeprefix(prefix).decode(errors="replace")
     if ack is NO_KEYS:
         raise BadRequest(400, f"{name} has durability none: it remembers no idempotency keys")
-    if isinstance(ack, ErrorReply):
-        raise BadRequest(413, f"a message of {name} has at most {rule_of(command.channel).payload} bytes")
-    return ack
+    raise BadRequest(413, f"a message of {name} has at most {rule_of(command.channel).payload} bytes")
 
 
 def _on_written(registry: Delivery, on_answered: Callable[[], None], began: float, write: Write) -> None:
