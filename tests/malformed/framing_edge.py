@@ -22,7 +22,6 @@ from riverbus import limits
 from riverbus._native import Answer, WebSocketReader
 from riverbus.wire.http import HttpRefusal, MoreBody, Request, http_reader
 from tests.malformed import http_edge
-from tests.malformed.driver import kind_of
 from tests.malformed.mutations import mutate, pick
 
 MESSAGE_BYTES_MAX = 400
@@ -50,7 +49,7 @@ class RequestsSubject:
             assert (again, other and other.status) == (requests, refusal and refusal.status)
         assert refusal is None or refusal.status != 500, refusal
         _compare(requests, refusal, _Llhttp(data))
-        return f"refused: {refusal.status} {kind_of(refusal.text)[:70]}" if refusal else f"{min(len(requests), 2)} read"
+        return f"refused: {refusal.status}" if refusal else f"{min(len(requests), 2)} read"
 
     def finish(self) -> None: ...
 

@@ -1,4 +1,4 @@
-"""HTTP of the admin port: requests through the parser that ships (uvicorn's, over httptools) into the application.
+"""HTTP of the admin port: requests through the crate's reader and uvicorn into the application.
 
 An input is what one connection receives, in two chunks. It goes to the server's own protocol class on a transport in
 memory, all connections of an episode in one event loop, so that what reaches the application and what does not is as in

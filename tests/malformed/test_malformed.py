@@ -25,7 +25,7 @@ REACHED = {
     "http": {"answered 200, 1", "refused: 400", "refused: 401", "refused: 404", "refused: 405"},
     "page": {"pusher_internal:subscription_succeeded", "client-a", "message", "published: 3 pages"},
     "api": {"answered 200", "answered 101", "refused: 400", "refused: 401", "refused: 404", "refused: 413"},
-    "requests": {"0 read", "2 read", "refused: 400 this is not a valid HTTP request: invalid chunk size"},
+    "requests": {"0 read", "2 read", "refused: 400", "refused: 417", "refused: 501", "refused: 505"},
     "frames": {"open", "closed", "refused: 1002", "refused: 1007", "refused: 1009"},
     "raft": {"stepped 3", "stepped 7", "refused: entries that are not contiguous", "refused: term far ahead"},
     "entry": {"entry", "batch", "slice", "refused slice: the end is missing"},

@@ -174,12 +174,12 @@ pub fn behind_scheme(url: &str) -> Option<&str> {
 
 fn joined(parsed: &[Header]) -> Vec<(String, Vec<u8>)> {
     let mut headers: Vec<(String, Vec<u8>)> = Vec::with_capacity(parsed.len());
-    let mut places = [None; LISTS.len()];
+    let mut positions = [None; LISTS.len()];
     for header in parsed {
         let name = header.name.to_ascii_lowercase();
         if let Some(list) = LISTS.iter().position(|each| *each == name) {
-            let place = *places[list].get_or_insert(headers.len());
-            if let Some((_, value)) = headers.get_mut(place) {
+            let position = *positions[list].get_or_insert(headers.len());
+            if let Some((_, value)) = headers.get_mut(position) {
                 value.push(b',');
                 value.extend(header.value);
                 continue;

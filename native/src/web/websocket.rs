@@ -18,6 +18,8 @@ use super::input::Input;
 use crate::errors::caught;
 
 const CONTROL_BYTES_MAX: usize = 125;
+/// tungstenite allocates and clears so much for each read. Most messages of clients are shorter.
+const READ_BYTES: usize = 512;
 
 /// What the protocol itself replies: pongs, and perhaps the frame that closes the connection.
 #[pyclass(frozen, get_all, module = "riverbus._native")]
@@ -172,7 +174,7 @@ impl Framer {
         }
         let context = self.context.get_or_insert_with(|| {
             let config = WebSocketConfig::default().max_message_size(None).max_frame_size(None);
-            let config = config.read_buffer_size(self.piece_bytes / 2);
+            let config = config.read_buffer_size(READ_BYTES);
             Box::new(WebSocketContext::new(Role::Server, Some(config)))
         });
         let mut wire = Wire { input: frame, output: Vec::new() };

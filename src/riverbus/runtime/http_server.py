@@ -299,7 +299,7 @@ class HttpConnection(asyncio.Protocol, ABC):
 
     # --- the transport's callbacks ------------------------------------------------------------------------------------
 
-    def connection_made(self, transport: asyncio.BaseTransport | Socket) -> None:
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
         server, peer = self.server, transport.get_extra_info("peername")
         self.transport = cast(asyncio.Transport, transport)
         self.peer = Address(*peer[:2]) if isinstance(peer, tuple) else Address("?", 0)
@@ -307,8 +307,8 @@ class HttpConnection(asyncio.Protocol, ABC):
             server.evictable.give_up().on_evicted()
         server.evictable.enter(self, host_of(str(self.peer)))
         server.connections.add(self)
-        if isinstance(transport, Socket):
-            transport.set_reader(self._reader, self, server.intake)
+        if isinstance(socket := transport.get_extra_info("socket"), Socket):
+            socket.set_reader(self._reader, self, server.intake)
         self.set_timeout(REQUEST_DEADLINE_S)
 
     def connection_lost(self, error: Exception | None) -> None:

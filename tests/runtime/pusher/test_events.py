@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from collections.abc import Callable
 from urllib.parse import parse_qsl, urlencode
 
 import pytest
@@ -13,6 +14,7 @@ from hypothesis import strategies as st
 
 from riverbus import limits
 from riverbus._native import parse_query
+from riverbus.commands import Publish
 from riverbus.core.engine import Engine
 from riverbus.core.model.counters import Counters
 from riverbus.core.ports.writes import Write, hand_out
@@ -24,11 +26,21 @@ from tests.runtime.pusher.serving import Backend
 from tests.runtime.pusher.test_api import EVENT, http_api
 
 
+def divert_events(monkeypatch: pytest.MonkeyPatch, take: Callable[[Write], None]) -> None:
+    """The node's own writes go their usual way."""
+    submit = Engine.submit
+
+    def divert(engine: Engine, write: Write) -> None:
+        return take(write) if isinstance(write.commands[0], Publish) else submit(engine, write)
+
+    monkeypatch.setattr(Engine, "submit", divert)
+
+
 @pytest.mark.uvloop
 async def test_each_request_without_an_outcome_has_its_own_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     async with http_api() as (_, backend):
         waiting: asyncio.Queue[Write] = asyncio.Queue()
-        monkeypatch.setattr(Engine, "submit", lambda _, write: waiting.put_nowait(write))
+        divert_events(monkeypatch, waiting.put_nowait)
         requests, writes = [], []
         for seconds in (0.3, 0.3, 0.5, 30):
             monkeypatch.setattr(dispatch, "ANSWER_S", seconds - limits.FAILOVER_WAIT_S)
@@ -55,7 +67,7 @@ async def test_the_events_of_one_poll_are_one_write_and_each_gets_its_id(monkeyp
     async with asyncio.timeout(30), serving() as front:
         clients = [await asyncio.open_connection(*front.address) for _ in range(8)]
         await until(lambda: len(front.server.http.connections) == 8, "all are accepted")
-        monkeypatch.setattr(Engine, "submit", lambda *asked: (sizes.append(len(asked[1].commands)), submit(*asked)))
+        divert_events(monkeypatch, lambda write: (sizes.append(len(write.commands)), submit(front.node.engine, write)))
         for _, writer in clients:
             writer.write(request + body)
         responses = [await reader.readuntil(b"{}") for reader, _ in clients]

@@ -87,7 +87,7 @@ def _shown(name: str) -> str:
     return repr(name[: limits.WEB_CHANNEL_LENGTH_MAX])
 
 
-class _Batch(msgspec.Struct):
+class _Requests(msgspec.Struct):
     """The messages of some requests, and how many each of them has."""
 
     commands: list[_Message] = []
@@ -102,7 +102,7 @@ class Publications:
         """`on_answered` is called when all requests of a write have got their outcomes."""
         self._registry = registry
         self._on_answered = on_answered
-        self._batches = defaultdict[int, _Batch](_Batch)  # by shard
+        self._batches = defaultdict[int, _Requests](_Requests)  # by shard
 
     def add(self, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
         """Raises BadRequest before anything is published."""
@@ -124,7 +124,7 @@ class Publications:
         shards = {backend.shard_of(command.channel) for command in commands} if len(view.shards) > 1 else {0}
         shard = shards.pop()
         if shards or NONE in acks:
-            self._submit(_Batch(commands, [(on_published, count)], size), acks)
+            self._submit(_Requests(commands, [(on_published, count)], size), acks)
             return
         batch = self._batches[shard]
         batch.commands += commands
@@ -137,7 +137,7 @@ class Publications:
         while self._batches:
             self._submit(self._batches.popitem()[1])
 
-    def _submit(self, batch: _Batch, acks: Sequence[str] = ()) -> None:
+    def _submit(self, batch: _Requests, acks: Sequence[str] = ()) -> None:
         """Without `acks`, all commands wait for a quorum."""
         backend = self._registry.backend
         done = partial(_on_written, self._registry, self._on_answered, backend.time())
