@@ -63,6 +63,7 @@ mod sockets;
 mod system;
 mod tally;
 mod values;
+mod web;
 
 use pyo3::prelude::*;
 
@@ -127,5 +128,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(channel::record::channel_of_record, module)?)?;
     module.add_function(wrap_pyfunction!(history::rows::catalog_partition, module)?)?;
     connections::register(module)?;
+    web::register(module)?;
     history::register(module)
 }

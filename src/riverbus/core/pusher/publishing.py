@@ -2,10 +2,14 @@
 
 With an idempotency key, a channel remembers the event for a while (`window` of its rule). The same request may then
 come again, at any node, and has no second effect.
+
+Requests that arrive together share one `Write` for each shard. A request with several shards, or with a channel that
+keeps nothing, has its own: it must not make the others wait for a shard that they don't need.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeAlias
@@ -14,25 +18,23 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import size_of
-from riverbus.commands import Command, Publish, PublishOnce
+from riverbus.commands import Publish, PublishOnce
 from riverbus.core.delivery.subscriber import Delivery
-from riverbus.core.model.rules import QUORUM
-from riverbus.core.ports.interfaces import Backend
-from riverbus.core.ports.writes import NO_KEYS, Write, ack_of, first_error, split
+from riverbus.core.model.rules import NONE, QUORUM, ChannelRule
+from riverbus.core.ports.writes import NO_KEYS, Result, Write, ack_of, first_error, split
 from riverbus.messages import (
     ID_MIN,
     PUBLISH,
     BusError,
     ErrorReply,
-    MessageId,
     NotAccepted,
     OutcomeUnknown,
-    Reply,
     RunIds,
 )
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
 
-OnPublished: TypeAlias = Callable[[list[MessageId] | BusError], None]  # an id per channel; 0-0 if it keeps nothing
+OnPublished: TypeAlias = Callable[[list[bytes] | BusError], None]  # an id per channel; 0-0 if it keeps nothing
+_Message: TypeAlias = Publish | PublishOnce
 
 
 class BadRequest(Exception):
@@ -66,7 +68,7 @@ class NewEvent(msgspec.Struct):
         for name in names:
             if not is_target(name):
                 raise BadRequest(400, f"{_shown(name)} is no name of a channel")
-        return list(dict.fromkeys(names))
+        return list(dict.fromkeys(names)) if self.channels else names
 
     def payload(self, data_max: int) -> bytes:
         """Raises BadRequest."""
@@ -76,7 +78,7 @@ class NewEvent(msgspec.Struct):
             raise BadRequest(400, f"{_shown(self.socket_id)} is no socket_id")
         if len(self.data.encode()) > data_max:
             raise BadRequest(413, f"an event's data has at most {data_max} bytes")
-        traceparent = self.traceparent if TRACEPARENT.fullmatch(self.traceparent or "") else None
+        traceparent = self.traceparent if self.traceparent and TRACEPARENT.fullmatch(self.traceparent) else None
         data = msgspec.Raw(msgspec.json.encode(self.data))
         return msgspec.json.encode(Event(self.name, data, self.socket_id or None, traceparent=traceparent))
 
@@ -85,57 +87,123 @@ def _shown(name: str) -> str:
     return repr(name[: limits.WEB_CHANNEL_LENGTH_MAX])
 
 
+class _Requests(msgspec.Struct):
+    """The messages of some requests, and how many each of them has."""
+
+    commands: list[_Message] = []
+    requests: list[tuple[OnPublished, int]] = []
+    size: int = 0
+
+
+class Publications:
+    """Collects the messages of requests. The caller must `submit` them within the turn."""
+
+    def __init__(self, registry: Delivery, on_answered: Callable[[], None] = lambda: None) -> None:
+        """`on_answered` is called when all requests of a write have got their outcomes."""
+        self._registry = registry
+        self._on_answered = on_answered
+        self._batches = defaultdict[int, _Requests](_Requests)  # by shard
+
+    def add(self, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
+        """Raises BadRequest before anything is published."""
+        commands: list[_Message] = []
+        for event in events:
+            payload, key = event.payload(app.data_max), event.idempotency_key
+            for name in event.targets():
+                channel = app.prefix + name.encode()
+                commands.append(
+                    _once(channel, payload, key.encode()) if key else Publish(channel, PUBLISH, [payload], "id")
+                )
+        self.add_commands(commands, app.prefix, on_published)
+
+    def add_commands(self, commands: list[_Message], prefix: bytes, on_published: OnPublished) -> None:
+        """The caller knows the channels without `prefix`. Raises BadRequest."""
+        backend = self._registry.backend
+        view, count, size = backend.view, len(commands), sum(map(size_of, commands))
+        acks = [_ack(command, view.rule_of, prefix) for command in commands] if view.has_special_rules else ()
+        shards = {backend.shard_of(command.channel) for command in commands} if len(view.shards) > 1 else {0}
+        shard = shards.pop()
+        if shards or NONE in acks:
+            self._submit(_Requests(commands, [(on_published, count)], size), acks)
+            return
+        batch = self._batches[shard]
+        batch.commands += commands
+        batch.requests.append((on_published, count))
+        batch.size += size
+        if len(batch.commands) >= limits.BATCH_COMMANDS_MAX or batch.size >= limits.ENTRY_BYTES_TARGET:
+            self._submit(self._batches.pop(shard))
+
+    def submit(self) -> None:
+        while self._batches:
+            self._submit(self._batches.popitem()[1])
+
+    def _submit(self, batch: _Requests, acks: Sequence[str] = ()) -> None:
+        """Without `acks`, all commands wait for a quorum."""
+        backend = self._registry.backend
+        done = partial(_on_written, self._registry, self._on_answered, backend.time())
+        whole = Write(batch.commands, done, None, batch.requests, QUORUM, len(batch.commands), batch.size)
+        for ack, part in split(whole, acks or [QUORUM]).items():
+            part.ack = ack
+            backend.submit(part)
+
+
 def publish(registry: Delivery, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
-    """Raises BadRequest before anything is published."""
-    messages = []
-    for event in events:
-        payload, key = event.payload(app.data_max), (event.idempotency_key or "").encode()
-        for name in event.targets():
-            messages.append(_admit(registry.backend, app.prefix + name.encode(), payload, key, name))
-    _submit(registry, messages, on_published)
+    """One request, at once. Raises BadRequest before anything is published."""
+    publications = Publications(registry)
+    publications.add(app, events, on_published)
+    publications.submit()
 
 
 def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, on_published: OnPublished) -> None:
     """A message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
-    _submit(registry, [_admit(registry.backend, channel, payload, key, channel.decode(errors="replace"))], on_published)
+    publications = Publications(registry)
+    command = _once(channel, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
+    publications.add_commands([command], b"", on_published)
+    publications.submit()
 
 
-def _admit(backend: Backend, channel: bytes, payload: bytes, key: bytes, name: str) -> tuple[Command, str]:
-    """The command and its ack. `name` is the channel's name as the caller knows it. Raises BadRequest."""
+def _once(channel: bytes, payload: bytes, key: bytes) -> PublishOnce:
+    """Raises BadRequest."""
     if len(key) > limits.IDEMPOTENCY_KEY_BYTES_MAX:
         raise BadRequest(400, f"an idempotency key has at most {limits.IDEMPOTENCY_KEY_BYTES_MAX} bytes")
-    command = PublishOnce(channel, PUBLISH, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
-    ack = ack_of(command, backend.view.rule_of) if backend.view.has_special_rules else QUORUM
+    return PublishOnce(channel, PUBLISH, payload, key)
+
+
+def _ack(command: _Message, rule_of: Callable[[bytes], ChannelRule], prefix: bytes) -> str:
+    """NONE or QUORUM, since an id is given only after the commit. Raises BadRequest."""
+    if not isinstance(ack := ack_of(command, rule_of), ErrorReply):
+        return ack
+    name = command.channel.removeprefix(prefix).decode(errors="replace")
     if ack is NO_KEYS:
         raise BadRequest(400, f"{name} has durability none: it remembers no idempotency keys")
-    if isinstance(ack, ErrorReply):
-        raise BadRequest(413, f"a message of {name} has at most {backend.view.rule_of(channel).payload} bytes")
-    return command, ack
+    raise BadRequest(413, f"a message of {name} has at most {rule_of(command.channel).payload} bytes")
 
 
-def _submit(registry: Delivery, messages: Sequence[tuple[Command, str]], on_published: OnPublished) -> None:
-    commands, acks = zip(*messages, strict=True)
-    done = partial(_on_written, registry, registry.backend.time())
-    whole = Write(commands, done, None, on_published, QUORUM, len(commands), sum(map(size_of, commands)))
-    for ack, part in split(whole, acks).items():
-        part.ack = ack
-        registry.backend.submit(part)
+def _on_written(registry: Delivery, on_answered: Callable[[], None], began: float, write: Write) -> None:
+    results, seconds, end = write.results, registry.backend.time() - began, 0
+    ids = [result if type(result) is bytes else _id_of(result) for result in results]
+    succeeded = len(results)
+    for on_published, count in write.slot:
+        start, end = end, end + count
+        if write.may_have_errors and (error := _error_of(results[start:end])) is not None:
+            succeeded -= count
+            registry.counters.count_publishes(count, seconds, True)
+            on_published(error)
+        else:
+            on_published(ids[start:end])
+    if succeeded:
+        registry.counters.count_publishes(succeeded, seconds, False)
+    on_answered()
 
 
-def _on_written(registry: Delivery, began: float, write: Write) -> None:
-    """The request has failed for certain only if all of its messages have."""
-    results = write.results
-    error = first_error(results) if write.may_have_errors else None
-    registry.counters.count_publishes(len(results), registry.backend.time() - began, error is not None)
-    if error is None:
-        write.slot(list(map(_id_of, results)))
-    elif all(isinstance(each, BusError | ErrorReply) and not isinstance(each, OutcomeUnknown) for each in results):
-        write.slot(error if isinstance(error, BusError) else NotAccepted(error.text))
-    else:
-        write.slot(OutcomeUnknown("some of its channels may have it"))
+def _error_of(results: Sequence[Result]) -> BusError | None:
+    """A request has failed for certain only if all of its messages have."""
+    if (error := first_error(results)) is None:
+        return None
+    if all(isinstance(each, BusError | ErrorReply) and not isinstance(each, OutcomeUnknown) for each in results):
+        return error if isinstance(error, BusError) else NotAccepted(error.text)
+    return OutcomeUnknown("some of its channels may have it")
 
 
-def _id_of(reply: Reply) -> MessageId:
-    if isinstance(reply, bytes):
-        return MessageId(*map(int, reply.split(b"-")))
-    return reply.first if isinstance(reply, RunIds) else ID_MIN
+def _id_of(result: Result) -> bytes:
+    return (result.first if isinstance(result, RunIds) else ID_MIN).to_bytes()
