@@ -2,7 +2,8 @@
 //! serve the sockets of clients (sockets.rs), to remove large files (removal.rs), and to go through the runs of an
 //! entry (runs.rs) and the messages of a run (payloads.rs). The RESP codec is in resp/. The retained
 //! messages of a channel are in channel.rs, and the entries that a consumer group has handed out in pending.rs.
-//! Hashes, sets, sorted sets and lists are in collections.rs, and history on disk in history.rs.
+//! Hashes, sets, sorted sets and lists are in collections.rs, and history on disk in history.rs. What all client
+//! connections share is in connections.rs, and HTTP and WebSocket in web.rs.
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
