@@ -34,6 +34,7 @@ def whole(node):
 
 
 def test_the_plain_writes_of_all_connections_are_one_write(node, whole):
+    node.finish_upgrade()
     clients = [node.connect() for _ in range(20)]
     assert receive(node, *[(client, "INCR n", "PUBLISH n x") for client in clients]) == []
     assert [len(write.commands) for write in whole] == [40]
