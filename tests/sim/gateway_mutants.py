@@ -19,6 +19,8 @@ from riverbus.core.gateway.follower import Follower
 from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.gateway.route import GatewayRoute
+from riverbus.core.gateway.tails import Tails
+from riverbus.messages import ID_MIN
 from riverbus.messages.feed import Sync
 from riverbus.sim.swarm import Weather, Window
 from tests.sim.mutants import Mutant
@@ -141,6 +143,37 @@ def gateways_taken_for_dead() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def results_in_reverse() -> Iterator[None]:
+    """The writes to keys of one batch get each other's replies."""
+    on_outcome = GatewayRoute.on_outcome
+
+    def swapping(route: GatewayRoute, outcome: Any) -> None:
+        ids = [each for each in outcome.results if type(each) is bytes]
+        on_outcome(route, replace(outcome, results=[ids.pop() if type(it) is bytes else it for it in outcome.results]))
+
+    with patch.object(GatewayRoute, "on_outcome", swapping):
+        yield
+
+
+@contextmanager
+def tails_outlive_their_home() -> Iterator[None]:
+    """A gateway believes that its tails are still fed."""
+    with patch.object(Tails, "on_lost", lambda *_: None):
+        yield
+
+
+@contextmanager
+def trims_are_not_fed() -> Iterator[None]:
+    on_fed = Tails.on_fed
+
+    def keeping(tails: Tails, fed: Any) -> None:
+        on_fed(tails, replace(fed, runs=[(*run[:3], ID_MIN) for run in fed.runs]))
+
+    with patch.object(Tails, "on_fed", keeping):
+        yield
+
+
 GATEWAY_MUTANTS: dict[str, Mutant] = {
     "feed resumes off by one": Mutant(feed_resumes_off_by_one, ("C5",), _MOVES),
     "gateway's number taken twice": Mutant(number_taken_twice, ("C3",), _MOVES),
@@ -159,6 +192,11 @@ GATEWAY_MUTANTS: dict[str, Mutant] = {
     "watched for ever": Mutant(watched_for_ever, ("G4",), {**QUIET, "publishes_per_s": 5.0}),
     "backlog ignored": Mutant(backlog_ignored, ("G5",), LAG),
     "former home still counts": Mutant(former_home_still_counts, ("G6",), {**_MOVES, "publishes_per_s": 5.0}),
+    "results in reverse": Mutant(results_in_reverse, ("G7",), {**QUIET, "publishes_per_s": 5.0}),
+    "tails outlive their home": Mutant(
+        tails_outlive_their_home, ("G8",), _with("reset_feed", pace_s=0.7, publishes_per_s=5.0)
+    ),
+    "trims are not fed": Mutant(trims_are_not_fed, ("G8",), {**QUIET, "publishes_per_s": 5.0}),
     "gateways taken for dead": Mutant(
         gateways_taken_for_dead, ("E3",), {**QUIET, "browsers": 6, "publishes_per_s": 5.0}
     ),

@@ -2,11 +2,12 @@
 
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList, PyTuple};
+use pyo3::types::{PyBytes, PyList, PyTuple, PyType};
 
 use super::framing::{Framer, Limits, Request, Stop};
 use super::templates::{list_of, publish, Parsed, Parts, Templates};
 use crate::payloads::slices_of;
+use crate::values::named_tuple;
 
 /// The data of a publish is its channel, and then its payload.
 const PAYLOAD: usize = 1;
@@ -22,6 +23,8 @@ struct Mode {
     too_large: Py<PyAny>,
     malformed: Py<PyAny>,
     stop_after: Vec<Py<PyAny>>,
+    /// A pair of arguments and command, which wraps all that the templates make but publishes.
+    wrapper: Option<Py<PyType>>,
 }
 
 #[pyclass(frozen, module = "riverbus._native")]
@@ -178,7 +181,12 @@ impl<'a, 'py> Batch<'a, 'py> {
             return self.push(&mode.parse.bind(py).call1((list_of(py, args)?,))?);
         };
         let template = match templates.get().find(py, args, &mut self.parts)? {
-            Parsed::Command(command) => return self.push(&command),
+            Parsed::Command(command) => {
+                return match &mode.wrapper {
+                    Some(wrapper) => self.push(&named_tuple(wrapper.bind(py), (list_of(py, args)?, command))?),
+                    None => self.push(&command),
+                }
+            }
             Parsed::Publish(template) => template,
         };
         let head_end = args[self.parts.start(PAYLOAD) - 1].as_ptr_range().end.addr();

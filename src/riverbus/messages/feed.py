@@ -2,7 +2,8 @@
 
 The order of records matters: a reply shows the state at the feed's position, which earlier records have brought.
 A field at a record's end is ignored by a side that does not know it. A new record goes only to gateways that know its
-level (`Attach`). Any other change needs a new `VERSION`. Tags are never reused.
+level (`Attach`), and to homes only once that level is in force (`View`).
+Any other change needs a new `VERSION`. Tags are never reused.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 from msgspec import Meta, Raw, Struct, msgpack
 
 from riverbus.commands import Dismiss, PresenceUpdate, WebClientsLost
-from riverbus.limits import FAILOVER_WAIT_S
+from riverbus.limits import FAILOVER_WAIT_S, FEED_TAILS_AT_ONCE, STREAM_NODE_ENTRIES
 from riverbus.messages import MessageId
 from riverbus.messages.pusher import App
 
@@ -23,6 +24,9 @@ Number = Annotated[int, Meta(ge=0)]
 # The four kinds of subscriptions; a channel whose history the gateway reads; a channel whose members it follows.
 Space: TypeAlias = Literal["channel", "pattern", "shard", "bus", "history", "members"]
 FedRun: TypeAlias = tuple[bytes, int, MessageId, list[bytes]]  # channel, kind, first id, payloads
+# A name, what XREAD finds there, the id that `$` stands for, and an id above which there is no entry. "other" is a key
+# of another type, or a channel with messages.
+TailState: TypeAlias = tuple[bytes, Literal["stream", "absent", "other"], MessageId, MessageId]
 Room: TypeAlias = tuple[tuple[bytes, bytes, tuple[int, ...]], ...]  # each member's id, info and origins
 
 
@@ -203,6 +207,20 @@ class Reported(Record, tag=27):
     report: bytes
 
 
+class ReadTails(Request, tag=28):
+    """Waits for a read index of these shards. The home feeds the tails of `names` from its answer on.
+
+    That has their `TailState`s, and those of the shards in which a key's time is over before the log says so.
+    """
+
+    shards: list[Number]
+    names: Annotated[list[bytes], Meta(max_length=FEED_TAILS_AT_ONCE)]
+
+
+class ForgetTails(Record, tag=29):
+    names: list[bytes]
+
+
 ToHome: TypeAlias = (
     Attach
     | Interest
@@ -222,6 +240,8 @@ ToHome: TypeAlias = (
     | Monitored
     | Denied
     | Reported
+    | ReadTails
+    | ForgetTails
     | Answer
 )
 
@@ -253,6 +273,7 @@ class View(Record, tag=42):
     paused_s: float
     pauses_only_writes: bool
     slowlog: tuple[int, Number]  # from how many microseconds on a command is slow, and how many are kept
+    stream_node_entries: Number = STREAM_NODE_ENTRIES
 
 
 class Pulse(Record, tag=43):
@@ -309,12 +330,13 @@ class OffsetsLost(Record, tag=49):
 class Outcome(Record, tag=50):
     """The gateway's batch is applied. Each operation has a result.
 
-    That of a run is its first id and its receivers. Text is an error.
+    That of a run is its first id and its receivers. Text is an error, and a status is a list of its text.
     """
 
     shard: Number
     seq: Number
     results: list[Any]
+    duplicates: list[int] = []  # the operations that are an XADD with IDMP, and have appended nothing
 
 
 class Unproposed(Record, tag=51):
@@ -378,6 +400,23 @@ class Withheld(Record, tag=58):
     runs: list[tuple[bytes, MessageId, MessageId]]
 
 
+class TailsFed(Record, tag=59):
+    """What one entry of the log has done to the streams of `ReadTails`.
+
+    A run has its stream, its first id, its bodies, and the id up to which entries may be gone by now. The `states` are
+    those of streams that have changed in another way.
+    """
+
+    runs: list[tuple[bytes, MessageId, Annotated[list[bytes], Meta(min_length=1)], MessageId]]
+    states: list[TailState]
+
+
+class TailsLost(Record, tag=60):
+    """Any stream of the shard may have changed."""
+
+    shard: Number
+
+
 ToGateway: TypeAlias = (
     Welcome
     | Dismissal
@@ -400,6 +439,8 @@ ToGateway: TypeAlias = (
     | Answer
     | UsersChanged
     | Withheld
+    | TailsFed
+    | TailsLost
 )
 
 _encoder = msgpack.Encoder()

@@ -15,6 +15,7 @@ from riverbus.sim.clients import command
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.gateway import SimGateway
 from riverbus.sim.gateway_checker import FOR_VISITORS
+from riverbus.sim.gateway_streams import stream_clients
 from riverbus.sim.process import SimProcess
 from riverbus.sim.reconnecting import Pause, Reconnecting, Subscribing
 from riverbus.sim.workload import Publisher, parse_id, value_of
@@ -204,4 +205,4 @@ def gateway_clients(world: SimCluster, seeds: Random) -> list[Reconnecting]:
     # A transaction is refused as a whole where memory is short, and has no keys for retries.
     if not (swarm.has_upgrade or swarm.window.is_memory_short or (swarm.has_keys and swarm.retries)):
         clients.append(Mixer(world, "mixer1", world.channels, _MIXED_PER_S, seeds=seeds))
-    return clients
+    return clients + stream_clients(world, seeds)

@@ -78,7 +78,9 @@ class Home(LoneNode):
             moved = [each.turn() for each in self.gateways]
             self.end_turn()
             queues = [self.registry, *(each.registry for each in self.gateways)]
-            is_busy = any(moved) or self.has_log_work or any(each.queue or each.connections.receivers for each in queues)
+            is_busy = (
+                any(moved) or self.has_log_work or any(each.queue or each.connections.receivers for each in queues)
+            )
             quiet = 0 if is_busy else quiet + 1
             if quiet > 4:
                 self.engine.invariants()
@@ -165,7 +167,7 @@ class Client:
     def _read(self, data: bytes) -> None:
         session, protocol = self.session, self._protocol
         protocol.authenticated, protocol.is_traced = session.is_authenticated, session.registry.monitors.are_on
-        session.handle(protocol.receive_data(data))
+        session.registry.receive([session], [protocol.receive_data(data)])
 
     def do(self, *commands):
         """The reply, or if there isn't just one, the list of replies."""

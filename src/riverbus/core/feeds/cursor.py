@@ -7,20 +7,20 @@ because a subscriber ignores live messages while it reads history.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from riverbus import limits
 from riverbus._native import BadMessage, Run, Runs
-from riverbus.commands import PublishOnce, PublishRun, WebClientOpen
+from riverbus.commands import FACTS, WebClientOpen, XAdd
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery.fanout import DELIVERED, Fanout
 from riverbus.core.delivery.remote import CountedPatterns, CountTable
 from riverbus.core.delivery.subscriber import SPACES, SUBSCRIPTION_US
 from riverbus.core.feeds.ring import Item, Ring, RingEntry, Views
+from riverbus.core.feeds.tails import WatchedTails
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.levels import ORDERED_FEED
@@ -30,15 +30,19 @@ from riverbus.core.ports.queries import ChangedChannels, PresenceMembers
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.replies import Deferred
-from riverbus.messages import ID_MIN, ErrorReply, MessageId, feed
+from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, MessageId, Status, feed
+
+_ANSWERED = frozenset((WebClientOpen, *(kind for kind, facts in FACTS.items() if facts.is_plain)))
+_AS_THEY_ARE = frozenset((bytes, int, float, Status, type(None)))
 
 
 class Watches(CountTable):
     """What one gateway watches. Its subscribers count in the node's `Fanout`, for PUBLISH, PUBSUB and other nodes."""
 
-    def __init__(self, fanout: Fanout) -> None:
+    def __init__(self, fanout: Fanout, all_tails: WatchedTails) -> None:
         super().__init__((*SPACES, "history", "members"), CountedPatterns())
-        self._fanout = fanout
+        self._fanout, self._all_tails = fanout, all_tails
+        self.tails: dict[bytes, None] = {}
         self.rooms, self.globs = self.tables["members"], self.patterns.globs
         self.channels: dict[bytes, int] = {}  # in how many spaces each is watched
 
@@ -62,7 +66,21 @@ class Watches(CountTable):
         if space not in ("pattern", "members") and (left := self.channels.pop(name) - 1):
             self.channels[name] = left
 
+    def follow_tails(self, names: Iterable[bytes]) -> None:
+        if new := {name: None for name in names if name not in self.tails}:
+            self.tails |= new
+            self._all_tails.names.update(new.keys())
+
+    def forget_tails(self, names: Iterable[bytes]) -> None:
+        for name in names:
+            if name in self.tails:
+                del self.tails[name]
+                self._all_tails.release((name,))
+
     def clear(self) -> Task[None]:
+        for some in slices(list(self.tails)):
+            self.forget_tails(some)
+            yield len(some)
         for space, table in self.tables.items():
             for name in list(table):
                 yield self.set(space, name, 0)
@@ -122,9 +140,7 @@ class FeedCursor:
                 shard = 0 if entry.position is None else entry.position.shard
                 for batch in entry.batches:  # first: a publisher that also subscribes gets its message after the reply
                     if batch.origin == self._origin:
-                        self._frame.add(
-                            feed.Outcome(shard, batch.seq, _results(batch, self._registry.fanout.receivers))
-                        )
+                        self._frame.add(_outcome(shard, batch, self._registry.fanout.receivers))
                 for item in entry.items:
                     self._add(shard, item)
                 work += entry.work
@@ -167,6 +183,11 @@ class FeedCursor:
                 runs = self._withhold_erased(shard, runs)
             if runs:
                 add(feed.Fed(shard, runs))
+        elif isinstance(item, feed.TailsFed):
+            self._add_tails(item)
+        elif isinstance(item, feed.TailsLost):
+            if watches.tails:
+                add(item)
         elif isinstance(item, feed.Ephemeral):
             if watches.has(item.channel):
                 add(item)
@@ -184,6 +205,15 @@ class FeedCursor:
                 add(item)
         elif item.command.origin == self._origin:
             add(item)
+
+    def _add_tails(self, item: feed.TailsFed) -> None:
+        """Entries that may have been erased since count as trimmed, until the erasure brings a new state."""
+        watched, erased = self._watches.tails, self._ring.erased
+        runs = [run for run in item.runs if run[0] in watched]
+        if erased:
+            runs = [run if erased.get(run[0], -1) < self.number else (*run[:2], [b""], ID_MAX) for run in runs]
+        if (states := [state for state in item.states if state[0] in watched]) or runs:
+            self._frame.add(feed.TailsFed(runs, states))
 
     def _withhold_erased(self, shard: int, runs: list[feed.FedRun]) -> list[feed.FedRun]:
         """Returns the other runs."""
@@ -254,24 +284,28 @@ def room_of(backend: Backend, channel: bytes) -> feed.Room:
     return tuple([(member, present.info, present.origins) for member, present in members.items()])
 
 
-def _results(batch: BatchResult, receivers: Callable[[bytes, int], int]) -> list[Any]:
-    """For `Outcome`. Only publishes and `WebClientOpen` have results that a gateway uses."""
-    appended = batch.appended
-    if not any(batch.outcomes) and len(appended) == len(batch.ops):  # all are runs, and none is refused
-        return [(first, receivers(channel, kind)) for channel, kind, first, _ in appended.select()]
-    results: list[Any] = []
-    for at, (op, outcome) in enumerate(zip(batch.ops, batch.outcomes, strict=True)):
-        if type(op) is Run and outcome is None:
-            [(channel, kind, first, _)] = appended.between(at, at + 1).select()
-            results.append((first, receivers(channel, kind)))
-        elif type(outcome) is ErrorReply or type(op) in (PublishOnce, PublishRun, WebClientOpen):
-            results.append(_plain(outcome.render() if type(outcome) is Deferred else outcome))
-        else:
-            results.append(None)
-    return results
+def _outcome(shard: int, batch: BatchResult, receivers: Callable[[bytes, int], int]) -> feed.Outcome:
+    """Only plain writes and `WebClientOpen` have results that a gateway uses."""
+    ops, appended, kinds = batch.ops, batch.appended, set(map(type, batch.ops))
+    if kinds == {Run} and len(appended) == len(ops):  # none is refused
+        runs = appended.select()
+        return feed.Outcome(shard, batch.seq, [(first, receivers(name, kind)) for name, kind, first, _ in runs])
+    results = [
+        None
+        if type(op) not in _ANSWERED and type(outcome) is not ErrorReply
+        else (outcome if type(outcome) in _AS_THEY_ARE else _plain(outcome))
+        for op, outcome in zip(ops, batch.outcomes, strict=True)
+    ]
+    for at in [at for at, op in enumerate(ops) if type(op) is Run and results[at] is None] if Run in kinds else ():
+        [(name, kind, first, _)] = appended.between(at, at + 1).select()
+        results[at] = first, receivers(name, kind)
+    once = [at for at, op in enumerate(ops) if type(op) is XAdd and op.producer is not None]
+    return feed.Outcome(shard, batch.seq, results, [at for at in once if not appended.between(at, at + 1)])
 
 
 def _plain(reply: object) -> object:
+    if type(reply) is Deferred:
+        reply = reply.render()
     if type(reply) is ErrorReply:
         return bytes_of(reply.text).decode(errors="replace")
     return list(map(_plain, reply)) if type(reply) is list else reply

@@ -20,6 +20,7 @@ from riverbus.commands import Publish
 from riverbus.core.access.rules import text_of
 from riverbus.core.feeds.cursor import FeedCursor, Watches, room_of
 from riverbus.core.feeds.proxies import PROBE
+from riverbus.core.feeds.tails import answer_to
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Write
@@ -47,7 +48,7 @@ class Feed:
         self.is_closed = False
         self._wake = partial(host.awake.setdefault, number, None)
         self.frame = records.Frame(self._wake)
-        self.watches = Watches(host.registry.fanout)
+        self.watches = Watches(host.registry.fanout, host.tails)
         self.proxies = host.new_proxies(self._wake, self.frame, not is_worker)
         self.cursor: FeedCursor | None = None  # until it has resumed
         self.view: records.View | None = None  # the last one that it got
@@ -179,6 +180,10 @@ class Feed:
         match record:
             case records.PublishEphemeral():
                 self._publish_ephemeral(record)
+            case records.ReadTails():
+                self._read_tails(record)
+            case records.ForgetTails(names):
+                self.watches.forget_tails(names)
             case records.Interest() | records.Resume() | records.Request():
                 self._line.append(record)
             case records.Receipt():
@@ -262,6 +267,19 @@ class Feed:
             case _:
                 raise BadMessage("a read index of no shard")
 
+    def _read_tails(self, request: records.ReadTails) -> None:
+        def read() -> None:
+            self._read(request, partial(answer_to, self._registry, request), request.names)
+
+        def on_read_index(error: BusError | None) -> None:
+            self._when_live(read) if error is None else self._answer(request, None, error.reason)
+
+        if max(request.shards, default=0) >= len(self._backend.view.shards):
+            raise BadMessage("a read index of no shard")
+        if len(self.watches.tails) > limits.FEED_TAILS_MAX:
+            raise BadMessage(f"it follows more than {limits.FEED_TAILS_MAX} streams")
+        self._backend.await_read_index(request.shards, on_read_index) if request.shards else on_read_index(None)
+
     def _answer(self, request: records.Request, value: object, error: object = "") -> None:
         if not self.is_closed:
             self.frame.add(records.answer_of(request.number, value, str(error).encode(errors="replace").decode()))
@@ -290,8 +308,11 @@ class Feed:
         newest[1:] = [message._replace(body=b"") for message in newest[1:]]
         return history.last_id(channel), history.end(channel), messages, newest
 
-    def _read(self, request: records.Request, read: Callable[[], object]) -> None:
-        """While it waits for the disk, entries are applied. The gateway must get those first."""
+    def _read(self, request: records.Request, read: Callable[[], object], tails: Collection[bytes] = ()) -> None:
+        """While it waits for the disk, entries are applied. The gateway must get those first.
+
+        The `tails` are fed from the answer on.
+        """
 
         def done(value: object) -> None:
             if self.is_closed or self.cursor is None:
@@ -299,8 +320,9 @@ class Feed:
             self.cursor.read(self.room_bytes)
             if self.is_live and self.has_room:
                 self._answer(request, value)
+                self.watches.follow_tails(tails)
             else:
-                self._when_live(partial(self._read, request, read))
+                self._when_live(partial(self._read, request, read, tails))
 
         def failed(error: ErrorReply) -> None:
             self._answer(request, None, error.text)

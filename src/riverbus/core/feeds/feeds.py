@@ -24,6 +24,7 @@ from riverbus.core.delivery.cluster_query import Answered, OpenQuestions, Questi
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring, Views, change_of
+from riverbus.core.feeds.tails import WatchedTails, size_of_record
 from riverbus.core.model.levels import LOST_EDGES
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import ERASED
@@ -82,6 +83,7 @@ class Feeds:
         self._numbers = count(1)
         self.liveness = Liveness(node.registry, self.linked.keys(), self._notify_nodes)
         self.views = Views(node.pusher)
+        self.tails = WatchedTails()
         self._items: list[Item] | None = None  # of the entry that is being applied
         self._shard = 0  # of that entry
         self._items_bytes = 0  # what its items hold beside the entry's bytes
@@ -249,6 +251,9 @@ class Feeds:
             if change == ERASED:
                 self.ring.on_erased(name)
         size = applied.size_bytes + self._items_bytes
+        if self.tails.names and (record := self.tails.record_of(replica.shard, replica.machine, applied)) is not None:
+            items.append(record)
+            size += size_of_record(record)
         self.ring.add(position, batches, items, size, applied.work, self._backend.time())
 
     def on_state_replaced(self, replica: Replica, is_rewound: bool) -> None:

@@ -24,9 +24,21 @@ from riverbus.core.model.levels import ORDERED_FEED
 from riverbus.core.model.rules import rules_to_bytes
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.pusher.service import PusherService
-from riverbus.messages.feed import Ephemeral, OffsetsLost, Position, PresenceUpdated, UserDismissed, UsersChanged, View
+from riverbus.messages.feed import (
+    Ephemeral,
+    OffsetsLost,
+    Position,
+    PresenceUpdated,
+    TailsFed,
+    TailsLost,
+    UserDismissed,
+    UsersChanged,
+    View,
+)
 
-Item: TypeAlias = list[Runs] | Ephemeral | PresenceUpdated | UserDismissed | OffsetsLost | UsersChanged
+Item: TypeAlias = (
+    list[Runs] | Ephemeral | PresenceUpdated | UserDismissed | OffsetsLost | UsersChanged | TailsFed | TailsLost
+)
 
 _ENTRY_COST, _OPERATION_COST = 1000, 400  # memory beside an entry's bytes
 
@@ -135,6 +147,7 @@ class Views:
             pause.is_on and (pause.until, pause.writes_only),
             registry.settings.slow_usec,
             registry.settings.slowlog_entries,
+            registry.settings.stream_node_entries,
         )
         if self._view is None or sources != self._sources:
             self._sources, self._view, self._older = sources, self._make(), None
@@ -167,6 +180,7 @@ class Views:
             max(0.0, pause.until - backend.time()) if pause.is_on else 0.0,
             pause.writes_only,
             (registry.settings.slow_usec, registry.settings.slowlog_entries),
+            registry.settings.stream_node_entries,
         )
 
 

@@ -13,12 +13,13 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Literal
 
 from riverbus import limits
-from riverbus.commands import PUBLISH_NAMES, Answered, Command, Order, Publish, Traced
+from riverbus.commands import PUBLISH_NAMES, Answered, Command, Order, Publish, Traced, XRead
+from riverbus.commands.fields import decode_fields
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.feeds.proxies import adopt, state_of
 from riverbus.core.gateway.placement import bare, is_repeatable, may_block
 from riverbus.core.model.counters import HOME_LOST
-from riverbus.messages import ErrorReply
+from riverbus.messages import XADD, ErrorReply
 from riverbus.messages.feed import Commands, EndProxy, OpenProxy, ProxyClosed, Receipt, Replies, Unparsed
 
 if TYPE_CHECKING:
@@ -211,10 +212,17 @@ class Forwarding:
 
 
 def _as_sent(command: Command) -> list[list[bytes] | Unparsed]:
-    """The parser keeps the arguments of all commands but these two."""
+    """The parser keeps the arguments of all commands but publishes and errors. A read from tails.py has new ones."""
     if type(command) is Publish:
         name = PUBLISH_NAMES[command.kind, command.style].encode()
+        if command.kind == XADD:
+            return [[name, command.channel, b"*", *decode_fields(body)] for body in command.payloads]
         return [[name, command.channel, payload] for payload in command.payloads]
+    if type(command) is XRead:
+        count = [] if command.limit is None else [b"COUNT", b"%d" % command.limit]
+        block = [] if command.block_ms is None else [b"BLOCK", b"%d" % command.block_ms]
+        ids = [str(after or "$").encode() for after in command.after]
+        return [[b"XREAD", *count, *block, b"STREAMS", *command.channels, *ids]]
     if type(command) is Answered:
         assert isinstance(command.reply, ErrorReply)
         return [Unparsed(bytes_of(command.reply.text), command.command, command.is_over_limit)]

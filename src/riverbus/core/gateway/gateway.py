@@ -30,6 +30,7 @@ from riverbus.core.gateway.registry import GatewayRegistry, Reporter
 from riverbus.core.gateway.route import GatewayRoute
 from riverbus.core.handlers import client_list
 from riverbus.core.model.counters import Counters
+from riverbus.core.model.levels import KEYS_AT_GATEWAYS
 from riverbus.core.model.rules import rules_from_bytes
 from riverbus.core.model.slots import ShardMap
 from riverbus.core.model.status import Status
@@ -157,6 +158,7 @@ class Gateway(CoreBase):
             for route in self.routes:
                 route.on_term(0)
             self._home.on_down()
+            self.registry.tails.on_home_lost()
             self._forwarding.on_home_lost()
 
     def _leave(self, reason: str) -> None:
@@ -191,6 +193,8 @@ class Gateway(CoreBase):
             feed.Position: self._on_position,
             feed.Fed: self.follower.on_fed,
             feed.Withheld: self.follower.on_withheld,
+            feed.TailsFed: self.registry.tails.on_fed,
+            feed.TailsLost: lambda it: self.registry.tails.on_lost(it.shard),
             feed.Passed: self.follower.on_passed,
             feed.Ephemeral: self.follower.on_ephemeral,
             feed.PresenceUpdated: self.rooms.on_attended,
@@ -232,6 +236,8 @@ class Gateway(CoreBase):
         self._access.follow(update, registry)
         registry.monitors.are_on = update.is_monitored
         registry.settings.slow_usec, registry.settings.slowlog_entries = update.slowlog
+        registry.settings.stream_node_entries = update.stream_node_entries
+        registry.serves_keys = view.level >= KEYS_AT_GATEWAYS
         registry.pause.end()
         if update.paused_s:
             registry.pause.begin(update.paused_s, update.pauses_only_writes)
@@ -241,6 +247,7 @@ class Gateway(CoreBase):
         if not self._home.is_attached:
             self._home.is_attached = self.is_started = True
             self._forwarding.on_attached()
+            registry.tails.recover()
 
     def _on_pulse(self, pulse: feed.Pulse) -> None:
         if not len(pulse.terms) == len(pulse.times_ms) == len(self.routes) or not pulse.nodes:
@@ -249,6 +256,7 @@ class Gateway(CoreBase):
         for route, term in zip(self.routes, pulse.terms, strict=True) if self._home.is_attached else ():
             route.on_term(term)
             self._dirty.add(route.shard)
+        self.registry.tails.led = {route.shard for route in self.routes if route.term}
 
     def _on_position(self, position: feed.Position) -> None:
         self.follower.positions[position.shard] = position
@@ -268,6 +276,7 @@ class Gateway(CoreBase):
         if skipped.position.shard not in self.follower.positions:
             self.follower.positions[skipped.position.shard] = skipped.position  # it has had no clients yet
         self.routes[skipped.position.shard].on_snapshot(skipped.position.index)
+        self.registry.tails.on_lost(skipped.position.shard)
         self.follower.on_skipped(skipped)
         self._on_position(skipped.position)
 
@@ -382,6 +391,7 @@ class Gateway(CoreBase):
     def invariants(self) -> None:
         self.registry.invariants()
         self.history.invariants()
+        self.registry.tails.invariants()
         for route in self.routes:
             route.invariants()
 

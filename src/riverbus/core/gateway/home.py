@@ -24,6 +24,7 @@ from riverbus.messages import feed
 
 Name = tuple[str, bytes]  # with its space
 NO_HOME = "this gateway has no home in reach"
+_OF_ONE_LINK = feed.PublishEphemeral, feed.ReadTails  # these requests go to no other home
 _decoder: Callable[[Any], msgspec.msgpack.Decoder[Any]] = cache(msgspec.msgpack.Decoder)
 
 
@@ -69,7 +70,7 @@ class HomeLink:
 
     def on_down(self) -> None:
         self.link, self.is_attached, self._frame = None, False, feed.Frame()
-        self._fail([each for each in self._open.values() if type(each.request) is feed.PublishEphemeral])
+        self._fail([each for each in self._open.values() if type(each.request) in _OF_ONE_LINK])
 
     def send(self, record: feed.Record) -> None:
         """It is dropped if there is no link."""

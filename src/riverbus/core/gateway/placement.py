@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from riverbus import commands, limits
-from riverbus.commands import FACTS, Command, Order
+from riverbus.commands import FACTS, Command, Order, is_plain
 from riverbus.core.delivery.durable.names import PREFIX
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.messages import XADD
@@ -34,6 +34,7 @@ _ALWAYS = STAYING | {
     commands.ReadOnly,
 }
 OWN_COMMANDS = _ALWAYS | {commands.Publish, commands.Hello, commands.ClientSetName}
+KEY_WRITES = frozenset(kind for kind, facts in FACTS.items() if facts.is_plain) - OWN_COMMANDS  # some are plain
 # Beside reads, these change nothing but their own connection, or nothing by running twice.
 _REPEATABLE = (_ALWAYS - STAYING - {commands.PublishOnce, commands.PublishRun}) | {
     commands.AclDryRun,
@@ -69,9 +70,12 @@ def bare(command: Command) -> Command:
     return command.command if type(command) is commands.Traced else command
 
 
-def runs_at_gateway(command: Command) -> bool:
+def runs_at_gateway(command: Command, serves_keys: bool) -> bool:
+    """Whatever the state is. An XREAD BLOCK may begin here too, and still end at the proxy (tails.py)."""
     if type(command) is commands.Publish:
-        return command.kind != XADD
+        return serves_keys or command.kind != XADD
+    if type(command) in KEY_WRITES:
+        return serves_keys and is_plain(command)
     if type(command) is commands.Hello:
         return command.password is None and not _is_durable(command)
     if type(command) is commands.ClientSetName:
@@ -126,5 +130,5 @@ def _separates(last: Command, command: Command, is_pinned: bool, is_subscriber: 
         return True
     if not is_subscriber:
         return False
-    is_own = runs_at_gateway(command) and not is_pinned
+    is_own = runs_at_gateway(command, serves_keys=False) and not is_pinned
     return is_own or needs_subscriptions(command) or may_block(command) or may_block(last)

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import cast
 
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import Command, Publish
+from riverbus.commands import Command, Traced, XRead, is_plain
 from riverbus.core.delivery.reports import Given
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.gateway.forwarding import Forwarding
 from riverbus.core.gateway.home import HomeLink
-from riverbus.core.gateway.placement import OWN_COMMANDS
+from riverbus.core.gateway.placement import KEY_WRITES, OWN_COMMANDS
 from riverbus.core.gateway.session import GatewaySession
+from riverbus.core.gateway.tails import Tails, xread
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.model.counters import Totals, growth
@@ -24,8 +26,10 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.command_logs import Monitors
 from riverbus.core.sessions.gateways import REPORT_NOW, Gauges, Report
 from riverbus.core.sessions.hung_up import HungUp
+from riverbus.core.sessions.pipeline import Handler
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
+from riverbus.core.sessions.writing import with_node_size, write_to
 from riverbus.messages import ErrorReply, Reply, Status
 from riverbus.messages.feed import AskCluster, Monitored, Reported
 
@@ -38,9 +42,12 @@ class GatewayRegistry(Registry):
 
     def __init__(self, backend: Backend, reads: ColdReads, origin: int, home: HomeLink) -> None:
         handlers = {kind: handler if kind in OWN_COMMANDS else _not_here for kind, handler in HANDLERS.items()}
+        handlers |= dict.fromkeys(KEY_WRITES, _write) | {XRead: cast(Handler, xread)}
         super().__init__(backend, handlers, None, reads)
-        self.take_directly([Publish])
+        self.take_directly([*OWN_COMMANDS, *KEY_WRITES, XRead])
+        self.serves_keys = False  # the level KEYS_AT_GATEWAYS is in force, so every home knows it
         self.home = home
+        self.tails = Tails(self)
         home.watch_for(self.fanout)
         self.forwarding = Forwarding(self.home)
         self.monitors = _RemoteMonitors(self.home)
@@ -51,19 +58,41 @@ class GatewayRegistry(Registry):
     def has_room_for_subscriptions(self) -> bool:
         return self.fanout.held_bytes <= min(self.client_memory.budget_bytes, limits.GATEWAY_SUBSCRIPTIONS_BYTES_MAX)
 
+    def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
+        """What does not start at once keeps its arguments, as it may have to be forwarded."""
+        given = dict(zip(sessions, inputs, strict=True))
+        if self.serves_keys and not self.monitors.are_on:
+            unwrapped = [
+                [it[1] if type(it) is Traced and getattr(it[1], "block_ms", 0) is not None else it for it in commands]
+                for commands in inputs
+            ]
+            left = self._start_directly(sessions, unwrapped)
+            given = {session: given[session][-len(rest) :] for session, rest in left.items()}
+        for session, commands in given.items():
+            session.handle(commands)
+        return list(given)
+
     def end_turn(self) -> None:
         if self.forwarding.window.line:
             self.forwarding.window.let_in()
         Registry.end_turn(self)
+        if self.tails.gathered:
+            self.tails.begin_round()
 
     def poll(self) -> None:
         self.reads.on_tick()
         self.forwarding.on_tick(self.backend.time())
+        self.tails.on_tick(self.backend.time())
 
     def ask_cluster(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
         """The home's answer comes first, and includes this gateway. There are none if it is out of reach."""
         deadline = self.backend.time() + limits.COMMAND_DEADLINE_S + limits.TICK_S
         self.home.request(AskCluster(0, question), list[bytes], done, lambda _: done([]), deadline)
+
+
+def _write(session: Session, command: Command) -> Reply:
+    """For a plain write that joins no batch: a rule refuses it, or its shard is full."""
+    return write_to(session, None, with_node_size(session, command)) if is_plain(command) else _CHANGED
 
 
 def _not_here(_: Session, __: Command) -> Reply:
@@ -142,6 +171,8 @@ class Reporter:
             watched=sum(registry.fanout.sizes().values()),
             apps={app: traffic.pop("connected") for app, traffic in apps.items()},
             usage=self.usage(),
+            blocked=registry.blocked.count,
+            blocking_keys=len(registry.blocked.waiting),
         )
         report = Report(gauges, growth(counted, self._counted), growth(apps, self._apps))
         report.rejected = registry.rejected - self._rejected

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from riverbus.commands import Command, Publish, WebClientOpen
+from riverbus.commands import Command, Publish, PublishRun, WebClientOpen, XAdd
 from riverbus.core.consensus.route import BaseRoute, refusal_of
 from riverbus.core.consensus.tickets import RightsCheck
 from riverbus.core.delivery.subscriber import Delivery
@@ -20,7 +20,7 @@ from riverbus.core.journal.journal import RUN
 from riverbus.core.model.presence import WebOffset
 from riverbus.core.ports.writes import Result, Write, payloads_of
 from riverbus.core.state.entries import OF_GATEWAY
-from riverbus.messages import ErrorReply, MessageId, Repeated, RunIds
+from riverbus.messages import XADD, ErrorReply, MessageId, Repeated, RunIds, Status
 from riverbus.messages.feed import Outcome, Submit
 
 _RESEND_S = 0.3  # far above a commit's time
@@ -74,14 +74,14 @@ class GatewayRoute(BaseRoute):
         if (batch := self._land(outcome.seq)) is not None:
             self._sent_at = self._backend.time()
             runs: list[bytes] | None = [] if self._journal.is_on else None
-            results, messages = self._results(batch.commands, outcome.results, runs)
+            results, messages = self._results(batch.commands, outcome, runs)
             if runs:
                 self._journal.add_published(self.shard, batch.seq, runs)
             self._finish(batch, results, messages)
             self.web_offsets.clear()
 
     def _results(
-        self, commands: Sequence[Command], outcomes: list[Any], runs: list[bytes] | None
+        self, commands: Sequence[Command], applied: Outcome, runs: list[bytes] | None
     ) -> tuple[list[Result], list[int]]:
         """For each command its result and its messages. Consecutive publishes to one channel share an outcome.
 
@@ -90,13 +90,15 @@ class GatewayRoute(BaseRoute):
         results: list[Result] = []
         messages: list[int] = []
         at, run, offset = -1, None, 0
+        outcomes, duplicates = applied.results, set(applied.duplicates)
         for command in commands:
             if type(command) is not Publish:
                 at, run = at + 1, None
                 results.append(result := self._result(command, outcomes[at]))
-                messages.append(0 if type(result) is ErrorReply else len(payloads_of(command)))
+                has_appended = type(result) in (bytes, list) and at not in duplicates
+                messages.append(len(payloads_of(command)) if has_appended else 0)
                 if runs is not None and messages[-1]:
-                    runs += _runs_of(command[0], result)
+                    runs += _runs_of(command[0], XADD if type(command) is XAdd else 0, result)
                 continue
             channel, kind, payloads, style = command
             if run != (channel, kind):
@@ -122,20 +124,22 @@ class GatewayRoute(BaseRoute):
         if type(command) is WebClientOpen:
             self.web_offsets[command.web_client] = outcome and msgspec.convert(outcome, WebOffset)
             return None
-        return [self._result(command, each) for each in outcome] if type(outcome) is list else outcome
+        if type(outcome) is list:
+            return [self._result(command, it) for it in outcome] if type(command) is PublishRun else Status(*outcome)
+        return outcome
 
 
-def _runs_of(channel: bytes, result: object) -> Iterator[bytes]:
-    """The journal records of the ids in the result of BUS.PUBLISH or BUS.PUBLISHRUN, for `riverbus explain`.
+def _runs_of(channel: bytes, kind: int, result: object) -> Iterator[bytes]:
+    """The journal records of the ids in the result of XADD, BUS.PUBLISH or BUS.PUBLISHRUN, for `riverbus explain`.
 
     A refused message has the id 0-0.
     """
     ids = result if type(result) is list else [result]
     first, last = _id_of(ids[0]), _id_of(ids[-1])
     if first[0] and last == (first[0], first[1] + len(ids) - 1):
-        yield RUN.pack(hash(channel), *first, len(ids), 0, 0)
+        yield RUN.pack(hash(channel), *first, len(ids), 0, kind)
     else:
-        yield from [RUN.pack(hash(channel), *_id_of(each), 1, 0, 0) for each in ids]
+        yield from [RUN.pack(hash(channel), *_id_of(each), 1, 0, kind) for each in ids]
 
 
 def _id_of(reply: object) -> tuple[int, int]:

@@ -3,6 +3,7 @@
 Only one of the two works at a time, so replies keep their order. Commands wait in a line meanwhile. A subscription
 also waits there until the home feeds its names: nothing that is published after its confirmation can be missed.
 A subscriber's PING or UNSUBSCRIBE waits for the feed too, so it follows what another gateway has acknowledged.
+Nothing leaves the line while an XREAD BLOCK is here, because the proxy may have to go on with that (tails.py).
 Subscriptions stay here while the proxy works, unless a command needs them there (placement.py).
 """
 
@@ -14,7 +15,19 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
-from riverbus.commands import FACTS, Answered, BusSubscribe, Command, Hello, Malformed, Publish, Subscribe, name_of
+from riverbus.commands import (
+    FACTS,
+    Answered,
+    BusSubscribe,
+    Command,
+    Hello,
+    Malformed,
+    Publish,
+    Subscribe,
+    Traced,
+    XRead,
+    name_of,
+)
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.gateway.home import NO_HOME, Name
 from riverbus.core.gateway.placement import (
@@ -28,10 +41,11 @@ from riverbus.core.gateway.placement import (
 from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.session import Session, client_line
-from riverbus.messages import ErrorReply, NotAccepted
+from riverbus.messages import NULL_ARRAY, ErrorReply, NotAccepted, Reply
 from riverbus.messages.feed import Denied, Sync
 
 if TYPE_CHECKING:
+    from riverbus.core.delivery.replies import PendingReply
     from riverbus.core.gateway.forwarding import Forwarder
     from riverbus.core.gateway.registry import GatewayRegistry
 
@@ -41,7 +55,7 @@ _TOO_MANY_NAMES = ErrorReply("ERR the subscriptions are too large to move to a n
 
 
 class GatewaySession(Session):
-    __slots__ = ("_held", "_is_hung_up", "_is_syncing", "_line", "_line_bytes", "forwarding", "home")
+    __slots__ = ("_held", "_is_hung_up", "_is_syncing", "_line", "_line_bytes", "forwarding", "home", "is_reading")
     registry: GatewayRegistry
 
     def __init__(self, registry: GatewayRegistry, *known: Any) -> None:
@@ -50,6 +64,7 @@ class GatewaySession(Session):
         self._line_bytes = 0
         self._held: list[Name] = []  # watched for the subscriptions that are about to begin
         self._is_syncing = self._is_hung_up = False
+        self.is_reading = False  # an XREAD BLOCK may be in the pipeline
         super().__init__(registry, *known)
 
     @property
@@ -73,7 +88,8 @@ class GatewaySession(Session):
     # --- commands ---------------------------------------------------------------------------------------------------
 
     def handle(self, commands: Sequence[Command]) -> None:
-        if self.may_be_direct and _PUBLISHES.issuperset(map(type, commands)):
+        is_free = self.may_be_direct and self.registry.serves_keys and not self.is_reading
+        if is_free and _PUBLISHES.issuperset(map(type, commands)):
             Session.handle(self, commands)
         elif commands and not self.is_closed and not self.is_closing:
             self.active_at = self.backend.time()
@@ -95,23 +111,35 @@ class GatewaySession(Session):
             if forwarder is not None and forwarder.is_busy:
                 return
             is_pinned = forwarder is not None and forwarder.is_pinned and type(command) is not Malformed
-            if not is_pinned and self._starts_at_once(command):
+            self.is_reading = self.is_reading and not self.pipeline.is_idle
+            if not is_pinned and not self.is_reading and self._starts_at_once(command):
                 self._run_here(self._count_of(self._starts_at_once))
             elif not (self.pipeline.is_idle and self.is_settled):
                 self.pipeline.is_awaited = True
                 return
             elif not is_pinned and type(command) in SUBSCRIBING:
                 self._watch()
-            elif not is_pinned and runs_at_gateway(command):
-                self._run_when_fed(self._count_of(_needs_no_names), self.backend.time() + limits.GATEWAY_ANSWER_S)
+            elif not is_pinned and runs_at_gateway(command, self.registry.serves_keys):
+                self._run_when_fed(self._count_of(self._needs_no_names), self.backend.time() + limits.GATEWAY_ANSWER_S)
             elif not is_pinned and self._refuses(command):
+                self._run_here(1)
+            elif not is_pinned and self._may_read_here(self._line[0]):
+                self.is_reading = True
                 self._run_here(1)
             elif not self._forward(is_pinned):
                 return
 
     def _starts_at_once(self, command: Command) -> bool:
         is_barrier = type(command) in AFTER_MESSAGES and self.is_subscriber and self.home.is_attached
-        return not is_barrier and _needs_no_names(command)
+        return not is_barrier and self._needs_no_names(command)
+
+    def _needs_no_names(self, command: Command) -> bool:
+        return runs_at_gateway(command, self.registry.serves_keys) and type(command) not in SUBSCRIBING
+
+    def _may_read_here(self, traced: Command) -> bool:
+        """One that was handed over has no arguments. MONITOR is to show it once, so it leaves that to the proxy."""
+        is_blocking = type(traced) is Traced and type(traced.command) is XRead and traced.command.block_ms is not None
+        return is_blocking and self.registry.serves_keys and not self.registry.monitors.are_on
 
     def _count_of(self, test: Callable[[Command], bool]) -> int:
         """How many commands at the head of the line pass the test."""
@@ -198,7 +226,7 @@ class GatewaySession(Session):
         return [(space, name, offsets.get((space, name, None))) for space, names in held for name in names]
 
     def repeat(self, commands: list[Command]) -> None:
-        """Their home is lost. They go to the next one, before all that waits."""
+        """Their home is lost, or a read needs it after all. They are forwarded before all that waits."""
         if not self.is_closing:
             self._line[:0], self.is_direct = commands, False
             self._line_bytes += sum(map(command_bytes, commands))
@@ -243,7 +271,14 @@ class GatewaySession(Session):
         self._is_hung_up = True
         self.forwarding.end(self, "hang_up")
 
+    def count_reply(self, pending: PendingReply, reply: Reply) -> None:
+        """A read that was handed over is muted, and counts at the home."""
+        if not pending.is_muted:
+            super().count_reply(pending, reply)
+
     def let_go(self) -> None:
+        if self.blocked_read is not None:
+            self.blocked_read.unblock(NULL_ARRAY)
         if self._line:
             return
         if self._is_away or self.is_pinned:
@@ -267,7 +302,7 @@ class GatewaySession(Session):
 
     @property
     def is_done(self) -> bool:
-        return not self._is_away and super().is_done
+        return self.blocked_read is not None or (not self._is_away and super().is_done)
 
     @property
     def is_awaiting(self) -> bool:
@@ -282,12 +317,7 @@ class GatewaySession(Session):
         return self._line_bytes + super().held_bytes
 
 
-def _needs_no_names(command: Command) -> bool:
-    return runs_at_gateway(command) and type(command) not in SUBSCRIBING
-
-
 def _may_be_shown(traced: Command) -> bool:
     command = bare(traced)
-    return (
-        runs_at_gateway(command) and type(command) is not Hello and (type(command) is not Answered or command[1] != "")
-    )
+    is_hidden = type(command) is Hello or (type(command) is Answered and command[1] == "")
+    return runs_at_gateway(command, serves_keys=True) and not is_hidden

@@ -1,4 +1,4 @@
-"""CLIENT LIST and CLIENT KILL, over the clients of a node and of all its gateways.
+"""CLIENT LIST, KILL and UNBLOCK, over the clients of a node and of all its gateways.
 
 A gateway's client may have a proxy at the node. Only one of the two represents it: the proxy while it is pinned,
 blocked or the one that asks, and otherwise the gateway's session. The node names those that gateways leave out.
@@ -11,17 +11,17 @@ from functools import partial
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import ClientKill, ClientList
+from riverbus.commands import ClientKill, ClientList, ClientUnblock
 from riverbus.core.access.rules import bytes_of, one_line, text_of
 from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_given
 from riverbus.core.handlers.reads import by_inquiring
 from riverbus.core.loop.steps import Steps, Task
-from riverbus.core.model.refusals import NO_SUCH_CLIENT
+from riverbus.core.model.refusals import NO_SUCH_CLIENT, UNBLOCKED
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session, client_line
-from riverbus.messages import OK, ErrorReply, Reply, Verbatim
+from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply, Verbatim
 
-_LIST, _KILL = "client list", "client kill"
+_LIST, _KILL, _UNBLOCK = "client list", "client kill", "client unblock"
 _PAGE_BYTES = limits.MIB  # of a gateway's lines in one answer
 _WAIT_S = 2.0  # no other node waits for this one, and a busy worker's clients should not be missing
 _CLIENT_US = 20
@@ -45,10 +45,15 @@ class _Killing(msgspec.Struct):
     spared: set[int]
 
 
+class _Unblocking(msgspec.Struct):
+    command: ClientUnblock
+
+
 def add_reports(registry: Registry) -> None:
     """For a gateway."""
     registry.reports.add(_LIST, partial(_report_lines, registry))
     registry.reports.add(_KILL, partial(_report_killed, registry))
+    registry.reports.add(_UNBLOCK, lambda given: _unblock(registry, from_given(given, _Unblocking).command))
 
 
 def _representatives(asker: Session) -> tuple[list[Session], set[int]]:
@@ -164,3 +169,28 @@ def _is_meant(session: Session, killing: _Killing) -> bool:
         and (command.type is None or _type_of(session) == command.type)
         and (command.min_age_s is None or session.backend.time() - session.opened_at >= command.min_age_s)
     )
+
+
+# --- CLIENT UNBLOCK ---------------------------------------------------------------------------------------------------
+
+
+def client_unblock(session: Session, command: ClientUnblock) -> Reply:
+    """1 if that connection was blocked: it gets what it would at its timeout, or an error.
+
+    A gateway's client blocks there, or in its proxy, which has the same id.
+    """
+
+    def steps() -> Steps:
+        answers = yield from ask_gateways(_UNBLOCK, as_given(_Unblocking(command)), int, wait_s=_WAIT_S)
+        return sum(count for _, _, count in answers) or _unblock(session.registry, command)
+
+    count = _unblock(session.registry, command)
+    return count if count or command.id < limits.GATEWAY_CLIENT_IDS else by_inquiring(session, steps(), is_alone=True)
+
+
+def _unblock(registry: Registry, command: ClientUnblock) -> int:
+    blocked = registry.by_id.get(command.id)
+    if blocked is None or blocked.blocked_read is None:
+        return 0
+    blocked.blocked_read.unblock(UNBLOCKED if command.with_error else NULL_ARRAY)
+    return 1

@@ -54,14 +54,15 @@ def _server(registry: Registry, _: Status) -> Fields:
 
 
 def _clients(registry: Registry, status: Status) -> Fields:
+    blocked, blocking_keys = registry.gateways.blocking
     return {
         "connected_clients": status.sessions.connected,
         "cluster_connections": 0,
         "maxclients": registry.backend.access().config().get("maxclients", limits.SESSIONS_MAX),
-        "blocked_clients": sum(each.blocked_read is not None for each in registry.by_id.values()),
+        "blocked_clients": sum(each.blocked_read is not None for each in registry.by_id.values()) + blocked,
         "tracking_clients": sum(each.tracking is not None for each in registry.by_id.values()),
         "pubsub_clients": sum(each.is_subscriber for each in registry.by_id.values()) + registry.gateways.subscribers,
-        "total_blocking_keys": registry.blocked.keys(),
+        "total_blocking_keys": registry.blocked.keys() + blocking_keys,
         "total_blocking_keys_on_nokey": registry.blocked.group_keys(),
     }
 

@@ -1,4 +1,4 @@
-"""The commands about this node as a whole: CONFIG, MONITOR, WAIT, CLIENT PAUSE, UNPAUSE and UNBLOCK.
+"""The commands about this node as a whole: CONFIG, MONITOR, WAIT, CLIENT PAUSE and UNPAUSE.
 
 WAIT asks the other nodes whether their replicas have applied all that this node's replicas have when it is asked, which
 includes whatever its connection was answered. It does not count this node, nor a node that is out of reach.
@@ -14,13 +14,13 @@ from riverbus.core.handlers import info as introspection
 from riverbus.core.handlers.reads import after_reports, answer_later, read_keys
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.levels import AT_HOME
-from riverbus.core.model.refusals import MONITOR_IN_EXEC, UNBLOCKED
+from riverbus.core.model.refusals import MONITOR_IN_EXEC
 from riverbus.core.ports.interfaces import Cancellable
 from riverbus.core.ports.queries import AppliedIndex, KeyBytes
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import ALIASES, SETTINGS_SHARD, BadSetting
 from riverbus.core.sessions.writing import write_to
-from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
+from riverbus.messages import OK, ErrorReply, Reply
 
 _ASK_AGAIN_S = 0.05
 
@@ -144,18 +144,6 @@ def client_pause(session: Session, command: commands.ClientPause) -> Reply:
 def client_unpause(session: Session, _: commands.ClientUnpause) -> Reply:
     session.registry.pause.end()
     return OK
-
-
-def client_unblock(session: Session, command: commands.ClientUnblock) -> Reply:
-    """1 if that connection was blocked: it gets what it would at its timeout, or an error.
-
-    A gateway's client blocks in its proxy, which has the same id.
-    """
-    blocked = session.registry.by_id.get(command.id)
-    if blocked is None or blocked.blocked_read is None:
-        return 0
-    blocked.blocked_read.unblock(UNBLOCKED if command.with_error else NULL_ARRAY)
-    return 1
 
 
 # --- WAIT -------------------------------------------------------------------------------------------------------------

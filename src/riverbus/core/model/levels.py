@@ -42,6 +42,7 @@ RESENDS = 9  # from this level on, every leader takes a batch only once, however
 LOST_EDGES = 10  # from this level on, an edge says that it stops on purpose, and nodes exchange lists of their edges
 USER_VERSIONS = 10  # from this level on, a user has the index of its creation, and a count of its changes
 ORDERED_FEED = 10  # a gateway that knows this level is fed changes of users in order, and no erased messages
+KEYS_AT_GATEWAYS = 10  # from this level on, gateways submit all plain writes, and follow the tails of streams
 CHECKED_WRITES = 10  # from this level on, a forwarded batch says which changes of users its sender knows
 UNREAD_ATTEMPTS = 10  # from this level on, XAUTOCLAIM need not read a large entry from disk to know that it exists
 REPAIRS = 10  # adds a peer's copy of the state for a damaged replica, and refusals in a lone node's log

@@ -49,6 +49,8 @@ class Gauges(msgspec.Struct):
     watched: int = 0
     apps: dict[str, int] = {}  # connections by app
     usage: Usage = msgspec.field(default_factory=Usage)
+    blocked: int = 0  # clients that block at the gateway
+    blocking_keys: int = 0
 
 
 class Report(msgspec.Struct):
@@ -272,6 +274,12 @@ class Gateways:
     def subscribers(self) -> int:
         return sum(each.gauges.subscribers for each in self.linked.values())
 
+    @property
+    def blocking(self) -> tuple[int, int]:
+        """The clients that block at gateways, and their keys. A key counts at each gateway."""
+        gauges = [each.gauges for each in self.linked.values()]
+        return sum(each.blocked for each in gauges), sum(each.blocking_keys for each in gauges)
+
     def sessions(self, is_worker: bool) -> SessionsStatus:
         """The figures of workers or edges that are in no `Counters`."""
         gauges = self._gauges(is_worker)
@@ -279,6 +287,7 @@ class Gateways:
             connected=sum(each.connected for each in gauges),
             browsers=sum(each.browsers for each in gauges),
             rejected=self._rejected[is_worker],
+            blocked_reads=sum(each.blocked for each in gauges),
             memory_bytes=sum(each.memory_bytes for each in gauges),
             held_back=sum(each.held_back for each in gauges),
         )

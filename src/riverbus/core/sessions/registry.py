@@ -114,6 +114,13 @@ class Registry(Delivery):
 
         Returns the sessions whose pipelines took part: all others still want to be read, and are logged in.
         """
+        left = self._start_directly(sessions, inputs)
+        for session, commands in left.items():
+            session.handle(commands)
+        return list(left)
+
+    def _start_directly(self, sessions: list[Session], inputs: list[list[Command]]) -> dict[Session, list[Command]]:
+        """Returns the rest of each input that has one."""
         now, queue = self.backend.time(), self.queue
         writers, writes, readers, reads, rest, queue.left = self.connections.sort(sessions, inputs, now, queue.left)
         left = start_all(self, writers, writes) if writes else {}
@@ -127,9 +134,7 @@ class Registry(Delivery):
                 left.setdefault(session, []).append(read)
         for session, commands in rest.items():
             left.setdefault(session, []).extend(commands)
-        for session, commands in left.items():
-            session.handle(commands)
-        return list(left)
+        return left
 
     def next_id(self) -> int:
         self._last_id += 1

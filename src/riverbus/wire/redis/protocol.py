@@ -17,7 +17,7 @@ from riverbus._native import ProtocolError, ReadModes, RequestReader
 from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Traced
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.grammar import Parse
-from riverbus.wire.redis.table import command_of, may_be_shown, parse, templates_of
+from riverbus.wire.redis.table import command_of, may_be_shown, parse
 
 UNAUTHENTICATED_ARGS_MAX = 10  # as in Redis
 UNAUTHENTICATED_BULK_BYTES_MAX = 16 * limits.KIB
@@ -130,6 +130,7 @@ class _Mode(NamedTuple):
     limits: _Limits
     parse: Parse
     stop_after: tuple[type, ...] = ()
+    wrapper: type | None = None
     split: Callable[[bytes], tuple[bytes, ...]] = inline_args
     too_large: Callable[[str], Command] = _too_large
     malformed: Callable[[str], Command] = _malformed
@@ -159,26 +160,20 @@ class RedisProtocol(RequestReader):
         return super().__new__(cls, _MODES, authenticated)
 
 
-def _keeping_arguments(args: list[bytes]) -> Command:
-    command = command_of(args)
-    return command if args[0].lower() in _BATCHED else Traced(args, command)
-
-
 def _keeping_login(args: list[bytes]) -> Command:
     command = parse(args, is_authenticated=False)
     return Traced(args, command) if type(command) is not Answered else command
 
 
-_BATCHED = (b"publish", b"spublish")  # their arguments can be made again from the command
 _GATEWAY_MODES = ReadModes(
     unauthenticated=_Mode(_SMALL_LIMITS, _keeping_login, stop_after=(Traced,)),
-    normal=_Mode(_Limits(), templates_of(_BATCHED, _keeping_arguments)),
+    normal=_Mode(_Limits(), command_of, wrapper=Traced),
     traced=_Mode(_Limits(), lambda args: Traced(args, command_of(args))),
 )
 
 
 class GatewayProtocol(RequestReader):
-    """Like `RedisProtocol`. A gateway may have to forward any command, so most come as `Traced`."""
+    """Like `RedisProtocol`. A gateway may have to forward any command, so all but a `Publish` come as `Traced`."""
 
     __slots__ = ()
 

@@ -7,7 +7,6 @@ exist.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import NamedTuple
 
 from riverbus import commands
@@ -156,10 +155,5 @@ for _one in _TABLE:
     ROWS[_one.name.encode()] = _one
 
 
-def templates_of(names: Iterable[bytes], parse_one: Parse) -> Parse:
-    """A parser that reuses the results of `parse_one` for these commands."""
-    layouts = [(name, layout) for name in names if (layout := ROWS[name].layout) is not None]
-    return Templates(layouts, parse_one, commands.Publish, _TemplateLimits())
-
-
-command_of = templates_of(ROWS, parse)
+_LAYOUTS = [(name, row.layout) for name, row in ROWS.items() if row.layout is not None]
+command_of: Parse = Templates(_LAYOUTS, parse, commands.Publish, _TemplateLimits())

@@ -1,0 +1,89 @@
+"""The home's side of the streams whose tails gateways follow (core/gateway/tails.py).
+
+A watch begins with the answer to `ReadTails`, which shows the stream at the feed's position. From then on the gateway
+gets each entry that XADD appends, and how far trims and deletions have come. After any other change it gets the
+stream's state anew, without entries. A watch ends with its link, so the ring has records only of watched streams.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from itertools import chain
+from operator import itemgetter
+
+from riverbus._native import Channel
+from riverbus.core.local.state import machine_of, machines_of, read_time_ms
+from riverbus.core.ports.results import AppliedEntry
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.streams.inspection import log_to_read
+from riverbus.messages import ID_MIN, XADD
+from riverbus.messages.feed import ReadTails, TailsFed, TailsLost, TailState
+
+_LEAVES_ENTRIES = frozenset(("expire", "persist", "new"))  # keyspace events
+_RUN_COST = 500
+
+
+class WatchedTails:
+    """The streams that any gateway of this home watches."""
+
+    def __init__(self) -> None:
+        self.names = Counter[bytes]()  # by how many
+
+    def release(self, names: Iterable[bytes]) -> None:
+        for name in names:
+            if left := self.names.pop(name) - 1:
+                self.names[name] = left
+
+    def record_of(self, shard: int, machine: StateMachine, applied: AppliedEntry) -> TailsFed | TailsLost | None:
+        """What the entry that was just applied has done to them."""
+        if applied.has_flushed:
+            return TailsLost(shard)
+        watched, store = self.names, machine.store
+        runs = [run for batch in applied.results for run in batch.appended.select((watched,))]
+        changed = {run[0]: None for run in runs if run[1] != XADD}
+        if applied.changes:
+            grown = set(map(itemgetter(0), runs))
+            changed |= {
+                name: None
+                for _, event, name in applied.changes
+                if name in watched and event not in _LEAVES_ENTRIES and not (event == "xtrim" and name in grown)
+            }
+        if not runs and not changed:
+            return None
+        log_of = store.log_of if store.may_have_apart else store.get
+        try:
+            appended = [
+                (name, first, bodies, max((log.dropped_ms, log.dropped_seq), log.stream.max_deleted))
+                for name, _, first, bodies in runs
+                if name not in changed and (log := log_of(name)) is not None and log.stream is not None
+            ]
+            return TailsFed(appended, [state_of(machine, name) for name in changed])
+        except OSError:
+            return TailsLost(shard)
+
+
+def size_of_record(record: TailsFed | TailsLost) -> int:
+    """About the memory that it holds."""
+    if isinstance(record, TailsLost):
+        return 0
+    bodies = chain.from_iterable(map(itemgetter(2), record.runs))
+    return _RUN_COST * (len(record.runs) + len(record.states)) + sum(map(len, bodies))
+
+
+def state_of(machine: StateMachine, name: bytes) -> TailState:
+    """By the time of the log. It may need the disk."""
+    log = log_to_read(machine.keyspace, name, machine.time_ms)
+    if not isinstance(log, Channel):
+        return name, "absent" if log is None else "other", ID_MIN, ID_MIN
+    if log.is_explicit:
+        return name, "stream", log.last_id, log.last_id if log.length else ID_MIN
+    return (name, "other", log.last_id, log.last_id) if log.length else (name, "absent", ID_MIN, ID_MIN)
+
+
+def answer_to(registry: Registry, request: ReadTails) -> tuple[list[TailState], list[int]]:
+    machines = machines_of(registry)
+    expiries = [(shard, machines[shard].keyspace.next_expiry_ms) for shard in request.shards]
+    due = [shard for shard, at_ms in expiries if at_ms is not None and at_ms <= read_time_ms(registry, shard)]
+    return [state_of(machine_of(registry, name), name) for name in request.names], due

@@ -1,0 +1,347 @@
+"""XREAD BLOCK at a gateway: it follows the tails of the streams that its clients read (core/feeds/tails.py).
+
+A `Tail` has every entry of its stream above its `floor`, as of the feed's position. Entries stay for a moment, for the
+readers that come back at once. A new reader first waits for a read index, which it shares with all others of its
+`_Round`. Then it is answered from the tails, or blocks.
+
+The gateway gives no errors of its own. A reader below a floor, or in any other doubt, goes to its proxy with the ids
+and the time that it has left. After a change of home or a skip, blocked readers wait on while their tails are fetched
+again: those that have missed an entry are then below the floor.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Hashable, Iterator
+from functools import partial
+from itertools import islice
+from math import ceil, inf
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from riverbus import limits
+from riverbus.commands import NEWEST, Order, Pairs, XRead, without_database
+from riverbus.core.handlers.blocking import BlockingCommand
+from riverbus.core.loop.steps import NOTHING
+from riverbus.core.sessions.long_replies import CHUNK_BYTES
+from riverbus.messages import ID_MAX, NULL_ARRAY, SEQ_MAX, XADD, Encoded, Entries, EntryRun, MessageId, Reply
+from riverbus.messages.feed import ForgetTails, ReadTails, TailsFed, TailState
+
+if TYPE_CHECKING:
+    from riverbus.core.gateway.registry import GatewayRegistry
+    from riverbus.core.gateway.session import GatewaySession
+
+_Answer = tuple[list[TailState], list[int]]
+_STREAMS_MAX = 64  # of one reader
+_ROUND_READERS_MAX = 1024
+_FORGOTTEN_PER_TICK = 4096
+_TAIL_COST, _RUN_COST, _ENTRY_COST = 1000, 400, 50
+_new = tuple.__new__  # makes a named tuple in half the time
+
+
+class Tail(msgspec.Struct, eq=False):
+    kind: str = "unknown"  # or that of `TailState`
+    last: MessageId = ID_MAX
+    floor: MessageId = ID_MAX
+    runs: list[EntryRun] = []
+    is_used: bool = True  # since its lease began
+
+    def after(self, start: MessageId, limit: int) -> list[EntryRun] | None:
+        """The first entries above `start`. None if only the home can tell, or if they are many."""
+        if start < self.floor:
+            return None
+        found, size = [], 0
+        for run in reversed(self.runs):
+            first, _, bodies = run
+            if first <= start:
+                if first.ms == start.ms and (bodies := bodies[start.seq + 1 - first.seq :]):
+                    found.append(EntryRun(start.plus(1), XADD, bodies))
+                break
+            found.append(run)
+            if (size := size + _ENTRY_COST * len(bodies) + sum(map(len, bodies))) > CHUNK_BYTES:
+                return None
+        taken = []
+        while found and limit > 0:
+            run = found.pop()
+            taken.append(run if len(run.bodies) <= limit else run._replace(bodies=run.bodies[:limit]))
+            limit -= len(run.bodies)
+        return taken
+
+
+class _Round(msgspec.Struct, eq=False):
+    """The readers that wait for one read index, and the names whose state comes with it."""
+
+    readers: list[FedReader]
+    names: dict[bytes, None]
+    began: float
+
+
+class Tails:
+    def __init__(self, registry: GatewayRegistry) -> None:
+        self._backend, self._home = registry.backend, registry.home
+        self._blocked = registry.blocked
+        self.by_name: dict[bytes, Tail] = {}
+        self.led: set[int] = set()  # the shards whose leader is in reach
+        self.gathered: deque[FedReader] = deque()  # for the next round
+        self._round: _Round | None = None
+        self._leases: deque[tuple[float, bytes]] = deque()  # one for each tail, by their ends
+        self._names_bytes = 0
+        self._held: deque[tuple[float, Tail, int]] = deque()  # for each run: until when, its tail, and its size
+        self._held_bytes = 0
+        self._asking = Counter[bytes]()  # the home may begin to watch these at any time
+        self._lost: Iterator[bytes] | None = None  # tails of blocked readers, which are fetched again
+
+    # --- readers ----------------------------------------------------------------------------------------------------
+
+    def may_serve(self, command: XRead) -> bool:
+        """False if it is known at once that the command needs the home."""
+        if len(command.channels) > _STREAMS_MAX or NEWEST in command.after:
+            return False
+        for name, after in zip(command.channels, command.after, strict=True):
+            if self._backend.shard_of(name) not in self.led:
+                return False
+            if (tail := self.by_name.get(name)) is None:
+                if self._names_bytes >= limits.GATEWAY_TAIL_NAMES_BYTES:
+                    return False
+                self.by_name[name] = Tail()
+                self._names_bytes += _TAIL_COST + len(name)
+                self._leases.append((self._backend.time() + limits.GATEWAY_LEASE_S, name))
+            elif tail.kind == "other":
+                return False
+            else:
+                tail.is_used = True
+                if tail.kind == "stream" and after is not None and after < tail.floor:  # type: ignore[operator]
+                    return False
+        return True
+
+    def begin_round(self) -> None:
+        """Call it at the end of a turn. One round is under way at a time, so a busy home gets few."""
+        if self._round is not None:
+            return
+        round_, shards = _Round([], {}, self._backend.time()), set[int]()
+        while self.gathered and len(round_.readers) < _ROUND_READERS_MAX:
+            if len(round_.names) + _STREAMS_MAX > limits.FEED_TAILS_AT_ONCE:
+                break
+            round_.readers.append(reader := self.gathered.popleft())
+            for name in reader.channels:
+                shards.add(self._backend.shard_of(name))
+                if (tail := self.by_name.get(name)) is not None and tail.kind != "stream":
+                    round_.names[name] = None  # no record says that an absent key has got another type
+        self._round = round_
+        self._ask(sorted(shards), list(round_.names), partial(self._end_round, round_))
+
+    def _end_round(self, round_: _Round, expiring: list[int] | None) -> None:
+        """`expiring` is None if there is no answer."""
+        if self._round is round_:
+            self._round = None
+            for reader in round_.readers:
+                reader.hand_over() if expiring is None else reader.on_read_index(round_.names, expiring)
+
+    def _ask(self, shards: list[int], names: list[bytes], done: Callable[[list[int] | None], None]) -> None:
+        def end(expiring: list[int] | None) -> None:
+            for name in names:
+                if left := self._asking.pop(name) - 1:
+                    self._asking[name] = left
+            done(expiring)
+
+        def on_answer(answer: _Answer) -> None:
+            self._take([state for state in answer[0] if self._kind_of(state[0]) != "stream"])
+            end(answer[1])
+
+        self._asking.update(names)
+        self._home.request(ReadTails(0, shards, names), _Answer, on_answer, lambda _: end(None))
+
+    # --- records from the home ----------------------------------------------------------------------------------------
+
+    def on_fed(self, fed: TailsFed) -> None:
+        until, waiting = self._backend.time() + limits.GATEWAY_TAIL_S, self._blocked.waiting
+        for name, first, bodies, gone_until in fed.runs:
+            if (tail := self.by_name.get(name)) is None or tail.kind == "unknown":
+                continue
+            tail.kind, tail.floor = "stream", max(tail.floor, gone_until)
+            tail.last = first if len(bodies) == 1 else first.plus(len(bodies) - 1)
+            tail.runs.append(_new(EntryRun, (first, XADD, bodies)))
+            self._held.append((until, tail, size := _RUN_COST + _ENTRY_COST * len(bodies) + sum(map(len, bodies))))
+            self._held_bytes += size
+            if name in waiting:
+                self._blocked.on_run(name)
+        self._take([state for state in fed.states if self._kind_of(state[0]) != "unknown"])  # else of a former watch
+        if self._held_bytes > limits.GATEWAY_TAIL_ENTRIES_BYTES:
+            self._drop_entries()
+
+    def _kind_of(self, name: bytes) -> str:
+        return self.by_name[name].kind if name in self.by_name else "unknown"
+
+    def _take(self, states: list[TailState]) -> None:
+        for name, kind, last, floor in states:
+            if name in self.by_name:
+                self._replace(name, Tail(kind, last, floor))
+                self._blocked.on_run(name)
+
+    def _replace(self, name: bytes, tail: Tail) -> None:
+        old, self.by_name[name] = self.by_name[name], tail
+        old.runs.clear()  # they may be erased
+        tail.is_used = old.is_used
+
+    def on_lost(self, shard: int | None = None) -> None:
+        """The feed has left out changes in this shard, or in all."""
+        for name, tail in self.by_name.items():
+            if tail.kind != "unknown" and (shard is None or self._backend.shard_of(name) == shard):
+                self._replace(name, Tail())
+        self.recover()
+
+    def on_home_lost(self) -> None:
+        self.led.clear()
+        self.on_lost()
+        while self.gathered:
+            self.gathered.popleft().hand_over()
+
+    def recover(self) -> None:
+        """Fetches the unknown tails on which readers block, once there is a home."""
+        is_fetching, waiting = self._lost is not None, self._blocked.waiting
+        self._lost = iter([name for name, tail in self.by_name.items() if tail.kind == "unknown" and name in waiting])
+        if not is_fetching:
+            self._fetch_lost()
+
+    def _fetch_lost(self) -> None:
+        def done(expiring: list[int] | None) -> None:
+            if expiring is None and self._home.is_attached:
+                self._hand_over_blocked(names)
+            self._fetch_lost()
+
+        assert self._lost is not None
+        if self._home.is_attached and (names := list(islice(self._lost, limits.FEED_TAILS_AT_ONCE))):
+            self._ask([], names, done)
+        else:
+            self._lost = None
+
+    def _hand_over_blocked(self, names: list[bytes]) -> None:
+        for name in names:
+            for reader in self._blocked.waiting.waiters_of(name):
+                assert isinstance(reader, FedReader)
+                reader.hand_over()
+
+    # --- time -------------------------------------------------------------------------------------------------------
+
+    def on_tick(self, now: float) -> None:
+        if self._round is not None and now - self._round.began > limits.GATEWAY_ANSWER_S:
+            self._end_round(self._round, None)
+        self._drop_entries()
+        forgotten = []
+        for _ in range(_FORGOTTEN_PER_TICK):
+            if not self._leases or self._leases[0][0] > now:
+                break
+            tail = self.by_name[name := self._leases.popleft()[1]]
+            if tail.is_used or name in self._blocked.waiting or name in self._asking:
+                tail.is_used = False
+                self._leases.append((now + limits.GATEWAY_LEASE_S, name))
+            else:
+                forgotten.append(name)
+                self._names_bytes -= _TAIL_COST + len(name)
+                self.by_name.pop(name).runs.clear()
+        if forgotten and self._home.is_attached:
+            self._home.send(ForgetTails(forgotten))
+
+    def _drop_entries(self) -> None:
+        held, now, counts = self._held, self._backend.time(), Counter[Tail]()
+        while held and (held[0][0] <= now or self._held_bytes > limits.GATEWAY_TAIL_ENTRIES_BYTES):
+            _, tail, size = held.popleft()
+            self._held_bytes -= size
+            counts[tail] += 1
+        for tail, count in counts.items():
+            if tail.runs:
+                first, _, bodies = tail.runs[count - 1]
+                tail.floor = max(tail.floor, first.plus(len(bodies) - 1))
+                del tail.runs[:count]
+
+    def invariants(self) -> None:
+        assert self._held_bytes == sum(size for _, _, size in self._held) <= limits.GATEWAY_TAIL_ENTRIES_BYTES
+        assert self._names_bytes == sum(_TAIL_COST + len(name) for name in self.by_name)
+        assert len(self._leases) == len(self.by_name)
+        assert all(name in self.by_name for reader in self._blocked.waiting.waiters() for name in reader.channels)
+
+
+def xread(session: GatewaySession, command: XRead) -> Reply:
+    """It counts where it is answered."""
+    session.counters.commands["xread"] -= 1
+    if session.registry.tails.may_serve(command):
+        session.is_reading = True
+        session.registry.tails.gathered.append(FedReader(session, command))
+    else:
+        session.repeat([without_database(command)])
+    return NOTHING
+
+
+class FedReader(BlockingCommand):
+    """An XREAD BLOCK."""
+
+    __slots__ = ("_command",)
+    _session: GatewaySession
+
+    def __init__(self, session: GatewaySession, command: XRead) -> None:
+        BlockingCommand.__init__(self, session, command.channels, Order.READ, command.block_ms)
+        self._command = command
+
+    def on_read_index(self, fetched: dict[bytes, None], expiring: list[int]) -> None:
+        """In the `expiring` shards, a stream's time may be over, though no entry of the log has removed it yet."""
+        session, command = self._session, self._command
+        if session.is_closed:
+            return
+        tails = list(map(session.registry.tails.by_name.get, self.channels))
+        for name, tail in zip(self.channels, tails, strict=True):
+            if tail is None or not (tail.kind == "stream" or (tail.kind == "absent" and name in fetched)):
+                self.hand_over()
+                return
+        if None in command.after:
+            starts = [after or tail.last for after, tail in zip(command.after, tails, strict=True) if tail is not None]
+            self._command = command._replace(after=tuple(starts))
+        reply = self._read(tails)
+        if reply is NULL_ARRAY and not session.is_closing:
+            self.block()
+        elif reply is NOTHING or (expiring and any(session.backend.shard_of(it) in expiring for it in self.channels)):
+            self.hand_over()
+        else:
+            self.unblock(reply)
+
+    def wake(self, shared: dict[Hashable, Reply]) -> None:
+        session = self._session
+        request = self._command[:3], session.encoder.key
+        if (reply := shared.get(request)) is None:
+            tails = list(map(session.registry.tails.by_name.__getitem__, self.channels))
+            kinds = {tail.kind for tail in tails}
+            reply = NULL_ARRAY if "unknown" in kinds else self._read(tails)
+            if type(reply) is Pairs:
+                reply = _new(Encoded, (session.encoder.encode(reply),)) if kinds == {"stream"} else NOTHING
+                shared.clear()  # readers that wait together nearly always ask alike
+                shared[request] = reply
+        if reply is NOTHING:
+            self.hand_over()
+        elif reply is not NULL_ARRAY:
+            self.unblock(reply)
+
+    def _read(self, tails: list[Any]) -> Reply:
+        """The entries, or NULL_ARRAY. NOTHING if only the home can tell."""
+        items, limit = [], self._command.limit or SEQ_MAX
+        for name, tail, start in zip(self.channels, tails, self._command.after, strict=True):
+            if (runs := tail.after(start, limit)) is None:
+                return NOTHING
+            if runs:
+                items.append((name, _new(Entries, (tuple(runs),))))
+        return _new(Pairs, (tuple(items),)) if items else NULL_ARRAY
+
+    def unblock(self, reply: Reply = NULL_ARRAY) -> None:
+        self._session.counters.commands["xread"] += not self._pending.is_muted
+        BlockingCommand.unblock(self, reply)
+
+    def hand_over(self) -> None:
+        """The proxy goes on with it."""
+        session, pending = self._session, self._pending
+        if session.is_closed:
+            return
+        if pending.refusal is None and not session.is_closing:
+            left_s = self._deadline - session.backend.time()
+            block_ms = 0 if left_s == inf else max(1, min(self._command.block_ms or 0, ceil(left_s * 1000)))
+            session.repeat([without_database(self._command._replace(block_ms=block_ms))])
+            pending.is_muted = True
+        self.unblock()
