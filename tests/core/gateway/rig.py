@@ -82,7 +82,7 @@ class Home(LoneNode):
                 any(moved) or self.has_log_work or any(each.queue or each.connections.receivers for each in queues)
             )
             quiet = 0 if is_busy else quiet + 1
-            if quiet > 4:
+            if quiet > (20 if is_holding else 4):  # longer than a linger
                 self.engine.invariants()
                 for each in self.gateways:
                     each.gateway.invariants()

@@ -33,7 +33,7 @@ def test_random_pipelines_get_the_replies_that_a_node_gives(seed):
 
 def test_an_idle_connection_outlives_its_proxy_and_its_home(home, linked):
     client = linked.connect(3)
-    client.do("SELECT 2", "CLIENT SETNAME mine", "SET k v")
+    client.do("SELECT 2", "CLIENT SETNAME mine", "SET k v GET")
     assert len(home.registry.by_id) == 1
     home.advance(4.1)
     assert not home.registry.by_id

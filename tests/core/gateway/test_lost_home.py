@@ -74,7 +74,7 @@ def test_a_subscriber_whose_write_is_lost_gets_its_messages_and_is_closed(home, 
     client = linked.connect(3)
     client.do("SUBSCRIBE a")
     linked.up.is_stalled = True
-    client.do("SET k v")
+    client.do("SET k v GET")
     home.connect().do("PUBLISH a 1")
     move(home, linked)
     assert (client.messages(), client.is_cut) == ([b"1"], True)
@@ -123,7 +123,7 @@ def test_a_blocked_read_goes_on_from_its_id(home, linked):
 
 
 @pytest.mark.parametrize(
-    "pipeline", [["INCR k"], ["GET k", "INCR k"], ["GET k", "PUBLISH a 1"], ["XREAD BLOCK 0 STREAMS s $"]], ids=" ".join
+    "pipeline", [["GETSET k 1"], ["GET k", "INCR k"], ["GET k", "PUBLISH a 1"], ["GET k", "XREAD BLOCK 0 STREAMS s $"]], ids=" ".join
 )
 def test_what_can_not_run_twice_is_not_sent_again(home, linked, pipeline):
     client = linked.connect()

@@ -55,7 +55,7 @@ class WatchedTails:
         log_of = store.log_of if store.may_have_apart else store.get
         try:
             appended = [
-                (name, first, bodies, max((log.dropped_ms, log.dropped_seq), log.stream.max_deleted))
+                (name, first, bodies, max(log.dropped_id, log.stream.max_deleted))
                 for name, _, first, bodies in runs
                 if name not in changed and (log := log_of(name)) is not None and log.stream is not None
             ]

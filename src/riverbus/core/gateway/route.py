@@ -118,11 +118,11 @@ class GatewayRoute(BaseRoute):
             offset += count
         return results, messages
 
-    def _result(self, command: Command, outcome: Any) -> Result:
+    def _result(self, command: Command, outcome: object) -> Result:
         if type(outcome) is str:
             return ErrorReply(outcome)
         if type(command) is WebClientOpen:
-            self.web_offsets[command.web_client] = outcome and msgspec.convert(outcome, WebOffset)
+            self.web_offsets[command.web_client] = msgspec.convert(outcome, WebOffset) if outcome else None
             return None
         if type(outcome) is list:
             return [self._result(command, it) for it in outcome] if type(command) is PublishRun else Status(*outcome)

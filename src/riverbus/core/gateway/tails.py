@@ -48,7 +48,7 @@ class Tail(msgspec.Struct, eq=False):
     is_used: bool = True  # since its lease began
 
     def after(self, start: MessageId, limit: int) -> list[EntryRun] | None:
-        """The first entries above `start`. None if only the home can tell, or if they are many."""
+        """The first entries above `start`. None if only the home knows them, or if they are many."""
         if start < self.floor:
             return None
         found, size = [], 0
@@ -321,7 +321,7 @@ class FedReader(BlockingCommand):
             self.unblock(reply)
 
     def _read(self, tails: list[Any]) -> Reply:
-        """The entries, or NULL_ARRAY. NOTHING if only the home can tell."""
+        """The entries, or NULL_ARRAY. NOTHING if only the home knows."""
         items, limit = [], self._command.limit or SEQ_MAX
         for name, tail, start in zip(self.channels, tails, self._command.after, strict=True):
             if (runs := tail.after(start, limit)) is None:
