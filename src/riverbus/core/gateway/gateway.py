@@ -295,6 +295,8 @@ class Gateway(CoreBase):
         self.registry.end_turn()
         if self._dirty:
             self._send_writes()
+        if self.registry.tails.gathered and not self._dirty:  # with the writes that linger: it saves the home a turn
+            self.registry.tails.begin_round()
         if (full := self.view.full_shards) and (freed := [shard for shard in full if not self.routes[shard].is_full]):
             full.difference_update(freed)
             self._touch()

@@ -76,8 +76,6 @@ class GatewayRegistry(Registry):
         if self.forwarding.window.line:
             self.forwarding.window.let_in()
         Registry.end_turn(self)
-        if self.tails.gathered:
-            self.tails.begin_round()
 
     def poll(self) -> None:
         self.reads.on_tick()
