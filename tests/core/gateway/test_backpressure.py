@@ -3,6 +3,7 @@
 import pytest
 
 from riverbus import limits
+from riverbus.commands.facts import ELEMENTS_PER_WRITE
 from riverbus.core.model.rules import NONE, ChannelRule, Rules
 from tests.core.gateway.rig import Home, Pipe
 
@@ -42,7 +43,7 @@ def replies(linked, clients):
 
 
 def test_large_writes_and_large_replies_of_one_moment_are_all_answered(linked):
-    assert replies(linked, at_once(linked, [b"SET", b"k", VALUE])) == [b"OK"] * 40
+    assert replies(linked, at_once(linked, [b"MSET", b"k", VALUE])) == [b"OK"] * 40
     assert replies(linked, at_once(linked, "GET k")) == [VALUE] * 40
 
 
@@ -57,26 +58,27 @@ def test_large_publishes_of_one_moment_all_arrive(is_logged):
 
 def test_large_commands_wait_in_order_at_the_gateway_and_small_ones_pass(home, linked):
     linked.up.is_stalled = True
-    clients = at_once(linked, [b"RPUSH", b"l", VALUE])
+    count = 2 * ELEMENTS_PER_WRITE + 1  # too many for a plain write
+    clients = at_once(linked, [b"RPUSH", b"l", VALUE, *[b""] * (count - 1)])
     small = at_once(linked, "LLEN l", 1)
     assert linked.up.backlog_bytes() < limits.GATEWAY_FORWARDED_BYTES + 2 * len(VALUE)
     clients.pop(20).session.disconnect(None)
     linked.up.is_stalled = False
-    assert replies(linked, clients) == list(range(1, 40))
-    assert small[0].read()[0] <= 3
+    assert replies(linked, clients) == list(range(count, 40 * count, count))
+    assert small[0].read()[0] <= 3 * count
 
 
 def test_large_commands_behind_blocked_ones_do_not_hold_up_others_for_long(home, linked):
     for _ in range(3):
-        linked.connect().do("BLPOP jobs 0", [b"SET", b"k", VALUE])
-    [client] = at_once(linked, [b"SET", b"k", VALUE], 1)
+        linked.connect().do("BLPOP jobs 0", [b"MSET", b"k", VALUE])
+    [client] = at_once(linked, [b"MSET", b"k", VALUE], 1)
     home.advance(2.2)
     assert client.read() == [b"OK"]
 
 
 def test_large_commands_that_wait_go_to_the_next_home(home, linked):
     linked.up.is_stalled = True
-    clients = at_once(linked, [b"SET", b"k", VALUE])
+    clients = at_once(linked, [b"MSET", b"k", VALUE])
     linked.cut()
     linked.link()
     assert replies(linked, clients) == [b"OK"] * 37

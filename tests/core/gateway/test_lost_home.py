@@ -123,7 +123,9 @@ def test_a_blocked_read_goes_on_from_its_id(home, linked):
 
 
 @pytest.mark.parametrize(
-    "pipeline", [["GETSET k 1"], ["GET k", "INCR k"], ["GET k", "PUBLISH a 1"], ["GET k", "XREAD BLOCK 0 STREAMS s $"]], ids=" ".join
+    "pipeline",
+    [["GETSET k 1"], ["GET k", "INCR k"], ["GET k", "PUBLISH a 1"], ["GET k", "XREAD BLOCK 0 STREAMS s $"]],
+    ids=" ".join,
 )
 def test_what_can_not_run_twice_is_not_sent_again(home, linked, pipeline):
     client = linked.connect()
