@@ -7,7 +7,6 @@ sent again (core/consensus/route.py).
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 import msgspec
 
