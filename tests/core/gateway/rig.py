@@ -82,7 +82,7 @@ class Home(LoneNode):
                 any(moved) or self.has_log_work or any(each.queue or each.connections.receivers for each in queues)
             )
             quiet = 0 if is_busy else quiet + 1
-            if quiet > 4:
+            if quiet > (20 if is_holding else 4):  # longer than a linger
                 self.engine.invariants()
                 for each in self.gateways:
                     each.gateway.invariants()
@@ -167,7 +167,7 @@ class Client:
     def _read(self, data: bytes) -> None:
         session, protocol = self.session, self._protocol
         protocol.authenticated, protocol.is_traced = session.is_authenticated, session.registry.monitors.are_on
-        session.handle(protocol.receive_data(data))
+        session.registry.receive([session], [protocol.receive_data(data)])
 
     def do(self, *commands):
         """The reply, or if there isn't just one, the list of replies."""
