@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from riverbus import limits
-from riverbus.commands import NEWEST, Order, Pairs, XRead, without_database
+from riverbus.commands import NEWEST, Pairs, XRead, without_database
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
@@ -267,21 +267,17 @@ def xread(session: GatewaySession, command: XRead) -> Reply:
     session.counters.commands["xread"] -= 1
     if session.registry.tails.may_serve(command):
         session.is_reading = True
-        session.registry.tails.gathered.append(FedReader(session, command))
+        session.registry.tails.gathered.append(FedReader(session, command, command.channels, command.block_ms))
     else:
         session.repeat([without_database(command)])
     return NOTHING
 
 
-class FedReader(BlockingCommand):
+class FedReader(BlockingCommand[XRead]):
     """An XREAD BLOCK."""
 
-    __slots__ = ("_command",)
+    __slots__ = ()
     _session: GatewaySession
-
-    def __init__(self, session: GatewaySession, command: XRead) -> None:
-        BlockingCommand.__init__(self, session, command.channels, Order.READ, command.block_ms)
-        self._command = command
 
     def on_read_index(self, fetched: dict[bytes, None], expiring: list[int]) -> None:
         """In the `expiring` shards, a stream's time may be over, though no entry of the log has removed it yet."""
@@ -304,17 +300,18 @@ class FedReader(BlockingCommand):
         else:
             self.unblock(reply)
 
-    def wake(self, shared: dict[Hashable, Reply]) -> None:
+    def wake(self, shared: dict[Hashable, Reply] | None) -> None:
         session = self._session
-        request = self._command[:3], session.encoder.key
-        if (reply := shared.get(request)) is None:
+        request = self._command[:3], session.encoder
+        if shared is None or (reply := shared.get(request)) is None:
             tails = list(map(session.registry.tails.by_name.__getitem__, self.channels))
             kinds = {tail.kind for tail in tails}
             reply = NULL_ARRAY if "unknown" in kinds else self._read(tails)
-            if type(reply) is Pairs:
-                reply = _new(Encoded, (session.encoder.encode(reply),)) if kinds == {"stream"} else NOTHING
+            if type(reply) is Pairs and kinds != {"stream"}:
+                reply = NOTHING
+            elif type(reply) is Pairs and shared is not None:
                 shared.clear()  # readers that wait together nearly always ask alike
-                shared[request] = reply
+                reply = shared[request] = _new(Encoded, (session.encoder.encode(reply),))
         if reply is NOTHING:
             self.hand_over()
         elif reply is not NULL_ARRAY:
