@@ -7,6 +7,7 @@ mod connection;
 mod fanout;
 mod flight;
 mod line;
+mod read;
 mod subscribers;
 mod tickets;
 mod turn;
@@ -17,6 +18,8 @@ use pyo3::prelude::*;
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<connection::Connection>()?;
     module.add_class::<fanout::FanoutBase>()?;
+    module.add_class::<read::ReadBase>()?;
+    module.add_function(wrap_pyfunction!(read::observe_latency, module)?)?;
     module.add_class::<subscribers::Subscribers>()?;
     module.add_class::<tickets::Tickets>()?;
     module.add_class::<turn::Connections>()?;

@@ -5,7 +5,7 @@ from typing import Any, Generic, Self, TypeVar, final
 
 from riverbus._native import Runs
 from riverbus.commands import Command, Order
-from riverbus.core.model.counters import Counters
+from riverbus.core.model.counters import Counters, Latency
 from riverbus.core.ports.interfaces import Output, ReplyEncoder
 from riverbus.messages import MessageId, Reply
 
@@ -31,6 +31,7 @@ class Connection:
     is_held_back: bool  # it holds much, and clients' memory is short (core/sessions/client_memory.py)
     is_closing: bool  # it is closed once all is answered, and nothing more is carried out
     wants_room: bool  # something waits until what it was sent is written
+    has_long_replies: bool  # later reads are made behind these (core/sessions/long_replies.py)
     watches_output: bool  # its `take_output` is always called, and not only if it is blocked or wants room
     def __new__(cls, *arguments: Any, **named: Any) -> Self: ...
     def attach(self, shared: Connections) -> None: ...
@@ -91,6 +92,23 @@ class Connection:
         """Large replies had better wait until some are written. What is held behind them doesn't count."""
     def check_output(self) -> None:
         """Raises AssertionError."""
+
+class ReadBase:
+    session: Any
+    command: Any
+    name: str
+    channels: tuple[bytes, ...]
+    slot: int
+    began: float
+    is_alone: bool  # all later commands of its connection wait for it
+    is_muted: bool
+    def __new__(
+        cls, session: Connection, command: Command, name: str, channels: tuple[bytes, ...], is_alone: bool
+    ) -> Self: ...
+    def answer(self, reply: Reply, bytes_max: int, now: float, latencies: dict[str, Latency]) -> int:
+        """Returns the size of the encoded reply. 0: it is too long, or the connection is not in its usual state."""
+
+def observe_latency(latency: Latency, usec: float, times: int) -> None: ...
 
 @final
 class Tickets:

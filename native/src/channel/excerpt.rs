@@ -67,6 +67,12 @@ impl Excerpt {
         Ok(found)
     }
 
+    /// Does the channel have no message behind these?
+    fn is_last_in(&self, py: Python<'_>, channel: &Channel) -> PyResult<bool> {
+        let last = self.parts.last().map(|part| (part.first.0, part.first.1 + u64::from(part.keep - 1)));
+        Ok(Excerpt::new(py, channel, last.ok_or_else(damaged)?, 1, 0)?.count == 0)
+    }
+
     fn __len__(&self) -> usize {
         self.count
     }

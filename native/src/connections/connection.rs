@@ -59,6 +59,8 @@ pub struct Connection {
     pub wants_room: bool,
     #[pyo3(get, set)]
     pub watches_output: bool,
+    #[pyo3(get, set)]
+    pub has_long_replies: bool,
 }
 
 fn hashes_of(names: &Bound<'_, PyAny>) -> PyResult<Vec<isize>> {
@@ -236,7 +238,7 @@ impl Connection {
     }
 
     #[getter]
-    fn is_congested(&self, py: Python<'_>) -> bool {
+    pub fn is_congested(&self, py: Python<'_>) -> bool {
         let most = self.shared.as_ref().map_or(0, |shared| shared.borrow(py).limits.reply_bytes);
         self.is_blocked || self.is_held_back || self.line.unsent_bytes > most
     }

@@ -25,7 +25,7 @@ from riverbus.commands import (
     XReadGroup,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.handlers import streams
+from riverbus.core.handlers import tails
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId, NotAccepted
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
@@ -64,7 +64,7 @@ def test_ranges_of_messages_that_came_in_both_ways(node: FakeNode, client: FakeC
 
 def read_in_chunks_of(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
     monkeypatch.setattr("riverbus.core.state.channels.history.entries_per_quantum", lambda _: count)
-    monkeypatch.setattr(streams, "CHUNK_BYTES", count * limits.BYTES_PER_US)
+    monkeypatch.setattr(tails, "CHUNK_BYTES", count * limits.BYTES_PER_US)
     monkeypatch.setattr(limits, "QUANTUM_US", 2 * count)
 
 

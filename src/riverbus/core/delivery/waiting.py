@@ -49,7 +49,7 @@ class RemoteClient(Protocol):
 class BlockedRead(ABC):
     """Waits for a change of any of its `channels`."""
 
-    __slots__ = ("channels", "ticket")
+    __slots__ = ()
     channels: tuple[bytes, ...]
     ticket: int  # in the queues. 0 once it has left them
     group: bytes | str | None = None  # a consumer group, or the type that it pops. None: it takes nothing from others
@@ -88,7 +88,7 @@ class BlockedReads:
         return self.waiting.waiter_count - self.tracked
 
     def add(self, read: BlockedRead, deadline: float = inf) -> None:
-        read.ticket = self.waiting.add(read, read.channels, deadline)
+        read.ticket = self.waiting.add(read, read.channels, deadline)  # type: ignore[misc]  # a slot of subclasses
         if deadline < self._timer_at:
             self._set_timer(deadline)
 

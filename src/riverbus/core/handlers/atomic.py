@@ -19,7 +19,7 @@ from riverbus.commands import FACTS, Command, Order, Publish, is_plain, names_ke
 from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import admits_whole, bounded, by_shard, foreseen_refusal, new_estimate
-from riverbus.core.handlers.streams import starts_of
+from riverbus.core.handlers.tails import starts_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.core.model.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG

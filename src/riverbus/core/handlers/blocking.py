@@ -27,7 +27,7 @@ class BlockingCommand(BlockedRead, Generic[CommandT]):
     Later commands of the connection wait for its reply. It is never part of a transaction.
     """
 
-    __slots__ = ("_command", "_deadline", "_pending", "_session")
+    __slots__ = ("_command", "_deadline", "_pending", "_session", "channels", "ticket")
     order = Order.READ
 
     def __init__(self, session: Session, command: CommandT, keys: tuple[bytes, ...], timeout_ms: int | None) -> None:

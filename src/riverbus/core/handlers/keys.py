@@ -7,12 +7,14 @@ operations, KEYS reads one shard after the other. SCAN's cursor names the shard 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import repeat
-from typing import Any
+from types import GeneratorType
+from typing import Any, Self
 
 from riverbus import commands
+from riverbus._native import NotYet
 from riverbus.commands import FACTS, SCORED_PER_WRITE
 from riverbus.core.handlers.parts import (
     LOOKUP_US,
@@ -37,13 +39,17 @@ from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
 from riverbus.core.model.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.ports.queries import KeyCount, LongRead
 from riverbus.core.ports.writes import first_error
+from riverbus.core.sessions.long_replies import CHUNK_BYTES
+from riverbus.core.sessions.reading import Read
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
+from riverbus.core.state.execute import READS
 from riverbus.core.state.keys.estimate import IDS_MAX
 from riverbus.core.state.scanning import all_keys, any_key, some_keys
 from riverbus.core.state.streams.deliveries import measure
-from riverbus.limits import COLLECTION_ELEMENTS_MAX, READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
-from riverbus.messages import OK, Reply
+from riverbus.limits import BYTES_PER_US, COLLECTION_ELEMENTS_MAX, READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
+from riverbus.messages import OK, BusError, ErrorReply, Reply
 
 _TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
 _PART_MEMBERS = WRITE_ITEMS_MAX * SCORED_PER_WRITE  # of a sorted set, removed by one operation
@@ -133,6 +139,34 @@ def read(session: Session, command: Any) -> Reply:
     if type(command) in SEEDED:
         command = command._replace(seed=new_seed(session))
     return read_shards(session, (shard,), partial(backend.query, shard, LongRead(command)))
+
+
+class KeyRead(Read):
+    """What `read` carries out, for a batch."""
+
+    __slots__ = ()
+
+    @classmethod
+    def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
+        [shard], backend, queue, volume = shards, registry.backend, registry.queue, registry.reads.volume
+        space, now_ms, now = keyspace_of(registry, shard), backend.time_ms(shard), backend.time()
+        is_slow = 0 <= registry.settings.slow_usec <= (now - reads[0].began) * 1e6
+        for read in reads:
+            command, size = read.command, 0
+            if error is None and not is_slow and queue.left > 0:
+                volume.may_block = False
+                try:
+                    reply = READS[type(command)](space, command, now_ms)
+                    if type(reply) is not GeneratorType and type(reply) is not ErrorReply:
+                        size = read.answer(reply, CHUNK_BYTES, now, registry.counters.latencies)
+                except (NotYet, OSError):
+                    pass  # the pipeline asks again
+                finally:
+                    volume.may_block = True
+                queue.left -= size // BYTES_PER_US
+            if not size and not read.session.is_closed:
+                produce = partial(backend.query, shard, LongRead(command))
+                read.session.pipeline.answer_with(read.release(), produce, error)
 
 
 # --- of several -------------------------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from __future__ import annotations
 from types import FunctionType
 from typing import Any
 
-from riverbus.commands import FACTS, Order, types_taken_by
+from riverbus.commands import FACTS, Order, XRead, types_taken_by
 from riverbus.core.handlers import (
     channels,
     client_list,
@@ -22,11 +22,14 @@ from riverbus.core.handlers import (
     scripts,
     server,
     streams,
+    tails,
     topology,
     transactions,
     users,
 )
+from riverbus.core.handlers.parts import SEEDED
 from riverbus.core.sessions.pipeline import Handler
+from riverbus.core.sessions.reading import Read
 
 FAMILIES = (
     connection,
@@ -35,6 +38,7 @@ FAMILIES = (
     channels,
     client_list,
     streams,
+    tails,
     groups,
     keys,
     pops,
@@ -73,3 +77,5 @@ def _usual(command: Any, order: Order) -> Handler:
 
 HANDLERS: dict[type, Handler] = _own()
 HANDLERS |= {kind: _usual(kind, facts.order) for kind, facts in FACTS.items() if kind not in HANDLERS and facts.order}
+READ_KINDS: dict[type, type[Read]] = {XRead: tails.TailReader}
+READ_KINDS |= {kind: keys.KeyRead for kind, handler in HANDLERS.items() if handler is keys.read and kind not in SEEDED}

@@ -14,6 +14,7 @@ from itertools import accumulate
 import msgspec
 from msgspec import field
 
+from riverbus._native import observe_latency
 from riverbus.limits import ERROR_CODES_MAX
 from riverbus.messages import ErrorReply
 
@@ -102,8 +103,7 @@ class Latency(msgspec.Struct, eq=False):
     counts: list[int] = field(default_factory=([0] * 64).copy)
 
     def observe(self, usec: float, times: int = 1) -> None:
-        self.usec += usec * times
-        self.counts[int(usec).bit_length()] += times
+        observe_latency(self, usec, times)
 
     def add(self, other: Latency) -> None:
         self.usec += other.usec

@@ -132,7 +132,7 @@ class LongReplies:
                 self._overdue = max(0, self._overdue - 1)
             else:
                 self._is_parked = self._queue.park(self._on_fetched)
-        self._session.wants_room = bool(tasks)
+        self._session.wants_room = self._session.has_long_replies = bool(tasks)
         if not tasks:
             self._unfetched.clear()
         elif self.may_advance():
@@ -148,7 +148,7 @@ class LongReplies:
         if read is not None and self._host.warming is not None:
             self._unfetched += touched_by(read)[: limits.COLD_KEYS_AHEAD_MAX - len(self._unfetched)]
         self.tasks.append(task)
-        self._session.wants_room = True
+        self._session.wants_room = self._session.has_long_replies = True
         self._session.mark_dirty()
         if self._timer is None:
             self._set_timer()

@@ -124,7 +124,7 @@ class Pipeline:
     @property
     def is_idle(self) -> bool:
         """No command waits to be carried out, and none keeps the others waiting."""
-        return not self._backlog and self._exclusive is None
+        return not self._backlog and not self._session.is_alone
 
     @property
     def has_backlog(self) -> bool:
@@ -178,7 +178,7 @@ class Pipeline:
         session = self._session
         if session.is_closing:
             return 1
-        if self._exclusive is not None and (self.execution is None or not self.execution.admits(asked)):
+        if session.is_alone and (self.execution is None or not self.execution.admits(asked)):
             return 0
         if session.reply_bytes > limits.OUTBOX_HIGH_BYTES:
             session.wants_room = True
@@ -384,6 +384,12 @@ class Pipeline:
         session.begin(pending.order, pending.count, pending.charge_bytes, pending.names)
         self._pending[pending] = None
 
+    def adopt(self, pending: PendingReply, exclusive: Command | None) -> None:
+        """Takes over the slot of a `Read`. `exclusive` is its command, if all behind it wait."""
+        self._pending[pending] = None
+        if exclusive is not None:
+            self._exclusive, self._waiting = pending, exclusive
+
     def answer(self, reply: Reply) -> None:
         """The reply to the present command."""
         session = self._session
@@ -459,7 +465,8 @@ class Pipeline:
     def invariants(self) -> None:
         session = self._session
         if not session.is_closed:
-            assert session.is_alone == (self._exclusive is not None)
+            assert session.is_alone or self._exclusive is None
+            assert session.has_long_replies == bool(self._long.tasks)
             assert self.execution is None or self._exclusive is not None
             assert self._backlog_bytes == sum(map(command_bytes, self._backlog))
             was_plain, had_rights, was_direct = self._is_plain, self._rights, session.is_direct

@@ -9,11 +9,12 @@ PUBSUB's questions from other nodes come to `answer`; a state that was replaced 
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from riverbus import limits
-from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, in_database
+from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, XRead, in_database
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
 from riverbus.core.delivery import cluster_query
@@ -32,6 +33,7 @@ from riverbus.core.sessions.command_logs import Monitors, Slowlog
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
+from riverbus.core.sessions.reading import Read
 from riverbus.core.sessions.script_scheduler import ScriptScheduler
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
@@ -60,6 +62,7 @@ class Registry(Delivery):
     ) -> None:
         super().__init__(backend, reads)
         self.handlers = handlers  # core/handlers/table.py
+        self.read_kinds: Mapping[type, type[Read]] = {}  # the reads that are answered in batches, from the same table
         self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
         self.warming: Warming | None = None  # None while all history is in memory
         self.settings = NodeSettings()
@@ -125,17 +128,33 @@ class Registry(Delivery):
         now, queue = self.backend.time(), self.queue
         writers, writes, readers, reads, rest, queue.left = self.connections.sort(sessions, inputs, now, queue.left)
         left = start_all(self, writers, writes) if writes else {}
-        for session, read in zip(readers, reads, strict=True):
-            is_due = session.is_direct and not (session.is_alone or session in left or self.blocked.claims.newest)
-            if is_due and (session.rights is None or is_allowed_now(session, read)):
-                session.pipeline.run(
-                    FACTS[type(read)], in_database(read, session.database) if session.database else read
-                )
-            else:
-                left.setdefault(session, []).append(read)
+        if reads:
+            self._start_reads(readers, reads, left)
         for session, commands in rest.items():
             left.setdefault(session, []).extend(commands)
         return left
+
+    def _start_reads(self, readers: list[Session], reads: list[Command], left: dict[Session, list[Command]]) -> None:
+        """Adds those that are refused or have to wait to `left`."""
+        batches: dict[type[Read], list[Read]] = defaultdict(list)
+        counts, has_claims, batched = self.counters.commands, bool(self.blocked.claims.newest), None
+        for session, asked in zip(readers, reads, strict=True):
+            kind, facts = self.read_kinds.get(type(asked)), FACTS[type(asked)]
+            if type(asked) is XRead and asked.block_ms is None:
+                kind = None
+            must_wait = has_claims or not session.is_direct or session.is_alone or (kind is None and session is batched)
+            if must_wait or session in left or (session.rights is not None and not is_allowed_now(session, asked)):
+                left.setdefault(session, []).append(asked)
+                continue
+            read = in_database(asked, session.database) if session.database else asked
+            if kind is None:
+                session.pipeline.run(facts, read)
+                continue
+            name, batched = facts.name if isinstance(facts.name, str) else facts.name(read), session
+            counts[name] += 1
+            batches[kind].append(kind(session, read, name, facts.keys_of(read), type(read) is XRead))
+        for kind, batch in batches.items():
+            kind.await_index(self, batch)
 
     def next_id(self) -> int:
         self._last_id += 1

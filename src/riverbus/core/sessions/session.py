@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from riverbus._native import ReadBase
 from riverbus.commands import (
     FACTS,
     BusSubscribe,
@@ -227,6 +228,7 @@ class Session(Subscriber):
         """
         if (rights := self.rights) is None:
             return
+        self.judge_blocked_read()
         for pending, command, is_alone in self.pipeline.unanswered():
             is_subscribing = isinstance(command, Subscribe | BusSubscribe)
             may_show = is_subscribing or pending.order is Order.READ or (is_alone and pending.order is Order.WRITE)
@@ -239,6 +241,12 @@ class Session(Subscriber):
             pending.refusal = denial.reply(self.user)
             if is_alone and self.blocked_read is not None:
                 self.blocked_read.unblock(pending.refusal)
+
+    def judge_blocked_read(self) -> None:
+        """Ends an XREAD BLOCK to which the user has lost the right. `Read.release` then finds the refusal."""
+        read, rights = self.blocked_read, self.rights
+        if isinstance(read, ReadBase) and rights is not None and rights.denial(without_database(read.command)):
+            read.unblock(NULL_ARRAY)
 
     def _revoke(self) -> None:
         """Ends the connection of a client that has lost a right. Commands in flight are still answered."""

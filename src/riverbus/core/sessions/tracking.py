@@ -22,7 +22,7 @@ _KEY_COST = 600  # the bytes that a cached key takes, without its name
 
 
 class _CachedKey(BlockedRead):
-    __slots__ = ("_tracking",)
+    __slots__ = ("_tracking", "channels", "ticket")
     is_blocked = False
 
     def __init__(self, tracking: Tracking, name: bytes) -> None:

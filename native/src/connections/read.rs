@@ -1,0 +1,103 @@
+//! The Python class `ReadBase`: a read that has its slot, and waits for a read index or for new entries.
+//!
+//! It takes the usual answer itself. For any other, its connection's pipeline takes the slot over.
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
+use pyo3::{intern, PyTraverseError, PyVisit};
+
+use super::connection::Connection;
+use super::flight::READ;
+use super::turn::Queue;
+
+#[pyclass(subclass, module = "riverbus._native")]
+pub struct ReadBase {
+    #[pyo3(get)]
+    session: Py<Connection>,
+    #[pyo3(get)]
+    command: Py<PyAny>,
+    #[pyo3(get)]
+    name: Py<PyString>,
+    #[pyo3(get)]
+    channels: Py<PyTuple>,
+    #[pyo3(get)]
+    slot: u64,
+    #[pyo3(get)]
+    began: f64,
+    #[pyo3(get)]
+    is_alone: bool,
+    #[pyo3(get, set)]
+    is_muted: bool,
+    /// The hashes under which it is in flight. One that is alone needs none.
+    names: Vec<isize>,
+}
+
+/// Counts a time in a `Latency` of core/model/counters.py.
+#[pyfunction]
+pub fn observe_latency(latency: &Bound<'_, PyAny>, usec: f64, times: usize) -> PyResult<()> {
+    let (py, bits) = (latency.py(), (u64::BITS - (usec as u64).leading_zeros()) as usize);
+    let (total, counts) = (intern!(py, "usec"), latency.getattr(intern!(py, "counts"))?.cast_into::<PyList>()?);
+    latency.setattr(total, latency.getattr(total)?.extract::<f64>()? + usec * times as f64)?;
+    counts.set_item(bits, counts.get_item(bits)?.extract::<usize>()? + times)
+}
+
+#[pymethods]
+impl ReadBase {
+    #[new]
+    fn new(
+        session: Bound<'_, Connection>,
+        command: Py<PyAny>,
+        name: Bound<'_, PyString>,
+        channels: Bound<'_, PyTuple>,
+        is_alone: bool,
+    ) -> PyResult<Self> {
+        let named = channels.iter().take(if is_alone { 0 } else { usize::MAX });
+        let names = named.map(|name| name.hash()).collect::<PyResult<Vec<_>>>()?;
+        let mut connection = session.borrow_mut();
+        connection.flight.begin(READ, 1, 0, &names);
+        connection.is_alone |= is_alone;
+        connection.last_command = Some(name.clone().unbind());
+        let (slot, began) = (connection.line.reserve(), connection.active_at);
+        drop(connection);
+        let (session, name, channels) = (session.unbind(), name.unbind(), channels.unbind());
+        Ok(ReadBase { session, command, name, channels, slot, began, is_alone, is_muted: false, names })
+    }
+
+    /// Returns the size of the encoded reply, or 0 if the pipeline has to decide.
+    fn answer(
+        &self,
+        reply: &Bound<'_, PyAny>,
+        bytes_max: usize,
+        now: f64,
+        latencies: &Bound<'_, PyAny>,
+    ) -> PyResult<usize> {
+        let (py, session) = (reply.py(), self.session.bind(reply.py()));
+        let state = session.borrow();
+        let is_usual = !state.is_closed && !self.is_muted && state.rights_changed_at < self.began;
+        let has_room = !state.has_long_replies && !state.is_congested(py);
+        let encoder = state.encoder.as_ref().filter(|_| is_usual && has_room).map(|encoder| encoder.bind(py).clone());
+        drop(state);
+        let Some(encoder) = encoder else { return Ok(0) };
+        let Ok(data) = encoder.call_method1(intern!(py, "encode_within"), (reply, bytes_max))?.cast_into::<PyBytes>()
+        else {
+            return Ok(0);
+        };
+        let (size, mut connection) = (data.as_bytes().len(), session.borrow_mut());
+        connection.check_open(self.slot)?;
+        connection.line.fill(self.slot, data.unbind(), size);
+        connection.flight.end(READ, 1, 0, &self.names);
+        connection.is_alone &= !self.is_alone;
+        connection.enqueue(session, Queue::Replied);
+        let is_waiting = !connection.is_direct || connection.is_lagging;
+        drop(connection);
+        observe_latency(&latencies.get_item(&self.name)?, (now - self.began) * 1e6, 1)?;
+        if is_waiting {
+            session.call_method0(intern!(py, "on_answered"))?;
+        }
+        Ok(size)
+    }
+
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.session)
+    }
+}

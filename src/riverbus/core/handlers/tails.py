@@ -1,0 +1,250 @@
+"""XREAD: the entries above some offsets, behind a read barrier like the reads of streams.py.
+
+XREAD BLOCK takes its `$` behind the barrier, and is then a subscriber for one delivery: it gets the entries above its
+offsets from the streams' tails, with no further barrier. Readers with equal offsets share the bytes. In a transaction
+it doesn't wait. Trimmed history is skipped, as in Redis; a client that must notice gaps uses BUS.SUBSCRIBE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping, Sequence
+from functools import partial
+from math import inf
+from typing import Self
+
+from riverbus._native import Channel, Excerpt, NotYet
+from riverbus.commands import NEWEST, Pairs, XRead
+from riverbus.core.delivery.replies import error_reply
+from riverbus.core.delivery.waiting import BlockedRead
+from riverbus.core.handlers.reads import read_shards
+from riverbus.core.handlers.streams import entries_of, history_of
+from riverbus.core.local.state import machine_of
+from riverbus.core.loop.cold_reads import fetching, without_blocking
+from riverbus.core.loop.steps import NOTHING, Steps, Task, streamed
+from riverbus.core.sessions.long_replies import CHUNK_BYTES, lookups
+from riverbus.core.sessions.reading import Read
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.sessions.session import Session
+from riverbus.core.state.channels.history import View
+from riverbus.core.state.streams.inspection import log_to_read
+from riverbus.limits import BYTES_PER_US, SHORT_REPLY_BYTES
+from riverbus.messages import (
+    ID_MAX,
+    ID_MIN,
+    NULL_ARRAY,
+    SEQ_MAX,
+    BusError,
+    Encoded,
+    Entries,
+    EntryRun,
+    ErrorReply,
+    MessageId,
+    Reply,
+)
+
+_Tail = tuple[bytes, View, MessageId]  # a stream that has entries above this id
+_Starts = tuple[MessageId, ...]
+_SHARED_MAX = 16  # distinct replies that are kept while the readers of a key are woken
+_new = tuple.__new__  # makes a named tuple in half the time
+
+
+def xread(session: Session, command: XRead) -> Reply:
+    if command.block_ms is None or session.pipeline.execution is not None:
+        shards = set(map(session.backend.shard_of, command.channels))
+
+        def produce() -> Reply:
+            starts = starts_of(session, command)
+            reply = _read(session, command, starts, {shard: session.backend.time_ms(shard) for shard in shards})
+            return _read_cold(session, command, starts) if reply is NOTHING else reply
+
+        return read_shards(session, shards, produce)
+    reader = TailReader(session, command, "xread", command.channels, True)
+    reader.is_muted = session.pipeline.is_muted
+    TailReader.await_index(session.registry, [reader])
+    return NOTHING
+
+
+def starts_of(session: Session, command: XRead) -> _Starts:
+    """After which id each channel is read; `$` is what it has now, `+` begins with its newest entry."""
+    return tuple(map(partial(_start_of, session), command.channels, command.after))
+
+
+def _start_of(session: Session, name: bytes, after: MessageId | str | None) -> MessageId:
+    if isinstance(after, MessageId):
+        return after
+    machine = machine_of(session.registry, name)
+    log = machine.store.log_name(name)
+    if after is None:
+        # A stream that is made anew may get any ids, even lower ones than it had before.
+        return machine.last_id(log) if machine.is_stream(name) or machine.length(log) else ID_MIN
+    newest = machine.range(log, ID_MIN, ID_MAX, 1, True)
+    return newest[0].id.previous() if newest else machine.last_id(log)
+
+
+def _read(session: Session, command: XRead, starts: _Starts, times: Mapping[int, int] | None) -> Reply:
+    """The entries above `starts`, or NULL_ARRAY. NOTHING if they need the disk: then call `_read_cold`.
+
+    `times` has the time of each shard. A reader that is woken has none: it reads at the time of the entry that woke it.
+    """
+    registry, limit = session.registry, command.limit or SEQ_MAX
+    state, volume = registry.replicas, registry.reads.volume
+    before, volume.may_block = volume.may_block, False
+    tails: list[tuple[bytes, Channel, int, MessageId]] = []
+    copied: list[tuple[bytes, Entries]] = []  # of the first of those, as far as they can be taken at once
+    error, left = None, 0
+    try:
+        for name, after in zip(command.channels, starts):  # noqa: B905 - `strict` costs as much as the loop
+            machine = state.machines[shard := state.shard_of(name)]
+            channel = log_to_read(machine.keyspace, name, machine.time_ms if times is None else times[shard])
+            if type(channel) is not Channel:
+                error = error or channel
+                continue
+            if after >= (channel.last_ms, channel.last_seq):
+                continue
+            if not tails:
+                left = min(CHUNK_BYTES if registry.queue.left > 0 else SHORT_REPLY_BYTES, session.pipeline.room_bytes)
+            cut_ms = -1 if channel.is_explicit else machine.store.cut_ms(channel, machine.time_ms)
+            if after[0] <= cut_ms:
+                after = MessageId(cut_ms, SEQ_MAX)
+            if not (new := Excerpt(channel, after, min(limit, 1 + left // BYTES_PER_US), left)):
+                continue
+            tails.append((name, channel, cut_ms, after))
+            if left and (len(new) == limit or new.is_last_in(channel)):
+                copied.append((name, _new(Entries, (new.runs(EntryRun),))))
+                left = max(0, left - new.bytes - len(new) * BYTES_PER_US)
+            else:
+                left = 0
+        if not tails:
+            return NULL_ARRAY if times is None else error or NULL_ARRAY  # as in Redis, a wrong type alone wakes nobody
+        if error or len(copied) == len(tails):
+            return error or _new(Pairs, (tuple(copied),))
+        views = [(name, View(channel, cut_ms), after) for name, channel, cut_ms, after in tails]
+        return streamed(_lazy(session, _frozen(views), limit))
+    except NotYet:
+        return NOTHING
+    finally:
+        volume.may_block = before
+
+
+def _read_cold(session: Session, command: XRead, starts: _Starts, is_woken: bool = False) -> Steps:
+    """Like `_read`, one stream at a time. NULL_ARRAY is still true in the last step, so the reader may block then."""
+    volume = session.registry.reads.volume
+    empty: list[tuple[bytes, MessageId, int]] = []  # candidates that turned out to have nothing
+    read = partial(_candidates, session, command, starts)
+    while True:
+        candidates, error = yield from fetching(volume, read, lookups(session.backend, command))
+        ends = [(name, view.channel.last_id, view.channel.added) for name, view, _ in candidates]
+        if ends == empty:
+            return NULL_ARRAY if is_woken else error or NULL_ARRAY
+        tails = []
+        for name, view, after in _frozen(candidates):
+            if (yield from fetching(volume, partial(view.range, after.next(), ID_MAX, 1, False))):
+                tails.append((name, view, after))
+            yield 5
+        if tails:
+            return error or _lazy(session, tails, command.limit or SEQ_MAX)
+        empty = ends
+
+
+def _candidates(session: Session, command: XRead, starts: _Starts) -> tuple[list[_Tail], ErrorReply | None]:
+    """It reads no message, and so includes streams whose newer entries were all deleted."""
+    views = list(map(partial(history_of, session.registry.replicas), command.channels, starts))
+    named = zip(command.channels, views, starts, strict=True)
+    errors = [view for view in views if isinstance(view, ErrorReply)]
+    return [(name, view, after) for name, view, after in named if isinstance(view, View)], next(iter(errors), None)
+
+
+def _frozen(tails: list[_Tail]) -> list[_Tail]:
+    views = {name: view for name, view, _ in tails}  # a stream may be named many times
+    frozen = {name: view.frozen() for name, view in views.items()}
+    return [(name, frozen[name], after) for name, _, after in tails]
+
+
+def _lazy(session: Session, frozen: list[_Tail], limit: int) -> Pairs:
+    return Pairs(tuple((name, entries_of(session, view, at.next(), ID_MAX, limit, False)) for name, view, at in frozen))
+
+
+class TailReader(Read, BlockedRead):
+    """An XREAD BLOCK. It is a `Waiting`."""
+
+    __slots__ = ("_starts", "ticket")
+    command: XRead
+    _starts: _Starts  # known from its read index on. Empty while they have to come from the disk
+
+    @classmethod
+    def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
+        times = {shard: registry.backend.time_ms(shard) for shard in shards}
+        for reader in reads:
+            session, command, reader._starts = reader.session, reader.command, ()
+            if session.is_closed:
+                continue
+            if error is not None:
+                reader.unblock(error_reply(error))
+                continue
+            try:
+                if None in command.after or NEWEST in command.after:
+                    reader._starts = without_blocking(registry.reads.volume, partial(starts_of, session, command))
+                else:
+                    reader._starts = command.after  # type: ignore[assignment]
+                reply = _read(session, command, reader._starts, times)
+            except NotYet:
+                reply = NOTHING
+            if reply is NULL_ARRAY:
+                reader.block()
+            elif reply is NOTHING:
+                registry.spawn(reader._fetch(is_woken=False))
+            else:
+                reader.unblock(reply)
+
+    def _fetch(self, is_woken: bool) -> Task[None]:
+        """It is not blocked meanwhile, so a timeout can't hide entries that are there."""
+        session, command, reads = self.session, self.command, self.session.registry.reads
+        try:
+            if not self._starts:
+                parts = (
+                    partial(_start_of, session, *each) for each in zip(command.channels, command.after, strict=True)
+                )
+                self._starts = yield from fetching(reads.volume, partial(starts_of, session, command), parts)
+            reply = yield from _read_cold(session, command, self._starts, is_woken)
+        except OSError as error:
+            reply = reads.report(error)
+        if not session.is_closed:
+            self.block() if reply is NULL_ARRAY and not session.is_closing else self.unblock(streamed(reply))
+
+    def block(self) -> None:
+        session, block_ms = self.session, self.command.block_ms
+        session.blocked_read = self
+        session.registry.blocked.add(self, self.began + block_ms / 1000 if block_ms else inf)
+        if session.rights_changed_at >= self.began:
+            session.judge_blocked_read()
+
+    def wake(self, shared: dict[Hashable, Reply] | None) -> None:
+        session, command = self.session, self.command
+        request = None if shared is None else (self.channels, self._starts, command.limit, session.encoder)
+        if shared is None or (reply := shared.get(request)) is None:
+            reply = _read(session, command, self._starts, None)
+            if shared is not None and type(reply) is Pairs and len(shared) < _SHARED_MAX:
+                reply = shared[request] = _new(Encoded, (session.encoder.encode(reply),))
+        if reply is NOTHING:
+            self.give_up()
+            session.registry.spawn(self._fetch(is_woken=True))
+        elif reply is not NULL_ARRAY:
+            self.unblock(reply)
+
+    def on_timeout(self) -> None:
+        self.unblock(NULL_ARRAY)
+
+    def unblock(self, reply: Reply) -> None:
+        self.give_up()
+        registry, size = self.session.registry, 0
+        if type(reply) is Pairs or type(reply) is Encoded:
+            size = self.answer(reply, CHUNK_BYTES, registry.backend.time(), registry.counters.latencies)
+            registry.queue.left -= size // BYTES_PER_US
+        if not size:
+            self.release().resolve(reply)
+
+    def give_up(self) -> None:
+        session = self.session
+        if session.blocked_read is self:
+            session.registry.blocked.waiting.remove(self.ticket)
+            session.blocked_read, self.ticket = None, 0
