@@ -39,12 +39,18 @@ class Follower:
         self.file: list[bytes] | None = None
         self.installed: StateMachine | None = None
         self.done: Callable[[str | None], None]
-        self.install = SnapshotInstall(
-            self, None, self, Volume.in_memory(0), lambda _, it: self.said.append(it), lambda: None
-        )
+        self.told: list[int] = []
+        self.install = SnapshotInstall(self, None, self, Volume.in_memory(0), self._say, lambda: None)
+        self.offer(1)
+
+    def _say(self, peer: int, message: PeerMessage) -> None:
+        self.told.append(peer)
+        self.said.append(message)
+
+    def offer(self, leader: int) -> None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(snapshot_install, "Raft", SimpleNamespace(peek_snapshot=lambda _: (INDEX,)))
-            self.install.on_raft_snapshot(1, b"a message")
+            self.install.on_raft_snapshot(leader, b"a message")
 
     def step(self, message: bytes, leader: int) -> None:
         assert self.file is not None, "the file is not on disk yet"
@@ -109,3 +115,14 @@ def test_a_snapshot_that_is_damaged_at_the_leader_is_deleted_and_reported_once(e
     follower.tick()
     assert (follower.said, follower.installed) == ([SnapshotStatus(0, False)], None)
     assert not follower.file
+
+
+@pytest.mark.parametrize("is_failed", [False, True])
+def test_a_new_leader_that_offers_a_snapshot_during_a_fetch_hears_when_to_try_again(is_failed):
+    follower = Follower()
+    follower.offer(2)
+    assert follower.said == []
+    follower.file = None if is_failed else SLICES
+    follower.done("the peer has gone" if is_failed else None)
+    follower.tick()
+    assert (follower.told, follower.said) == ([1, 2], [SnapshotStatus(0, not is_failed), SnapshotStatus(0, False)])

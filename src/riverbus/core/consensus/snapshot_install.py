@@ -43,6 +43,7 @@ class SnapshotInstall:
         self._copied_from: int | None = None  # while a copy is under way: the replica's `logged_bytes` at its begin
         self._message: bytes | None = None
         self._leader = 0
+        self._next_leader = 0  # one that has offered another snapshot meanwhile, and waits for an answer too
         self.index = 0  # of the snapshot that is under way, or was last
         self._is_fetching = False
         self._slices: Iterator[bytes] | None = None
@@ -85,6 +86,8 @@ class SnapshotInstall:
         if self._message is not None:
             if described[0] == self.index and leader == self._leader:
                 self._message = raft_message  # the leader sent it again, perhaps in a newer term
+            elif leader != self._leader:
+                self._next_leader = leader
             return
         self._message, self._leader, self.index = raft_message, leader, described[0]
         if self.index in self._snapshots.indexes(self._replica.shard):
@@ -174,10 +177,9 @@ class SnapshotInstall:
 
     def _hand_to_raft(self) -> None:
         assert self._message is not None
-        message, leader = self._message, self._leader
-        self._message = None
+        message, self._message = self._message, None
         try:
-            self._replica.raft.step(message, leader)
+            self._replica.raft.step(message, self._leader)
         except BadMessage as error:
             self._fail(str(error))
             return
@@ -185,12 +187,18 @@ class SnapshotInstall:
         if self._restored is None:
             self.installed += 1
             self.last_failure = None
-            self._say(leader, SnapshotStatus(self._replica.shard, True))
+            self._report(True)
         else:
             # Raft did not want it any more: the log had caught up, or the term was over.
             self.free(self._restored)
             self._restored = None
-            self._say(leader, SnapshotStatus(self._replica.shard, False))
+            self._report(False)
+
+    def _report(self, is_installed: bool) -> None:
+        self._say(self._leader, SnapshotStatus(self._replica.shard, is_installed))
+        if next_leader := self._next_leader:
+            self._next_leader = 0
+            self._say(next_leader, SnapshotStatus(self._replica.shard, False))  # it probes the log again
 
     def free(self, old: StateMachine) -> None:
         """Free a replaced state in the next turns, bit by bit: a large one takes some time."""
@@ -229,5 +237,5 @@ class SnapshotInstall:
         self.last_failure = reason
         self._give_up_restore()
         if self._copied_from is None:
-            self._say(self._leader, SnapshotStatus(self._replica.shard, False))
+            self._report(False)
         self._message = self._copied_from = None
