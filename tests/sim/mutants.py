@@ -156,10 +156,10 @@ def resume_off_by_one() -> Iterator[None]:
 def read_without_barrier() -> Iterator[None]:
     """A read is served from whatever the local replica has."""
 
-    await_read_index = Engine.await_read_index
+    await_read_index, of_commands = Engine.await_read_index, ("riverbus.core.handlers", "riverbus.core.sessions")
 
     def at_once(engine: Engine, shards: Sequence[int], done: Callable[[None], None]) -> None:
-        if getattr(done, "__module__", "").startswith("riverbus.core.handlers"):
+        if getattr(getattr(done, "func", done), "__module__", "").startswith(of_commands):
             done(None)
         else:
             await_read_index(engine, shards, done)

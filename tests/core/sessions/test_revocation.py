@@ -45,7 +45,7 @@ def snapshot_of(node):
 
 
 @pytest.mark.parametrize("change", ["ACL SETUSER u resetkeys", "ACL DELUSER u"])
-@pytest.mark.parametrize("read", ["XRANGE s - +", "XREAD BLOCK 0 STREAMS s 0", "XREAD BLOCK 0 STREAMS s $"])
+@pytest.mark.parametrize("read", ["GET s", "XRANGE s - +", "XREAD BLOCK 0 STREAMS s 0", "XREAD BLOCK 0 STREAMS s $"])
 def test_a_read_that_waits_for_the_log_does_not_show_what_follows_the_change(read, change):
     node = FakeNode()
     client = user(node, ALL)

@@ -32,6 +32,7 @@ from riverbus.core.handlers.parts import (
     put_together,
     together,
 )
+from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
 from riverbus.core.loop.steps import Steps
@@ -40,7 +41,6 @@ from riverbus.core.model.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO
 from riverbus.core.ports.queries import KeyCount, LongRead
 from riverbus.core.ports.writes import first_error
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
-from riverbus.core.sessions.reading import Read
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to

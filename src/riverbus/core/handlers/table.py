@@ -28,8 +28,8 @@ from riverbus.core.handlers import (
     users,
 )
 from riverbus.core.handlers.parts import SEEDED
+from riverbus.core.handlers.read_batches import Read
 from riverbus.core.sessions.pipeline import Handler
-from riverbus.core.sessions.reading import Read
 
 FAMILIES = (
     connection,

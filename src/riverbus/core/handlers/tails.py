@@ -16,13 +16,13 @@ from riverbus._native import Channel, Excerpt, NotYet
 from riverbus.commands import NEWEST, Pairs, XRead
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.delivery.waiting import BlockedRead
+from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.handlers.streams import entries_of, history_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, Steps, Task, streamed
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, lookups
-from riverbus.core.sessions.reading import Read
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.channels.history import View

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from riverbus import limits
 from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, XRead, in_database
@@ -33,7 +33,6 @@ from riverbus.core.sessions.command_logs import Monitors, Slowlog
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
-from riverbus.core.sessions.reading import Read
 from riverbus.core.sessions.script_scheduler import ScriptScheduler
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
@@ -41,10 +40,22 @@ from riverbus.core.sessions.writing import Warming, is_allowed_now, start_all
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
-    from riverbus.commands import Command
     from riverbus.core.access.rules import User
     from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder, WriteEach
     from riverbus.core.sessions.pipeline import Handler
+
+
+class BatchedRead(Protocol):
+    """See core/handlers/read_batches.py."""
+
+    def __new__(
+        cls, session: Session, read: Command, name: str, keys: tuple[bytes, ...], is_alone: bool, /
+    ) -> Self: ...
+
+    @classmethod
+    def await_index(cls, registry: Registry, reads: Sequence[Self]) -> None: ...
+
+    def refuse_if_denied(self) -> bool: ...
 
 
 class Registry(Delivery):
@@ -62,7 +73,8 @@ class Registry(Delivery):
     ) -> None:
         super().__init__(backend, reads)
         self.handlers = handlers  # core/handlers/table.py
-        self.read_kinds: Mapping[type, type[Read]] = {}  # the reads that are answered in batches, from the same table
+        self.read_kinds: Mapping[type, type[BatchedRead]] = {}  # from the same table
+        self.awaited_reads: dict[int, list[Any]] = {}  # the batches that wait for a read index, by their `id`
         self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
         self.warming: Warming | None = None  # None while all history is in memory
         self.settings = NodeSettings()
@@ -136,7 +148,7 @@ class Registry(Delivery):
 
     def _start_reads(self, readers: list[Session], reads: list[Command], left: dict[Session, list[Command]]) -> None:
         """Adds those that are refused or have to wait to `left`."""
-        batches: dict[type[Read], list[Read]] = defaultdict(list)
+        batches: dict[type[BatchedRead], list[BatchedRead]] = defaultdict(list)
         counts, has_claims, batched = self.counters.commands, bool(self.blocked.claims.newest), None
         for session, asked in zip(readers, reads, strict=True):
             kind, facts = self.read_kinds.get(type(asked)), FACTS[type(asked)]
@@ -199,6 +211,7 @@ class Registry(Delivery):
         for session in self.by_user.get(name, ()):
             if session.is_authenticated and not session.is_closed:
                 session.follow_user(user)
+        self._judge_awaited_reads()
         self.users.is_stale = True
 
     def renew_rights(self) -> None:
@@ -212,6 +225,12 @@ class Registry(Delivery):
                 session.renew_rights()
             elif is_open:
                 session.log_in(DEFAULT)
+        self._judge_awaited_reads()
+
+    def _judge_awaited_reads(self) -> None:
+        """They would show what is written after the change, even if the right is back by then."""
+        for reads in list(self.awaited_reads.values()):
+            reads[:] = [read for read in reads if not read.refuse_if_denied()]
 
     # --- the end of a turn ------------------------------------------------------------------------------------------
 

@@ -1,27 +1,26 @@
 """The reads of all connections in a turn: one read index for each shard, and one loop that answers them.
 
-That is for the reads of one key, and for XREAD BLOCK (core/handlers/). A reply that is short, and no error, goes
+That is for the reads of one key, and for XREAD BLOCK (keys.py, tails.py). A reply that is short, and no error, goes
 straight into its slot. Anything else is left to the connection's pipeline, which answers all other reads too.
 """
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from riverbus._native import ReadBase
-from riverbus.commands import Order
+from riverbus.commands import Order, without_database
 from riverbus.core.delivery.replies import PendingReply
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.sessions.session import Session
 from riverbus.messages import BusError
-
-if TYPE_CHECKING:
-    from riverbus.core.sessions.registry import Registry
-    from riverbus.core.sessions.session import Session
 
 
 class Read(ReadBase):
-    """A subclass is a kind of read. It has its slot from its creation on."""
+    """A subclass is a kind of read. It is a `BatchedRead`, and has its slot from its creation on."""
 
     __slots__ = ()
     session: Session
@@ -35,12 +34,25 @@ class Read(ReadBase):
             for read in reads:
                 by_shards.setdefault(tuple(map(backend.shard_of, read.channels)), []).append(read)
         for shards, some in by_shards.items():
-            backend.await_read_index(shards, partial(cls.answer_all, registry, shards, some))
+            registry.awaited_reads[id(some)] = some
+            backend.await_read_index(shards, partial(cls._on_index, registry, shards, some))
 
     @classmethod
+    def _on_index(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
+        if registry.awaited_reads.pop(id(reads)):
+            cls.answer_all(registry, shards, reads, error)
+
+    @classmethod
+    @abstractmethod
     def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
         """The replicas of their shards are fresh, unless there is an error. Their sessions may be closed."""
-        raise NotImplementedError
+
+    def refuse_if_denied(self) -> bool:
+        rights = self.session.rights
+        if self.session.is_closed or rights is None or not rights.denial(without_database(self.command)):
+            return False
+        self.release().resolve(None)  # with the refusal
+        return True
 
     def release(self) -> PendingReply:
         """Gives its slot to the pipeline. If its user's rights have changed meanwhile, it is judged again."""
