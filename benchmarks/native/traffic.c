@@ -277,6 +277,7 @@ static struct connection *connect_all(long count, bool are_readers) {
         if (tls_context != NULL) all[number].tls = start_tls(fd);
         (options.user != NULL ? log_in : handshake)(&all[number]);
         connecting++;
+        began = now_ns(); /* thousands of TLS handshakes, one after the other, may take a minute */
         while (connecting >= CONNECTING_MAX) turn(began);
     }
     while (connecting > 0) turn(began);

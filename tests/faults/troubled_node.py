@@ -11,6 +11,7 @@ import signal
 import sys
 import sysconfig
 import time
+from types import SimpleNamespace
 
 from xxhash import xxh3_128_digest
 
@@ -36,6 +37,10 @@ def ticks_with_steal() -> tuple[int, int, int]:
     return ticks, 0, ticks // 3
 
 
+def filling_disk(_):
+    return SimpleNamespace(free=int(2**30 * (20 - time.monotonic() + STARTED)))
+
+
 if __name__ == "__main__":
     vars(machine).update(_MINUTE_S=MINUTE_S, _TICKS_EVERY=1, _DISK_EVERY_S=0.0, _DISK_SAMPLES_MIN=MINUTE_S)
     vars(traffic).update(PERIOD_S=1.0)
@@ -46,7 +51,7 @@ if __name__ == "__main__":
         vars(sys).update(version=sys.version.replace("conda", ""))
         sysconfig.get_config_vars()["CONFIG_ARGS"] = "'--prefix=/opt/python'"
         vars(system).update(processor_ticks=ticks_with_steal)
-        vars(machine).update(_free_bytes=lambda _: int(2**30 * (20 - time.monotonic() + STARTED)))
+        vars(machine).update(shutil=SimpleNamespace(disk_usage=filling_disk))
         vars(state).update(xxh3_128_digest=lambda data: xxh3_128_digest(data, seed=1))
         signal.signal(signal.SIGUSR1, hold_the_loop)
     main()

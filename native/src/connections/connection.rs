@@ -195,9 +195,8 @@ impl Connection {
         let size = pieces.iter().map(|piece| piece.as_bytes(py).len()).sum();
         let data = match pieces.as_slice() {
             [only] => only.bind(py).clone(),
-            _ => PyBytes::new_with(py, size, |mut joined| {
-                Ok(pieces.iter().try_for_each(|piece| std::io::Write::write_all(&mut joined, piece.as_bytes(py)))?)
-            })?,
+            // `PyBytes::new_with` would first fill its memory with zeros.
+            _ => PyBytes::new(py, b"").call_method1(intern!(py, "join"), (&pieces,))?.cast_into()?,
         };
         this.borrow_mut().taken_bytes += size;
         let traffic = this.borrow().traffic.as_ref().map(|traffic| traffic.bind(py).clone());

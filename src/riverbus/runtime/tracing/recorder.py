@@ -142,7 +142,7 @@ class Recorder:
 
     def _beginning(self, begin: Function) -> Function:
         def timed() -> None:
-            self._turn_at = self._frames_at or clock()
+            self._turn_at = self._read_at if self._pieces else self._frames_at or clock()  # input is parsed first
             begin()
 
         return timed
