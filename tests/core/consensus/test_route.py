@@ -497,3 +497,13 @@ def test_a_leader_that_would_not_recognise_a_batch_does_not_get_it_again(level, 
     route.send_again()
     assert route.next_batch(target) is None
     assert not route.is_waiting
+
+
+def test_a_lost_write_that_a_later_one_has_overtaken_fails_and_is_not_sent_again():
+    log = Log(route := new_route())
+    lost, overtaking, behind = [(submit(route), take(route)[1]) for _ in range(3)]
+    log.apply(overtaking[1])
+    log.apply(term=NEXT_LEADER[1])
+    log.apply(take(route, NEXT_LEADER)[1], term=NEXT_LEADER[1])
+    assert [type(outcome) for outcome in lost[0].outcomes] == [NotAccepted]
+    assert (overtaking[0].outcomes, behind[0].outcomes) == ([MessageId(1006, 0)], [MessageId(1008, 0)])

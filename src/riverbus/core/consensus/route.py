@@ -110,6 +110,7 @@ class BaseRoute(ABC):
         self._flying: dict[int, _Batch] = {}  # by the low bits of seq, in order
         self._again: deque[int] = deque()  # those of them that are to be sent again
         self._at_index: dict[int, list[int]] = {}  # by index of the log: the batches that the leader put there
+        self._applied_seq = 0  # of the batch that was applied last, without IN_MEMORY
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
         self._flying_work = 0  # `extra_work` of those
@@ -324,6 +325,7 @@ class BaseRoute(ABC):
 
     def _finish(self, batch: _Batch, results: Sequence[Reply], messages: list[int]) -> None:
         """The batch has landed, and is applied."""
+        self._applied_seq = batch.seq & ~IN_MEMORY
         self.pending_bytes -= batch.charge_bytes
         self._pace.done_bytes += batch.charge_bytes
         if self._is_leader_full and self._is_last(batch) and not frees_space(batch.commands[0]):
@@ -356,7 +358,12 @@ class BaseRoute(ABC):
         return bool(self._queue)
 
     def _take_back(self, first_seq: int = 0) -> None:
-        """These batches are in no log, and never will be. Their writes go before all that waits."""
+        """These batches are in no log, and never will be. Their writes go before all that waits.
+
+        Below the level RESENDS a later batch may have overtaken a lost one. That fails, or it would be out of order.
+        """
+        for seq in [seq for seq, it in self._flying.items() if first_seq <= it.seq & ~IN_MEMORY < self._applied_seq]:
+            self._fail(seq, NotAccepted("the command was lost on its way to the leader; retry is safe"))
         lost = [batch for batch in self._flying.values() if batch.seq & ~IN_MEMORY >= first_seq]
         for batch in lost:
             self._land(batch.seq, is_lost=True)
