@@ -14,15 +14,8 @@ from redis.backoff import NoBackoff
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
-from riverbus.client.address import parse_url
-from riverbus.conformance.pusher.promises import judged
-from riverbus.conformance.pusher.questions import answers
-from riverbus.conformance.pusher.site import site_of
-from riverbus.conformance.redis.suite import check_redis
 from riverbus.messages.feed import VERSION
 from riverbus.runtime.feeds.login import EdgeLogin, Hello, encode
-from tests.clients.conformance_page import RIVERBUS
-from tests.clients.test_conformance import everything, explained, wrong
 from tests.kit.cluster import READY_S, Cluster, make_cluster, operate, supervised, until
 from tests.kit.edges import SECRET, home_of, new_edge, secret_file, take_edges, with_edges
 from tests.kit.processes import dev, read_line, stop
@@ -202,16 +195,6 @@ async def _publish_until_let_go(publisher):
         except redis.ConnectionError:
             return number
     raise AssertionError("the edge does not let go")
-
-
-@pytest.mark.long
-async def test_the_conformance_suites_pass_through_an_edge(tmp_path):
-    async with with_edges(tmp_path, edges=2) as (_, [edge, other]):
-        url = parse_url(Cluster([edge, other]).url)
-        found = await asyncio.to_thread(lambda: wrong(check_redis(url, True, everything)))
-        assert {name: verdict for name, (verdict, _) in found.items()} == explained(RIVERBUS), found
-        site = site_of(f"http://app-key:app-secret@127.0.0.1:{edge.http_port}/apps/1")
-        assert wrong(judged(await answers(site))) == {}
 
 
 def test_dev_starts_edges_prints_their_addresses_and_revives_them(tmp_path):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import socket
 import ssl
 import subprocess
@@ -22,7 +21,7 @@ from riverbus.runtime.security.tls import Certificates
 from tests.runtime.clients.serving import serving
 from tests.runtime.security.test_tls import is_let_in, reasons
 
-pytestmark = [pytest.mark.uvloop, pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")]
+pytestmark = [pytest.mark.uvloop, pytest.mark.needs("openssl")]
 
 TLS12, TLS13 = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
 P256 = "ecparam -genkey -name prime256v1"
