@@ -4,6 +4,7 @@
 a test fails, the end of each node's log is printed with it.
 
 TEST_WORKERS=2 gives every node two workers, unless its test chooses. TEST_EDGE=1 puts an edge in front of each node.
+TEST_TLS=1 turns TLS on for clients (tunnels.py).
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from tests.kit import processes
 from tests.kit.ports import free_ports
 from tests.kit.processes import POLL_S
 from tests.kit.programs import need_linux
+from tests.kit.tunnels import put_behind_tunnels
 
 READY_S = 30.0
 LOG_TAIL_BYTES = 6000
@@ -250,7 +252,9 @@ def _new_node(path: Path, node_id: int) -> Node:
     if os.environ.get("TEST_EDGE") == "1":  # every node's clients connect to an edge in front of it
         from tests.kit.edges import fronted  # that module builds on this one
 
-        return fronted(node)
+        node = fronted(node)
+    if os.environ.get("TEST_TLS") == "1":
+        put_behind_tunnels(node)
     return node
 
 
