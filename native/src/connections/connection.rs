@@ -67,6 +67,29 @@ fn hashes_of(names: &Bound<'_, PyAny>) -> PyResult<Vec<isize>> {
     names.try_iter()?.map(|name| name?.hash()).collect()
 }
 
+/// Joins the pieces of one connection after the other. Subscribers that wait for their turn to be written collect the
+/// same pieces as their neighbours in the queue. They share one copy, instead of a megabyte being copied for each.
+#[derive(Default)]
+pub struct Joiner<'py> {
+    last: Option<(Vec<Bound<'py, PyBytes>>, Bound<'py, PyBytes>)>,
+}
+
+impl<'py> Joiner<'py> {
+    fn join(&mut self, py: Python<'py>, pieces: Vec<Bound<'py, PyBytes>>) -> PyResult<Bound<'py, PyBytes>> {
+        match (&pieces[..], &self.last) {
+            ([only], _) => Ok(only.clone()),
+            (_, Some((last, joined))) if last.iter().map(Bound::as_ptr).eq(pieces.iter().map(Bound::as_ptr)) => {
+                Ok(joined.clone())
+            }
+            _ => {
+                // `PyBytes::new_with` would first fill its memory with zeros.
+                let joined = PyBytes::new(py, b"").call_method1(intern!(py, "join"), (&pieces,))?.cast_into()?;
+                Ok(self.last.insert((pieces, joined)).1.clone())
+            }
+        }
+    }
+}
+
 impl Connection {
     /// Puts `this`, which is `self`, into a queue of those that have something to write, unless it is in one.
     pub fn enqueue(&mut self, this: &Bound<'_, Connection>, queue: Queue) {
@@ -83,6 +106,27 @@ impl Connection {
             change(&mut connection.line);
             connection.enqueue(this, Queue::Replied);
         }
+    }
+
+    /// All that can be written now, as one piece.
+    pub fn take_with<'py>(this: &Bound<'py, Self>, joiner: &mut Joiner<'py>) -> PyResult<Bound<'py, PyBytes>> {
+        let (py, mut connection) = (this.py(), this.borrow_mut());
+        connection.is_dirty = false;
+        let mut pieces = Vec::new();
+        connection.line.take(&mut pieces);
+        drop(connection);
+        let own = pieces.into_iter().map(|piece| match piece.into_bound(py) {
+            piece if piece.is_exact_instance_of::<PyBytes>() => Ok(piece),
+            shared => Ok(this.call_method1(intern!(py, "own_part"), (shared,))?.cast_into()?),
+        });
+        let data = joiner.join(py, own.collect::<PyResult<_>>()?)?;
+        let size = data.as_bytes().len();
+        this.borrow_mut().taken_bytes += size;
+        let traffic = this.borrow().traffic.as_ref().map(|traffic| traffic.bind(py).clone());
+        if let Some(traffic) = traffic {
+            add_to(&traffic, intern!(py, "sent_bytes"), size)?;
+        }
+        Ok(data)
     }
 
     pub fn check_open(&self, slot: u64) -> PyResult<()> {
@@ -182,28 +226,8 @@ impl Connection {
         this.borrow_mut().enqueue(this, Queue::Replied);
     }
 
-    /// A lone piece is not copied, because subscribers share it.
-    pub fn take<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyBytes>> {
-        let (py, mut pieces) = (this.py(), Vec::new());
-        let mut connection = this.borrow_mut();
-        connection.is_dirty = false;
-        connection.line.take(&mut pieces);
-        drop(connection);
-        for piece in pieces.iter_mut().filter(|piece| !piece.bind(py).is_exact_instance_of::<PyBytes>()) {
-            *piece = this.call_method1(intern!(py, "own_part"), (&*piece,))?.cast_into()?.unbind();
-        }
-        let size = pieces.iter().map(|piece| piece.as_bytes(py).len()).sum();
-        let data = match pieces.as_slice() {
-            [only] => only.bind(py).clone(),
-            // `PyBytes::new_with` would first fill its memory with zeros.
-            _ => PyBytes::new(py, b"").call_method1(intern!(py, "join"), (&pieces,))?.cast_into()?,
-        };
-        this.borrow_mut().taken_bytes += size;
-        let traffic = this.borrow().traffic.as_ref().map(|traffic| traffic.bind(py).clone());
-        if let Some(traffic) = traffic {
-            add_to(&traffic, intern!(py, "sent_bytes"), size)?;
-        }
-        Ok(data)
+    fn take<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyBytes>> {
+        Self::take_with(this, &mut Joiner::default())
     }
 
     #[getter]

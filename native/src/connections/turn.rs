@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple, PyType};
 use pyo3::{intern, PyTraverseError, PyVisit};
 
-use super::connection::Connection;
+use super::connection::{Connection, Joiner};
 use super::flight::WRITE;
 use super::tickets::{Ticket, Tickets};
 use crate::sizes::size_of;
@@ -262,6 +262,7 @@ impl Connections {
         let (py, limits) = (this.py(), this.borrow().limits);
         let queue = if of_receivers { Queue::Receivers } else { Queue::Replied } as usize;
         let ([outputs, pieces, closing], mut size) = ([(); 3].map(|()| PyList::empty(py)), 0);
+        let mut joiner = Joiner::default();
         for _ in 0..limits.written_connections {
             let next = this.borrow_mut().queues[queue].pop_front();
             let Some(next) = next.map(|next| next.into_bound(py)) else { break };
@@ -272,7 +273,7 @@ impl Connections {
             let piece = match (is_closed, is_watched) {
                 (true, _) => continue,
                 (_, true) => next.call_method0(intern!(py, "take_output"))?.cast_into()?,
-                (_, false) => Connection::take(&next)?,
+                (_, false) => Connection::take_with(&next, &mut joiner)?,
             };
             let state = next.borrow();
             if !piece.as_bytes().is_empty() {
