@@ -3,7 +3,7 @@
 //! entry (runs.rs) and the messages of a run (payloads.rs). The RESP codec is in resp/. The retained
 //! messages of a channel are in channel.rs, and the entries that a consumer group has handed out in pending.rs.
 //! Hashes, sets, sorted sets and lists are in collections.rs, and history on disk in history.rs. What all client
-//! connections share is in connections.rs, and HTTP and WebSocket in web.rs.
+//! connections share is in connections.rs, and HTTP and WebSocket in web.rs. Patterns are matched in glob.rs.
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
@@ -49,6 +49,7 @@ mod channel;
 mod collections;
 mod connections;
 mod errors;
+mod glob;
 mod history;
 mod ids;
 mod log;
@@ -88,6 +89,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<channel::store::Retention>()?;
     module.add_class::<collections::deque::Deque>()?;
     module.add_class::<collections::table::Table>()?;
+    module.add_class::<glob::GlobBase>()?;
+    module.add_class::<glob::GlobIndex>()?;
     module.add_class::<batch::BatchCodec>()?;
     module.add_class::<runs::Run>()?;
     module.add_class::<ids::Ids>()?;

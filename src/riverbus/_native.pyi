@@ -1,6 +1,6 @@
 """Types of the native crate: Raft (raft-rs) and its durable log (raft-engine). The contract is in native/src/lib.rs."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Generic, Self, TypeAlias, TypeVar, final, overload
 
@@ -495,3 +495,25 @@ class Deque(_Container):
     def remove(self, value: bytes, count: int) -> int:
         """As LREM."""
     def values(self, start: int, stop: int) -> list[bytes]: ...
+
+class GlobBase:
+    def __new__(cls, pattern: bytes) -> Self: ...
+    def matches(self, name: bytes) -> bool: ...
+    def cost_us(self, size: int) -> int:
+        """An upper estimate of `matches` for a name of this size."""
+    def example(self, liked: bytes, filler: bytes) -> bytes:
+        """A name that matches, if any does. A class gives the first of `liked` that it has, and a star `filler`."""
+
+@final
+class GlobIndex(Generic[_Value]):
+    """A value for each pattern. Until one comes or goes, it keeps its answers for up to twice `cached_max` names."""
+
+    def __new__(cls, items: Iterable[tuple[bytes, _Value]] = (), cached_max: int = 0) -> Self: ...
+    def add(self, pattern: bytes, value: _Value) -> None:
+        """A pattern that is there already keeps its value."""
+    def remove(self, pattern: bytes) -> None: ...
+    def matching(self, name: bytes) -> tuple[_Value, ...]:
+        """The values of the patterns that match, in the order in which they were added."""
+    def take_tried(self) -> int:
+        """How many patterns were tried since the last call. A long name counts by its bytes."""
+    def __len__(self) -> int: ...

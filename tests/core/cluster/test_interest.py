@@ -248,7 +248,7 @@ def test_a_removed_member_counts_no_more_though_its_link_is_up():
     mesh.one.watcher.poll()
     assert mesh.one.count(b"a") == 1
     mesh.settle()
-    assert list(mesh.one.fanout.remote.globs) == [b"a*"]
+    assert list(mesh.one.fanout.remote.patterns.holders) == [b"a*"]
 
 
 BAD_ROWS = (

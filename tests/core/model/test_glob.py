@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from fnmatch import fnmatchcase
+from random import Random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -75,3 +78,32 @@ def test_hostile_patterns_do_not_hang() -> None:
     """A matcher that backtracks would never finish these."""
     assert not Glob(b"*a" * 400 + b"*b").matches(b"a" * 1000)
     assert not Glob(b"*[ab]?" * 300 + b"c").matches(b"ab" * 500)
+    assert not Glob(b"*" + b"a?" * 1000 + b"b*").matches(b"a" * 1_000_000)
+
+
+@pytest.mark.parametrize("size", [2, 63, 64, 65, 128, 129, 300])
+def test_a_segment_with_classes_is_found_wherever_it_stands(size: int) -> None:
+    random, outcomes = Random(size), set()
+    for _ in range(50):
+        text = bytes(random.choices(b"aab", k=size))
+        parts = [random.choice([b"%c" % byte, b"?", b"[%cc]" % byte]) for byte in text]
+        pattern = b"*%b*%b" % (b"".join(parts), random.choice([b"", b"b?*", b"ab"]))
+        spoiled = bytearray(text)
+        spoiled[random.randrange(size)] = random.choice(b"abcd")
+        name = text[: random.randrange(size)] + b"d" * random.choice([0, 70]) + spoiled + text[: random.randrange(4)]
+        outcomes.add(expected := fnmatchcase(name, pattern))
+        assert Glob(pattern).matches(name) == expected
+    assert outcomes == {True, False}
+
+
+@pytest.mark.parametrize(
+    ("pattern", "cost_us"),
+    [(b"a*b", 1), (b"*ab*[c]*", 11), (b"*ab*c*?", 31), (b"*" + b"a?" * 8 + b"*", 163), (b"?" * 2561, 1)],
+    ids=range(5),
+)
+def test_the_estimate_stays_the_same_because_replies_depend_on_it(pattern: bytes, cost_us: int) -> None:
+    assert Glob(pattern).cost_us(2560) == cost_us
+
+
+def test_an_example_prefers_the_given_bytes() -> None:
+    assert Glob(b"a\\*?[^x][A-C]*b").example(b"xy", b"1") == b"a*xyA1b"

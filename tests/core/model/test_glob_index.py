@@ -2,45 +2,42 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from riverbus.core.model import glob_group
-from riverbus.core.model.glob import Glob
-from riverbus.core.model.glob_index import GlobIndex
+from riverbus._native import GlobIndex
+from tests.core.model.test_glob import matches
 
 MANY = 10_000
 
-PATTERNS = st.text("ab*?[]^-\\", max_size=8)
+PATTERNS = st.text("ab*?[]^-\\", max_size=8).map(str.encode)
 
 
-@pytest.mark.parametrize("few", [glob_group.ONE_BY_ONE_MAX, 0])
+@pytest.mark.parametrize("cached_max", [0, 2])
 @settings(max_examples=300, deadline=None)
 @given(
-    patterns=st.lists(PATTERNS, max_size=12, unique=True),
-    removed=st.sets(st.integers(0, 11)),
-    names=st.lists(st.text("ab", max_size=9)),
+    patterns=st.lists(PATTERNS, min_size=1, max_size=12, unique=True),
+    toggled=st.lists(st.integers(0, 11), max_size=12),
+    names=st.lists(st.text("ab", max_size=9).map(str.encode), max_size=6),
 )
 def test_it_finds_what_asking_each_pattern_finds(
-    few: int, patterns: list[str], removed: set[int], names: list[str]
+    cached_max: int, patterns: list[bytes], toggled: list[int], names: list[bytes]
 ) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(glob_group, "ONE_BY_ONE_MAX", few)
-        patch.setattr(glob_group, "BLOCK_GLOBS", 4)
-        compare(patterns, removed, names)
-
-
-def compare(patterns: list[str], removed: set[int], names: list[str]) -> None:
-    globs = [Glob(pattern.encode()) for pattern in patterns]
-    index = GlobIndex()
-    for glob in globs:
-        index.add(glob)
-    for at in sorted(removed & set(range(len(globs))), reverse=True):
-        index.remove(globs.pop(at))
-        index.invariants()
-    for name in names:
-        assert index.matching(name.encode()) == [glob for glob in globs if glob.matches(name.encode())]
+    index, held = GlobIndex(zip(patterns, patterns, strict=True), cached_max), list(patterns)
+    for at in [*toggled, 0]:
+        assert len(index) == len(held)
+        for name in names * 2:
+            assert index.matching(name) == tuple(pattern for pattern in held if matches(pattern, name))
+        if (pattern := patterns[at % len(patterns)]) in held:
+            held.remove(pattern)
+            index.remove(pattern)
+        else:
+            held.append(pattern)
+            index.add(pattern, pattern)
 
 
 @pytest.mark.parametrize(
@@ -56,42 +53,44 @@ def compare(patterns: list[str], removed: set[int], names: list[str]) -> None:
     ],
 )
 def test_of_many_patterns_it_asks_a_few(pattern: str, name: str) -> None:
-    asked = []
-
-    class Counted(Glob):
-        def matches(self, name: bytes) -> bool:
-            asked.append(self.pattern)
-            return super().matches(name)
-
-    index = GlobIndex()
-    for number in range(MANY):
-        index.add(Counted((pattern % number).encode()))
-    assert [glob.pattern for glob in index.matching(name.encode())] == [(pattern % 77).encode()]
-    assert len(asked) < MANY // 100
+    index = GlobIndex(((pattern % number).encode(), number) for number in range(MANY))
+    assert index.matching(name.encode()) == (77,)
+    assert 0 < index.take_tried() < MANY // 100
 
 
-def test_many_patterns_without_any_text_are_asked_at_once() -> None:
-    class Silent(Glob):
-        def matches(self, name: bytes) -> bool:
-            raise AssertionError("asked alone")
-
-    index = GlobIndex()
+def test_patterns_without_any_text_are_tried_once_for_a_name() -> None:
+    index = GlobIndex[int](cached_max=1)
     for number in range(1000):
-        index.add(Silent(b"*" + b"".join([(b"[ab]", b"[bc]")[number >> bit & 1] for bit in range(10)])))
+        index.add(b"*" + b"".join([(b"[ab]", b"[bc]")[number >> bit & 1] for bit in range(10)]), number)
     name = b"x" + bytes([b"ac"[77 >> bit & 1] for bit in range(10)])
-    assert [glob.pattern for glob in index.matching(name)] == [
-        b"*" + b"".join([(b"[ab]", b"[bc]")[77 >> bit & 1] for bit in range(10)])
-    ]
+    assert index.matching(name) == index.matching(name) == (77,)
+    assert index.take_tried() == 1000
 
 
-def test_patterns_that_come_and_go_leave_nothing_behind() -> None:
-    group = glob_group.GlobGroup()
-    stay = [Glob(b"?" * number) for number in range(40)]
-    for number, glob in enumerate(stay):
-        group.add(glob, number)
-    for _ in range(10 * glob_group.BLOCK_GLOBS):
-        guest = Glob(b"*")
-        group.add(guest, 40)
-        group.remove(guest)
-    assert [number for number, _ in group.matching(b"12345")] == [5]
-    assert len(group._blocks) <= 2
+def test_of_equal_patterns_the_first_counts() -> None:
+    index = GlobIndex([(b"a*", 1), (b"*", 2), (b"a*", 3)])
+    assert index.matching(b"a") == (1, 2)
+    index.remove(b"a*")
+    with pytest.raises(KeyError):
+        index.remove(b"a*")
+
+
+@pytest.mark.parametrize(("size", "cached_max"), [(1, 4), (2048, 12)])
+def test_the_cache_keeps_frequent_names_and_is_bounded_by_bytes(size: int, cached_max: int) -> None:
+    index = GlobIndex([(b"*", 1)], cached_max)
+    frequent = index.matching(b"f" * size)
+    for byte in range(100):
+        index.matching(bytes([byte]) * size)
+        assert index.matching(b"f" * size) is frequent
+        assert sum(len(table) for table in gc.get_referents(index) if isinstance(table, dict)) <= len(index) + 8
+
+
+def test_a_cycle_through_an_index_is_collected() -> None:
+    class Owner:
+        def __init__(self) -> None:
+            self.index = GlobIndex([(b"*", self)], 1)
+            self.index.matching(b"a")
+
+    owner = weakref.ref(Owner())
+    gc.collect()
+    assert owner() is None

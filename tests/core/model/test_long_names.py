@@ -9,8 +9,8 @@ from urllib.parse import quote
 import pytest
 import redis
 
+from riverbus._native import GlobIndex
 from riverbus.core.model.glob import Glob
-from riverbus.core.model.glob_index import GlobIndex
 from riverbus.core.model.levels import LONG_NAMES
 from riverbus.core.model.long_names import NO_LONG_NAMES_YET, NameCache
 from riverbus.core.model.rules import ChannelRule, Rules
@@ -76,12 +76,12 @@ def test_a_restricted_durable_subscriber_resumes(verb, target):
 def test_patterns_match_as_fnmatch_does():
     random, filler = Random(1), b"x" * 1100
     parts = [b"*", b"*", b"*", b"?", b"a", b"b", b"[ab]", b"x", filler]
-    globs = [Glob(b"".join(random.choices(parts, k=random.randint(1, 7)))) for _ in range(300)]
-    index = GlobIndex(globs)
+    globs = list(dict.fromkeys(b"".join(random.choices(parts, k=random.randint(1, 7))) for _ in range(400)))
+    index = GlobIndex((glob, glob) for glob in globs)
     for _ in range(100):
         index.remove(globs.pop())
         name = b"".join(random.choices([b"a", b"b", b"c", filler], k=random.randint(1, 6)))
-        assert index.matching(name) == [glob for glob in globs if fnmatchcase(name, glob.pattern)]
+        assert index.matching(name) == tuple(glob for glob in globs if fnmatchcase(name, glob))
 
 
 def test_wildcards_and_watched_names_are_limited():

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from riverbus import commands
+from riverbus._native import GlobIndex
 from riverbus.commands import (
     FACTS,
     PUBLISH_NAMES,
@@ -29,8 +30,6 @@ from riverbus.commands import (
 )
 from riverbus.commands.users import KEY_FIRST
 from riverbus.core.access.rules import Selector, User, bytes_of
-from riverbus.core.model.glob import Glob
-from riverbus.core.model.glob_index import GlobIndex
 from riverbus.limits import ACL_MEMO_BYTES_MAX, DATABASES
 from riverbus.messages import ErrorReply
 
@@ -76,7 +75,6 @@ class _Grants:
     """A compiled selector."""
 
     __slots__ = (
-        "_access",
         "_all_channels",
         "_all_keys",
         "_channels",
@@ -92,10 +90,9 @@ class _Grants:
         self._first_arguments = _first_arguments(selector, categories)
         self._key_first = {name for name in self._first_arguments if KEY_FIRST in categories[name]}
         self._all_keys = selector.is_allkeys
-        self._access = {Glob(pattern): access for pattern, access in selector.keys.items()}
-        self._keys = GlobIndex(self._access)
+        self._keys = GlobIndex(selector.keys.items())
         self._all_channels = selector.is_allchannels
-        self._channels = GlobIndex(map(Glob, selector.channels))
+        self._channels = GlobIndex((pattern, None) for pattern in selector.channels)
         self._literals = frozenset(selector.channels)
 
     def denial(self, name: str, command: Command, subjects: Subjects) -> Denial | None:
@@ -119,7 +116,7 @@ class _Grants:
         return first is not None and first.lower() in self._first_arguments.get(name, ())
 
     def has_key(self, key: bytes, access: int) -> bool:
-        return any(self._access[glob] & access == access for glob in self._keys.matching(key))
+        return any(allowed & access == access for allowed in self._keys.matching(key))
 
     def may_hear(self, space: str, name: bytes) -> bool:
         if self._all_channels:

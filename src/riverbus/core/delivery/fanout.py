@@ -2,7 +2,7 @@
 
 The crate finds the subscribers of each run, and appends its bytes to their output (native/src/connections/fanout.rs).
 It holds the last run back until another channel's arrives, a subscription changes, or the turn ends (`spill`). This
-file changes its tables, matches patterns, and decides about subscribers that lag.
+file changes its tables, and decides about subscribers that lag.
 
 XADD's entries are for readers of history: no subscriber receives them. BUS.SUBSCRIBE receives what PUBLISH and SPUBLISH
 appended. Each is a receiver, in PUBLISH's reply and in PUBSUB NUMSUB. Both also count the subscribers at this node's
@@ -16,15 +16,14 @@ from functools import lru_cache
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Protocol
 
-from riverbus._native import FanoutBase, Runs, Subscribers
-from riverbus.core.delivery.patterns import PatternTable, specials_cost
+from riverbus._native import FanoutBase, GlobIndex, Runs, Subscribers
 from riverbus.core.delivery.remote import RemoteCounts
 from riverbus.core.delivery.traffic import Traffic
 from riverbus.core.delivery.waiting import BlockedReads
 from riverbus.core.journal.journal import Key
 from riverbus.core.model.counters import EPHEMERAL_UNREAD, Counters
-from riverbus.core.model.glob import Glob
-from riverbus.limits import PATTERN_BYTES_PER_TURN, RECEIVERS_CACHE_CHANNELS_MAX
+from riverbus.core.model.glob import specials_cost
+from riverbus.limits import PATTERN_BYTES_PER_TURN, PATTERN_CACHE_CHANNELS_MAX, RECEIVERS_CACHE_CHANNELS_MAX
 from riverbus.messages import PUBLISH, SPUBLISH, MessageId
 
 if TYPE_CHECKING:
@@ -59,8 +58,7 @@ class Fanout(FanoutBase):
         self._channels, self._shards, self._bus, self._patterns = self.tables
         self._tables = {"channel": self._channels, "pattern": self._patterns, "shard": self._shards, "bus": self._bus}
         self.pattern_room = PATTERN_BYTES_PER_TURN
-        self._compiled: dict[bytes, Glob] = {}
-        self._globs = PatternTable[Subscribers]()  # the index of `_patterns`
+        self._globs = GlobIndex[Subscribers](cached_max=PATTERN_CACHE_CHANNELS_MAX)  # the index of `_patterns`
         self.matching = self._globs.matching
         self.pattern_receivers = lru_cache(RECEIVERS_CACHE_CHANNELS_MAX)(self._count_by_patterns)
 
@@ -90,7 +88,7 @@ class Fanout(FanoutBase):
         if (subscribers := table.get(name)) is None:
             subscribers = table[name] = Subscribers(space, name if space == "pattern" else None)
             if space == "pattern":
-                self._globs.add(self._compiled.setdefault(name, Glob(name)), subscribers)
+                self._globs.add(name, subscribers)
         return subscribers
 
     def _note_change(self, space: str, name: bytes) -> None:
@@ -98,7 +96,7 @@ class Fanout(FanoutBase):
         if not subscribers.count and not subscribers.fed:
             del self._tables[space][name]
             if space == "pattern":
-                self._globs.remove(self._compiled.pop(name))
+                self._globs.remove(name)
         if self.changed is not None:
             self.changed[space, name] = None
         self.on_counts_changed()
@@ -110,7 +108,8 @@ class Fanout(FanoutBase):
         """
         remote = self.remote
         self.pattern_receivers.cache_clear()
-        self.counts_patterns, self.receivers_min = bool(self._patterns or remote.globs), int(bool(remote.partial))
+        self.counts_patterns = bool(self._patterns or remote.patterns.holders)
+        self.receivers_min = int(bool(remote.partial))
         channels, shards, bus = ([each[space] for each in remote.tables.values()] for space in _BY_NAME)
         self.remote_counts = channels + bus, shards + bus
         self.has_receivers = bool(self.held_bytes or self._fed or remote.partial or remote.held_bytes)
@@ -119,8 +118,7 @@ class Fanout(FanoutBase):
 
     def take_pattern_work(self) -> int:
         """The time that patterns took since the last call. The unit is a publish that matches no pattern."""
-        local, remote = self._globs.index, self.remote.patterns.index
-        asked, local.asked, remote.asked = local.asked + remote.asked, 0, 0
+        asked = self._globs.take_tried() + self.remote.patterns.index.take_tried()
         matched, self.matched = self.matched, 0
         return asked // ASKED_PER_PUBLISH + matched // MATCHED_PER_PUBLISH
 
@@ -128,7 +126,7 @@ class Fanout(FanoutBase):
         """How many subscriptions to patterns match, here and at the watched nodes."""
         remote = self.remote
         count = sum([each.count + each.fed for each in self.matching(channel)]) if self._patterns else 0
-        for pattern in remote.patterns.matching(channel) if remote.globs else ():
+        for pattern in remote.patterns.matching(channel) if remote.patterns.holders else ():
             self.matched += 1
             for tables in remote.tables.values():
                 count += tables["pattern"].get(pattern, 0)
@@ -234,8 +232,7 @@ class Fanout(FanoutBase):
                 assert subscribers.count == len(members)
                 assert subscribers.count + subscribers.fed > 0
                 assert all(name in session.subscribed[space] for session in members)
-        assert self._compiled.keys() == self._patterns.keys()
-        self._globs.invariants()
+        assert len(self._globs) == len(self._patterns)
         self.remote.invariants()
 
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable
 from typing import TypeAlias
 
 from riverbus import limits
-from riverbus.core.delivery.patterns import PatternTable, specials_cost
+from riverbus._native import GlobIndex
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.glob import Glob
+from riverbus.core.model.glob import specials_cost
 
 NAME_COST = 128  # the bytes that a count takes, without its name
 PATTERN_COST = 1500  # the same for a pattern, with its entry in the index
@@ -28,25 +28,23 @@ def cost_of(space: str, name: bytes) -> int:
     return PATTERN_COST + 2 * len(name) + specials_cost(name) if space == "pattern" else NAME_COST + len(name)
 
 
-class CountedPatterns(PatternTable[bytes]):
+class CountedPatterns:
     """The patterns of some `CountTable`s. Each is compiled once, however many of them have it."""
 
     def __init__(self) -> None:
-        super().__init__()
-        self.globs: dict[bytes, Glob] = {}
+        self.index = GlobIndex[bytes](cached_max=limits.PATTERN_CACHE_CHANNELS_MAX)
+        self.matching = self.index.matching
         self.holders = Counter[bytes]()  # by pattern: the tables that have it, also those that are being freed
 
     def hold(self, pattern: bytes) -> None:
         self.holders[pattern] += 1
-        if pattern not in self.globs:
-            glob = self.globs[pattern] = Glob(pattern)
-            self.add(glob, pattern)
+        self.index.add(pattern, pattern)
 
     def release(self, pattern: bytes) -> None:
         self.holders[pattern] -= 1
         if not self.holders[pattern]:
             del self.holders[pattern]
-            self.remove(self.globs.pop(pattern))
+            self.index.remove(pattern)
 
 
 class CountTable:
@@ -93,7 +91,6 @@ class RemoteCounts:
         self.tables: dict[int, Tables] = {}  # of those
         self.partial: set[int] = set()  # peers that have subscriptions which are missing here
         self.patterns = CountedPatterns()
-        self.globs = self.patterns.globs
 
     @property
     def held_bytes(self) -> int:
@@ -131,9 +128,8 @@ class RemoteCounts:
 
     def invariants(self) -> None:
         assert self.partial <= self.tables.keys() == self.by_peer.keys()
-        assert self.globs.keys() == self.patterns.holders.keys()
+        assert len(self.patterns.index) == len(self.patterns.holders)
         for peer, tables in self.tables.items():
             held_bytes = sum(cost_of(space, name) for space, table in tables.items() for name in table)
             assert self.by_peer[peer].held_bytes == held_bytes
-            assert tables["pattern"].keys() <= self.globs.keys()
-        self.patterns.invariants()
+            assert tables["pattern"].keys() <= self.patterns.holders.keys()

@@ -43,7 +43,7 @@ class Watches(CountTable):
         super().__init__((*SPACES, "history", "members"), CountedPatterns())
         self._fanout, self._all_tails = fanout, all_tails
         self.tails: dict[bytes, None] = {}
-        self.rooms, self.globs = self.tables["members"], self.patterns.globs
+        self.rooms, self.globs = self.tables["members"], self.patterns.holders
         self.channels: dict[bytes, int] = {}  # in how many spaces each is watched
 
     def set(self, space: str, name: bytes, count: int) -> int:

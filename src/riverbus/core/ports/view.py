@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from riverbus._native import GlobIndex
 from riverbus.core.access.replicated import AclState
-from riverbus.core.model.glob import Glob
-from riverbus.core.model.glob_index import GlobIndex
 from riverbus.core.model.levels import LEVEL_MIN
 from riverbus.core.model.long_names import NameCache
 from riverbus.core.model.rules import QUORUM, ChannelRule, Rules
@@ -37,10 +36,9 @@ class ClusterView:
 class _RuleIndex:
     def __init__(self, rules: Rules) -> None:
         *with_pattern, self._default = rules.in_order
-        self._rules = {Glob(rule.match.encode()): rule for rule in with_pattern}
-        self._patterns = GlobIndex(self._rules)
+        self._rules = GlobIndex((rule.match.encode(), rule) for rule in with_pattern)
         self.is_special = any(rule.durability != QUORUM or rule.payload < MESSAGE_BYTES_MAX for rule in rules.in_order)
 
     def find(self, channel: bytes) -> ChannelRule:
-        matching = self._rules and self._patterns.matching(channel)
-        return self._rules[matching[0]] if matching else self._default
+        matching = self._rules.matching(channel)
+        return matching[0] if matching else self._default

@@ -8,10 +8,10 @@ it also finds the rules of BUS.RULE.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from string import ascii_lowercase, digits
 
-from riverbus.core.model.glob import Glob, bytes_allowed, literal
+from riverbus.core.model.glob import Glob, literal
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.ports.view import ClusterView
 from riverbus.limits import KIB
@@ -99,15 +99,6 @@ def without_app(config: Config) -> Iterator[str]:
     view, apps = ClusterView(1, lambda _: 0), apps_of(config.app)
     view.set_rules(0, rules_of(config, 1))
     for number, channel in enumerate(config.channel):
-        name = _example(channel.match)
+        name = Glob(channel.match.encode()).example(_LIKELY, b"1")
         if channel.app is None and all(missed_rule(view.rule_of, app, name) == channel.match for app in apps):
             yield f"channel.{number}: {advice(channel.match, apps[0], name)}"
-
-
-def _example(pattern: str) -> bytes:
-    """A name that the pattern matches."""
-
-    def text(allowed: Iterable[bytes]) -> bytes:
-        return bytes(next((byte for byte in _LIKELY if byte in each), each[0]) for each in allowed if each)
-
-    return b"1".join(text(bytes_allowed(segment)) for segment in Glob(pattern.encode()).segments)

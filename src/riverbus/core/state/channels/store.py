@@ -19,10 +19,9 @@ from zlib import crc32
 
 import msgspec
 
-from riverbus._native import CHANNEL_COST, CHUNK_COST, Archive, Channel, ChannelStore, Volume
+from riverbus._native import CHANNEL_COST, CHUNK_COST, Archive, Channel, ChannelStore, GlobIndex, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, Sweep, split_name
 from riverbus.commands.bounds import Count
-from riverbus.core.model.glob_index import GlobIndex
 from riverbus.core.model.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.model.long_names import weight_of
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED, Rules
@@ -110,8 +109,7 @@ class Store(ChannelStore):
         self.rules = rules
         self.memory_max = self.share or rules.shard_bytes_max
         self.windows = [Window(rule, self.generation) for rule in rules.in_order]
-        self._window_of = {window.pattern: window for window in self.windows[:-1]}  # the last is for all other names
-        self._patterns = GlobIndex(self._window_of)
+        self._by_pattern = GlobIndex((window.rule.match.encode(), window) for window in self.windows[:-1])
         self.window_ms_max = max(rule.window_ms for rule in rules.in_order)
         # With a rule of durability memory, the nodes report to each other what they have in memory.
         self.has_memory_rules = any(rule.durability == MEMORY for rule in rules.in_order)
@@ -156,9 +154,8 @@ class Store(ChannelStore):
             self._evict_oldest(SHARE_STEPS)
 
     def window_for(self, name: bytes) -> Window:
-        if self._window_of and (matching := self._patterns.matching(name)):
-            return self._window_of[matching[0]]
-        return self.windows[-1]
+        matching = self._by_pattern.matching(name)
+        return matching[0] if matching else self.windows[-1]  # the last is for all other names
 
     def keeps_apart(self, name: bytes) -> bool:
         """Does a new stream of this name get a log of its own? A key of another database has one by its prefix."""

@@ -7,9 +7,7 @@ from heapq import heappop
 from itertools import pairwise
 from typing import NamedTuple
 
-from riverbus._native import Channel, Retention
-from riverbus.core.model.glob import Glob
-from riverbus.core.model.glob_index import GlobIndex
+from riverbus._native import Channel, GlobIndex, Retention
 from riverbus.core.model.rules import NONE, ChannelRule
 from riverbus.core.ports.interfaces import ReadResult
 from riverbus.limits import RESTORE_GAPS_MAX
@@ -22,11 +20,10 @@ CHANGES_MAX = 64  # after more changes of the patterns within one sweep, the old
 class Window(Retention):
     """A rule in force. `heap` has its channels, see store.py."""
 
-    __slots__ = ("_scan_at", "age_ms", "cut_ms", "generation", "heap", "pattern", "rule")
+    __slots__ = ("_scan_at", "age_ms", "cut_ms", "generation", "heap", "rule")
 
     def __init__(self, rule: ChannelRule, generation: int) -> None:
         self.rule = rule
-        self.pattern = Glob(rule.match.encode())
         self.count = 0 if rule.durability == NONE else rule.count
         self.age_ms = rule.age_ms
         self.bytes = rule.bytes
@@ -76,10 +73,10 @@ class PastCuts:
 
     def __init__(self, changes: Iterable[PastCut] = ()) -> None:
         self.changes = tuple(changes)[-CHANGES_MAX:]
-        self._indexes: list[tuple[GlobIndex, dict[Glob, int], int]] = []
-        for _, patterns, cuts in self.changes:
-            cut_of = {Glob(pattern.encode()): cut for pattern, cut in zip(patterns, cuts, strict=False)}
-            self._indexes.append((GlobIndex(cut_of), cut_of, cuts[-1]))
+        self._indexes = [
+            (GlobIndex(zip(map(str.encode, patterns), cuts, strict=False)), cuts[-1])
+            for _, patterns, cuts in self.changes
+        ]
 
     def with_change(self, change: PastCut) -> PastCuts:
         for each in self.changes:
@@ -92,8 +89,8 @@ class PastCuts:
 
     def cut_ms(self, name: bytes) -> int:
         latest = -1
-        for index, cut_of, other in self._indexes:
-            latest = max(latest, cut_of[matching[0]] if (matching := index.matching(name)) else other)
+        for index, other in self._indexes:
+            latest = max(latest, matching[0] if (matching := index.matching(name)) else other)
         return latest
 
 
