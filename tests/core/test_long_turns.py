@@ -5,6 +5,8 @@ The bound is in lines of Python. benchmarks/long_steps.py takes the time of the 
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from riverbus import limits
@@ -26,7 +28,7 @@ from riverbus.commands import (
 from riverbus.core.model.levels import LEVEL, LEVEL_MIN
 from riverbus.messages import ID_MAX, ID_MIN, Kind
 from riverbus.wire.redis.table import command_of
-from tests.core.fakes import words_of
+from tests.core.fakes import FakeNode, words_of
 from tests.core.heavy import CHANNELS, ENTRY, TURNS, flush_database, many_keys
 from tests.core.meters import Lines
 from tests.kit.plugin import variation
@@ -188,3 +190,23 @@ def test_a_message_to_many_subscribers_is_written_in_slices_and_others_are_answe
         assert sum(bool(each.output.data) for each in subscribers) == turn * limits.RECEIVERS_PER_TURN
     assert publisher.read() == [len(subscribers)]
     assert subscribers[-1].read() == [[b"message", b"news", b"m"]]
+
+
+def test_subscribers_that_have_collected_the_same_messages_share_one_copy(monkeypatch) -> None:
+    node, written = FakeNode(), []
+    clients, publisher = [node.connect() for _ in range(4)], node.connect()
+    for client, channels in zip(clients, [(b"a", b"b"), (b"a", b"b"), (b"a", b"c"), (b"a", b"b", b"c")], strict=True):
+        client.session.handle([Subscribe("channel", channels)])
+    node.settle()
+    for client in clients:
+        client.read()
+        monkeypatch.setattr(client.output, "write", written.append)
+    publisher.session.handle([Publish(channel, Kind.PUBLISH, [b"<%b>" % channel]) for channel in (b"a", b"b", b"c")])
+    node.settle()
+    assert [re.findall(rb"<(.)>", data) for data in written] == [
+        [b"a", b"b"],
+        [b"a", b"b"],
+        [b"a", b"c"],
+        [b"a", b"b", b"c"],
+    ]
+    assert written[0] is written[1]
