@@ -1,6 +1,8 @@
 //! Redis' glob patterns, for subscriptions, scans, rights, rules and feeds: the Python classes `GlobBase`, which is one
 //! pattern, and `GlobIndex`, which has a value for each of many.
 
+mod automaton;
+mod group;
 mod index;
 mod pattern;
 
@@ -9,7 +11,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyTuple};
 use pyo3::{PyTraverseError, PyVisit};
 
-use index::{Index, Location, SHORT_NAME_BYTES_MAX};
+use group::SHORT_NAME_BYTES_MAX;
+use index::{Index, Location};
 use pattern::Pattern;
 
 #[pyclass(subclass, frozen, module = "riverbus._native")]

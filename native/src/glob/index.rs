@@ -3,17 +3,16 @@
 //! Every pattern is filed under one text that all its matches have: at their start, at their end, or anywhere in them.
 //! It takes the text that has the fewest patterns so far. So among 10,000 patterns `user:N:*:done`, `*:N` or
 //! `job:*:N:*`, a name finds the few that it may match by as many lookups as these texts have lengths. Patterns without
-//! any text (`*`, `??`) are tried for every name.
+//! any text (`*`, `??`) are tried for every name, all at once if they are many (group.rs).
 //!
 //! Rejected: one regular expression of all patterns. It would be compiled anew whenever a pattern comes or goes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;
 
+use super::group::{Group, SHORT_NAME_BYTES_MAX};
 use super::pattern::Pattern;
 
-/// A longer name counts as several, and a longer prefix or suffix is cut.
-pub const SHORT_NAME_BYTES_MAX: usize = 1024;
 /// The length of a text that may stand anywhere: a name has one of each length at each offset.
 const WITHIN_BYTES_MAX: usize = 8;
 /// So many parts of a longer text are examined to find the best one.
@@ -32,7 +31,6 @@ type Key = u64;
 pub type Location = (Key, usize);
 
 struct Entry<T> {
-    pattern: Pattern,
     /// Rises with each entry that is added.
     number: u64,
     /// The anchor and the length of its text.
@@ -41,7 +39,7 @@ struct Entry<T> {
 }
 
 pub struct Index<T> {
-    groups: HashMap<Key, Vec<Entry<T>>>,
+    groups: HashMap<Key, Group<Entry<T>>>,
     /// How many entries have each shape.
     shapes: BTreeMap<(Anchor, usize), usize>,
     added: u64,
@@ -71,7 +69,7 @@ impl<T> Index<T> {
     fn best_text<'a>(&self, pattern: &'a Pattern) -> (Anchor, &'a [u8]) {
         let (mut best, mut fewest) = ((Anchor::Start, &[][..]), usize::MAX);
         for (anchor, text) in texts_of(pattern) {
-            let count = self.groups.get(&self.key(anchor, text)).map_or(0, Vec::len);
+            let count = self.groups.get(&self.key(anchor, text)).map_or(0, |group| group.entries.len());
             if count < fewest {
                 (best, fewest) = ((anchor, text), count);
             }
@@ -87,19 +85,17 @@ impl<T> Index<T> {
         let (key, shape) = (self.key(anchor, text), (anchor, text.len()));
         self.added += 1;
         *self.shapes.entry(shape).or_default() += 1;
-        let group = self.groups.entry(key).or_insert_with(|| Vec::with_capacity(1));
-        group.push(Entry { pattern, number: self.added, shape, value });
-        (key, group.len() - 1)
+        let group = self.groups.entry(key).or_default();
+        group.push(pattern, Entry { number: self.added, shape, value });
+        (key, group.entries.len() - 1)
     }
 
     /// Another entry may move to this location: `get` shows it.
     pub fn remove(&mut self, (key, at): Location) -> Option<T> {
-        let group = self.groups.get_mut(&key).filter(|group| at < group.len())?;
+        let group = self.groups.get_mut(&key).filter(|group| at < group.entries.len())?;
         let Entry { shape, value, .. } = group.swap_remove(at);
-        if group.is_empty() {
+        if group.entries.is_empty() {
             self.groups.remove(&key);
-        } else if group.len() < group.capacity() / 4 {
-            group.shrink_to(2 * group.len());
         }
         match self.shapes.get_mut(&shape)? {
             1 => drop(self.shapes.remove(&shape)),
@@ -109,12 +105,12 @@ impl<T> Index<T> {
     }
 
     pub fn get(&self, (key, at): Location) -> Option<&T> {
-        Some(&self.groups.get(&key)?.get(at)?.value)
+        Some(&self.groups.get(&key)?.entries.get(at)?.1.value)
     }
 
     /// In no fixed order.
     pub fn values(&self) -> impl Iterator<Item = &T> {
-        self.groups.values().flatten().map(|entry| &entry.value)
+        self.groups.values().flat_map(|group| &group.entries).map(|(_, entry)| &entry.value)
     }
 
     /// The keys of the groups whose text the name has, each once.
@@ -140,8 +136,8 @@ impl<T> Index<T> {
         let (mut found, mut tried) = (Vec::new(), 0);
         for key in self.keys_in(name) {
             let group = &self.groups[&key];
-            tried += group.len();
-            found.extend(group.iter().filter(|entry| entry.pattern.matches(name)));
+            tried += group.entries.len();
+            group.matching(name, &mut found);
         }
         if name.len() > SHORT_NAME_BYTES_MAX {
             tried += name.len() * (tried / 8 + self.shapes.range((Anchor::Within, 0)..).count());
@@ -165,6 +161,6 @@ mod tests {
         assert!(locations.into_iter().rev().all(|location| index.remove(location) == Some(1)));
         assert_eq!(Vec::from_iter(index.matching(b"12")), [&0]);
         assert_eq!((index.groups.len(), index.shapes.len()), (1, 1));
-        assert!(index.groups.values().all(|group| group.capacity() < 8));
+        assert!(index.groups.values().all(|group| group.entries.capacity() < 8));
     }
 }

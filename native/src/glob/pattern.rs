@@ -4,32 +4,18 @@
 //! the start and the last at the end. Those between are searched leftmost first, which is always right because no
 //! segment can stretch. So nothing backtracks, and a client can't stop the node with `*a*a*a*a*b`.
 
+use std::iter::once;
 use std::ops::Range;
 
 use memchr::memmem;
 
-/// In so few bytes, trying each offset is faster than preparing the masks of `shift_and`.
+use super::automaton::{Automaton, ByteSet, Step};
+
+/// In so few bytes, trying each offset is faster than building an automaton.
 const FEW_BYTES: usize = 64;
 const PARTS_PER_US: usize = 8;
 /// Bytes of a name, for one pass.
 const SEARCHED_PER_US: usize = 256;
-
-#[derive(Default)]
-struct ByteSet([u64; 4]);
-
-impl ByteSet {
-    fn insert(&mut self, byte: u8) {
-        self.0[usize::from(byte / 64)] |= 1 << (byte % 64);
-    }
-
-    fn contains(&self, byte: u8) -> bool {
-        self.0[usize::from(byte / 64)] >> (byte % 64) & 1 == 1
-    }
-
-    fn members(&self) -> impl Iterator<Item = u8> + '_ {
-        (0..=u8::MAX).filter(|byte| self.contains(*byte))
-    }
-}
 
 enum Part {
     /// A range of `Pattern::texts`. It is not empty, and follows no other text.
@@ -52,7 +38,7 @@ pub struct Pattern {
     parts: Vec<Part>,
     /// Never empty. A star stands between each two.
     segments: Vec<Segment>,
-    least_bytes: usize,
+    pub least_bytes: usize,
 }
 
 /// Takes a class from `rest`, which begins just after the `[`. Like Redis, it needs no `]`.
@@ -70,7 +56,11 @@ fn take_class(rest: &mut &[u8]) -> ByteSet {
         *rest = behind;
     }
     *rest = rest.get(1..).unwrap_or_default();
-    ByteSet(set.0.map(|word| if is_negated { !word } else { word }))
+    if is_negated {
+        set.complement()
+    } else {
+        set
+    }
 }
 
 impl Pattern {
@@ -101,8 +91,7 @@ impl Pattern {
     }
 
     fn push_class(&mut self, set: ByteSet, segment: &Segment) {
-        let is_one_byte = set.0.iter().map(|word| word.count_ones()).sum::<u32>() == 1;
-        match is_one_byte.then(|| set.members().next()).flatten() {
+        match set.members().next().filter(|_| set.count() == 1) {
             Some(byte) => self.push_byte(byte, segment),
             None => self.parts.push(Part::OneOf(Box::new(set))),
         }
@@ -169,6 +158,21 @@ impl Pattern {
         self.segments.iter().map(of_segment).collect::<Vec<_>>().join(filler)
     }
 
+    pub fn steps(&self) -> impl Iterator<Item = Step<'_>> + Clone {
+        self.segments.iter().flat_map(|segment| once(Step::Star).chain(self.steps_of(segment))).skip(1)
+    }
+
+    fn steps_of(&self, segment: &Segment) -> impl Iterator<Item = Step<'_>> + Clone {
+        self.parts_of(segment).iter().flat_map(|part| {
+            let (text, class) = match part {
+                Part::Text(range) => (self.text(range), None),
+                Part::AnyByte => (&[][..], Some(Step::AnyByte)),
+                Part::OneOf(set) => (&[][..], Some(Step::OneOf(set))),
+            };
+            text.iter().map(|byte| Step::Byte(*byte)).chain(class)
+        })
+    }
+
     fn parts_of(&self, segment: &Segment) -> &[Part] {
         &self.parts[segment.parts.clone()]
     }
@@ -196,50 +200,15 @@ impl Pattern {
     /// What follows the leftmost occurrence of the segment.
     fn behind<'a>(&self, segment: &Segment, name: &'a [u8]) -> Option<&'a [u8]> {
         let last_start = name.len().checked_sub(segment.size)?;
-        let start = match self.parts_of(segment) {
+        let end = match self.parts_of(segment) {
             [] => 0,
-            [Part::Text(range)] => memmem::find(name, self.text(range))?,
-            _ if name.len() <= FEW_BYTES => (0..=last_start).find(|at| self.is_at_start(segment, &name[*at..]))?,
-            _ => self.shift_and(segment, name)?,
+            [Part::Text(range)] => memmem::find(name, self.text(range))? + segment.size,
+            _ if name.len() <= FEW_BYTES => {
+                (0..=last_start).find(|at| self.is_at_start(segment, &name[*at..]))? + segment.size
+            }
+            _ => Automaton::new(once(Step::Star).chain(self.steps_of(segment)).chain([Step::End]))
+                .shortest_match(name)?,
         };
-        Some(&name[start + segment.size..])
-    }
-
-    /// The search of Baeza-Yates and Gonnet, which tries 64 offsets in one step: bit i of `matched` is set if the bytes
-    /// read so far end with the segment's first i + 1.
-    fn shift_and(&self, segment: &Segment, name: &[u8]) -> Option<usize> {
-        let (words, last) = (segment.size.div_ceil(64), segment.size - 1);
-        let (mut matched, mut masks) = (vec![0u64; words], Vec::new());
-        let mut mask_starts = [None::<u32>; 256]; // a byte gets its mask when it is first met
-        for (at, &byte) in name.iter().enumerate() {
-            let start =
-                *mask_starts[usize::from(byte)].get_or_insert_with(|| self.push_mask(segment, byte, &mut masks));
-            let mut carry = 1;
-            for (word, mask) in matched.iter_mut().zip(&masks[start as usize..]) {
-                (*word, carry) = ((*word << 1 | carry) & mask, *word >> 63);
-            }
-            if matched[last / 64] >> (last % 64) & 1 == 1 {
-                return Some(at - last);
-            }
-        }
-        None
-    }
-
-    /// Appends a bit for each byte of the segment, which is set if `byte` may stand there. Returns where they begin.
-    fn push_mask(&self, segment: &Segment, byte: u8, masks: &mut Vec<u64>) -> u32 {
-        let (start, mut at) = (masks.len(), 0);
-        masks.resize(start + segment.size.div_ceil(64), 0);
-        let mut push = |is_allowed: bool| {
-            masks[start + at / 64] |= u64::from(is_allowed) << (at % 64);
-            at += 1;
-        };
-        for part in self.parts_of(segment) {
-            match part {
-                Part::Text(range) => self.text(range).iter().for_each(|each| push(*each == byte)),
-                Part::AnyByte => push(true),
-                Part::OneOf(set) => push(set.contains(byte)),
-            }
-        }
-        start as u32
+        Some(&name[end..])
     }
 }

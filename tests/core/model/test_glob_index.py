@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 import weakref
+from fnmatch import fnmatchcase
+from random import Random
 
 import pytest
 from hypothesis import given, settings
@@ -38,6 +40,22 @@ def test_it_finds_what_asking_each_pattern_finds(
         else:
             held.append(pattern)
             index.add(pattern, pattern)
+
+
+@pytest.mark.parametrize("parts", [(b"[ab]", b"[^a]", b"?", b"*"), (b"a", b"?", b"*")], ids=["classes", "one text"])
+def test_many_patterns_that_no_text_tells_apart_come_and_go(parts: tuple[bytes, ...]) -> None:
+    random, index, held = Random(1), GlobIndex[bytes](), list[bytes]()
+    short = [b"".join(random.choices(parts, k=random.randint(1, 8))) for _ in range(400)]
+    patterns = list(dict.fromkeys([b"", b"?" * 70 + b"*", b"?" * 1025, b"*" + b"?" * 1024, *short]))
+    for count in (200, 20, 70, 60, 130, 0, 40):
+        while len(held) != count:
+            if len(held) > count:
+                index.remove(held.pop(random.randrange(len(held))))
+            else:
+                held.append(random.choice([pattern for pattern in patterns if pattern not in held]))
+                index.add(held[-1], held[-1])
+            name = bytes(random.choices(b"aabc", k=random.choice([0, 1, 3, 5, 8, 80, 1024, 1025])))
+            assert index.matching(name) == tuple(each for each in held if fnmatchcase(name, each.replace(b"^", b"!")))
 
 
 @pytest.mark.parametrize(
