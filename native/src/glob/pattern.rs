@@ -121,7 +121,7 @@ impl Pattern {
     }
 
     /// An upper estimate of `matches` for a name of this size. It also decides which scans are refused, and how large
-    /// their pages are, so it must be the same at all nodes.
+    /// their replies are, so it must be the same at all nodes.
     pub fn cost_us(&self, size: usize) -> usize {
         if size < self.least_bytes {
             return 1;
