@@ -476,7 +476,7 @@ impl Channel {
                 }
                 (self.dropped_ms, self.dropped_seq) = piece.id(head.skip);
                 self.length = self.length.checked_sub(1).ok_or_else(damaged)?;
-                self.retained_bytes -= u64::from(length);
+                self.retained_bytes = self.retained_bytes.checked_sub(length.into()).ok_or_else(damaged)?;
                 head = Head { skip: head.skip + 1, count: head.count + 1, bytes: head.bytes + length, ..head };
             }
             (head.offset, head.skip) = (head.offset + piece.size() as u32, 0);
