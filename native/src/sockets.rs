@@ -17,6 +17,7 @@ mod socket;
 mod stream;
 mod tls;
 
+pub use output::write_each;
 use pyo3::prelude::*;
 
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {

@@ -1,16 +1,20 @@
-//! What web clients and their backends send, without I/O: HTTP/1.1 requests, their queries, and WebSocket frames.
+//! The protocols of web clients and their backends, without I/O: HTTP/1.1 connections, queries, and WebSocket frames.
 
+mod connection;
 mod head;
 mod http;
 mod input;
 mod query;
-mod requests;
+mod request;
+mod service;
 mod websocket;
 
 use pyo3::prelude::*;
 
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
-    module.add_class::<requests::HttpReader>()?;
+    module.add_class::<connection::HttpConnection>()?;
+    module.add_class::<request::Request>()?;
+    module.add_class::<service::HttpService>()?;
     module.add_class::<websocket::Answer>()?;
     module.add_class::<websocket::WebSocketReader>()?;
     module.add_function(wrap_pyfunction!(query::hmac_sha256, module)?)?;

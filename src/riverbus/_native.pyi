@@ -9,6 +9,7 @@ from riverbus._native_channels import Channel, ChannelStore, Excerpt, _Open
 from riverbus._native_connections import *  # noqa: F403
 from riverbus._native_history import *  # noqa: F403
 from riverbus._native_sockets import *  # noqa: F403
+from riverbus._native_web import *  # noqa: F403
 from riverbus.commands import Command, Publish, Trim, XAdd
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Message, MessageId, Reply
@@ -363,52 +364,6 @@ class RequestReader:
         """The commands that `data` completes."""
     def hold(self, data: bytes) -> None:
         """Keeps `data` for a later `receive_data`."""
-
-# --- HTTP and WebSocket (web/) ---
-
-_Item = TypeVar("_Item")
-
-@final
-class HttpReader(Generic[_Item]):
-    """Reads a connection's requests. wire/http.py makes it, and has the classes of its items."""
-
-    has_more: bool  # the last call stopped after `piece_bytes`: call again, perhaps with no data
-    held_bytes: int
-    is_in_request: bool  # bytes of a request have arrived, and its end has not been read
-    def __new__(cls, kinds: tuple[type, type, type], head_bytes: int, chunks: int, piece_bytes: int) -> Self: ...
-    def receive_data(self, data: bytes) -> list[_Item]:
-        """Input is ignored behind a refusal, a request for a WebSocket, and a request without keep-alive."""
-    def stop(self) -> None:
-        """Drops what is held, and ignores all further input."""
-
-@final
-class Answer:
-    frames: bytes  # to be written: pongs, and perhaps the frame that closes the connection; or nothing
-
-@final
-class WebSocketReader:
-    """Reads what a client sends on an open WebSocket."""
-
-    message_bytes_max: int  # a longer message ends the connection
-    has_more: bool  # the last call stopped after `piece_bytes`: call again, perhaps with no data
-    held_bytes: int
-    is_over: bool  # the last `Answer` closes the connection, and all further input is ignored
-    def __new__(cls, message_bytes_max: int, piece_bytes: int) -> Self: ...
-    def receive_data(self, data: bytes) -> list[str | bytes | Answer]:
-        """Whole text and binary messages, and answers, in the order of the input. Any data gives an item."""
-    def take_received_bytes(self) -> int:
-        """How much has arrived since the last call."""
-
-def data_frame(payload: bytes, is_text: bool = True) -> bytes: ...
-def close_frame(code: int, reason: str) -> bytes:
-    """A reason that is too long for a control frame is cut."""
-
-def parse_query(query: str, list_name: str) -> dict[str, str]:
-    """Unescaped, with names in lower case. The values of `list_name` are joined by `&NAME=`, as they are signed."""
-
-def sorted_query(parameters: dict[str, str], left_out: str) -> str: ...
-def hmac_sha256(secret: str, text: str) -> str:
-    """In hex."""
 
 @final
 class Templates:

@@ -16,7 +16,7 @@ from pathlib import Path
 from riverbus import limits
 from riverbus._native import Answer, WebSocketReader, data_frame
 from riverbus.runtime.pusher import handshake
-from riverbus.wire.http import Request, http_reader
+from tests.kit.http import Client
 
 # 9.x measures speed, and only its smallest messages are sent. 12.x and 13.x are for compression, which nodes decline.
 CASES = [*(f"{section}.*" for section in (1, 2, 3, 4, 5, 6, 7, 10)), "9.1.1", "9.1.2", "9.2.1", "9.2.2", "9.7.1"]
@@ -26,8 +26,9 @@ RUN_S = 600
 
 async def echo(stream: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     try:
-        (request,) = http_reader(limits.HTTP_HEAD_BYTES_MAX).receive_data(await stream.readuntil(b"\r\n\r\n"))
-        assert isinstance(request, Request)
+        client = Client()
+        client.send(await stream.readuntil(b"\r\n\r\n"))
+        (request,) = client.shown
         assert handshake.refusal(request) is None
         writer.write(handshake.acceptance(request))
         reader = WebSocketReader(limits.MIB, limits.WEB_PIECE_BYTES)

@@ -50,14 +50,14 @@ class ApiSubject:
         """A request whose body is not whole waits for more of it, and ends with its connection."""
         for _ in range(TURNS_MAX):
             self.world.run_once()
-            is_busy = self.state.tasks or any(each._requests for each in self.state.connections)
+            is_busy = self.state.tasks or any(each.request or each.held_bytes for each in self.state.connections)
             if not is_busy or is_enough():
                 return
 
     def finish(self) -> None:
         self.world.close()
         assert not self.state.connections
-        assert not self.world.server.body_bytes
+        assert not self.state.service.body_bytes
 
 
 # --- inputs -----------------------------------------------------------------------------------------------------------

@@ -20,7 +20,7 @@ from websockets.uri import parse_uri
 
 from riverbus import limits
 from riverbus._native import Answer, WebSocketReader
-from riverbus.wire.http import HttpRefusal, MoreBody, Request, http_reader
+from tests.kit.http import Read, Refusal, read
 from tests.malformed import http_edge
 from tests.malformed.mutations import mutate, pick
 
@@ -43,32 +43,15 @@ class RequestsSubject:
 
     def feed(self, data: bytes) -> str:
         piece_bytes, data = 1 + data[0] % 32 + len(data) // 200, data[1:]
-        requests, refusal = _requests(data, len(data) + 1)
+        requests, refusal = read(data)
         if len(data) <= limits.HTTP_HEAD_BYTES_MAX:  # of a longer head, an error or the limit may be met first
-            again, other = _requests(data, piece_bytes)
+            again, other = read(data, piece_bytes)
             assert (again, other and other.status) == (requests, refusal and refusal.status)
         assert refusal is None or refusal.status != 500, refusal
         _compare(requests, refusal, _Llhttp(data))
         return f"refused: {refusal.status}" if refusal else f"{min(len(requests), 2)} read"
 
     def finish(self) -> None: ...
-
-
-def _requests(data: bytes, piece_bytes: int) -> tuple[list[Request], HttpRefusal | None]:
-    requests: list[Request] = []
-    refusal = None
-    for item in items_of(http_reader(limits.HTTP_HEAD_BYTES_MAX), data, piece_bytes, limits.HTTP_HEAD_BYTES_MAX):
-        assert refusal is None, "nothing follows a refusal"
-        if isinstance(item, Request):
-            assert not requests or (requests[-1].is_complete and requests[-1].keep_alive)
-            requests.append(item)
-        elif isinstance(item, MoreBody):
-            assert not requests[-1].is_complete
-            requests[-1].body += item.data
-            requests[-1].is_complete = item.is_last
-        else:
-            refusal = item
-    return requests, refusal
 
 
 class _Llhttp:
@@ -111,7 +94,7 @@ _HARMLESS = ("upgrade", "chunk extensions")
 _STRICTER = ("Transfer-Encoding",)
 
 
-def _compare(requests: list[Request], refusal: HttpRefusal | None, other: _Llhttp) -> None:
+def _compare(requests: list[Read], refusal: Refusal | None, other: _Llhttp) -> None:
     ours = [(each.method, each.headers.keys() - {b"expect"}, each.body) for each in requests if each.is_complete]
     shared = min(len(ours), len(other.requests))
     assert ours[:shared] == other.requests[:shared]

@@ -1,4 +1,4 @@
-"""HTTP of the admin port: requests through the crate's reader and uvicorn into the application.
+"""HTTP of the admin port: requests through the crate's connection into the application.
 
 An input is what one connection receives, in two chunks. It goes to the server's own protocol class on a transport in
 memory, all connections of an episode in one event loop, so that what reaches the application and what does not is as in
@@ -20,6 +20,7 @@ from riverbus.core.model.membership import NodeFacts, Refusal
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.server import AdminServer, application
+from riverbus.runtime.http_server import Connection
 from riverbus.runtime.reload import Reloaded
 from tests.malformed.mutations import BYTES, Mutation, mutate, pick, splice
 
@@ -96,7 +97,7 @@ class _Transport:
 
 
 class _Alarm(logging.Handler):
-    """Whatever uvicorn or asyncio calls an error."""
+    """Whatever asyncio calls an error."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
@@ -112,21 +113,20 @@ _alarm = _Alarm()
 def errors_of(loop: asyncio.AbstractEventLoop) -> list[str]:
     """What this loop's server calls an error from now on."""
     loop.set_exception_handler(lambda _, context: _alarm.texts.append(str(context)))
-    for name in ("uvicorn.error", "asyncio"):
-        logger = logging.getLogger(name)
-        if _alarm not in logger.handlers:
-            logger.addHandler(_alarm)
+    logging.getLogger("asyncio").addHandler(_alarm)
     _alarm.texts.clear()
     return _alarm.texts
+
+
+async def _admin_server(token: str | None) -> Any:
+    return AdminServer(application(_Source(), lambda: b"metric 1\n", Guard(token)))._server
 
 
 class HttpSubject:
     def __init__(self, seed: int) -> None:
         self.loop = asyncio.new_event_loop()
         errors_of(self.loop)
-        self.state = AdminServer(
-            application(_Source(), lambda: b"metric 1\n", Guard(TOKEN if seed % 2 else None))
-        )._server
+        self.state = self.loop.run_until_complete(_admin_server(TOKEN if seed % 2 else None))
         self.has_token = seed % 2 == 1
 
     def feed(self, data: bytes) -> str:
@@ -148,10 +148,10 @@ class HttpSubject:
     def _run_tasks(self, protocol: Any, transport: _Transport) -> None:
         """Until no request is being answered: each takes a few turns, and the next of a pipeline begins."""
         for _ in range(1000):
-            if not self.state.tasks:
-                return
             self.loop.call_soon(self.loop.stop)
             self.loop.run_forever()
+            if not self.state.tasks:
+                return
         raise AssertionError("requests are not answered")
 
     def _outcome(self, data: bytes, transport: _Transport) -> str:
@@ -174,7 +174,7 @@ class HttpSubject:
 
 def connect(loop: asyncio.AbstractEventLoop, server: Any, transport: Any) -> Any:
     async def accept() -> Any:
-        protocol = server.connect(server)
+        protocol = Connection(server)
         protocol.connection_made(transport)
         return protocol
 

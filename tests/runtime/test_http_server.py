@@ -1,4 +1,4 @@
-"""HTTP framing, limits and timeouts, which are the same on the edge port and in front of uvicorn."""
+"""HTTP framing, limits and timeouts, which are the same on the edge port and for ASGI applications."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from riverbus.runtime.asgi import asgi_server
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.config.users import Tls
-from riverbus.runtime.http_server import REQUEST_DEADLINE_S
+from riverbus.runtime.http_server import Connection
 from riverbus.runtime.security.tls import Certificates
 from tests.kit.cluster import until
 from tests.kit.half_close import half_closed
@@ -137,7 +137,7 @@ async def test_idle_connections_and_unfinished_requests_time_out(port) -> None:
         ):
             began = loop.time()
             assert statuses(await responses_to(address, data)) == expected
-            assert loop.time() - began == pytest.approx(server.idle_s if data == whole else REQUEST_DEADLINE_S, abs=1)
+            assert loop.time() - began == pytest.approx(server.settings.idle_s if data == whole else 10, abs=1)
 
 
 @both_ports
@@ -290,5 +290,5 @@ async def test_all_addresses_of_an_ipv6_network_are_one_stranger() -> None:
     transports: list[Any] = []
     for host in ("10.0.0.1", "2001:db8::1", "2001:db8::2", "2001:db8::3"):
         transports.append(transport := Mock(get_extra_info={"peername": (host, 1)}.get))
-        server.connect(server).connection_made(transport)
+        Connection(server).connection_made(transport)
     assert [each.abort.called for each in transports] == [False, True, False, False]

@@ -42,7 +42,14 @@ pub enum Length {
     Chunked,
 }
 
-#[derive(Debug)]
+impl Default for Length {
+    fn default() -> Self {
+        Length::Bytes(0)
+    }
+}
+
+/// The default stands in for a head that could not be read.
+#[derive(Debug, Default)]
 pub struct Head {
     pub method: &'static str,
     pub url: String,
@@ -51,6 +58,7 @@ pub struct Head {
     pub length: Length,
     pub keep_alive: bool,
     pub is_websocket: bool,
+    pub expects_continue: bool,
 }
 
 /// The head at the start of `data` and its size, or None if more of it must come.
@@ -155,7 +163,9 @@ fn head_of(method: &'static str, request: &httparse::Request, bytes_max: usize) 
         headers.retain(|(name, _)| name != "expect"); // such a client would take a 100 for the final response
     }
     let length = length_of(&headers)?;
-    if values(&headers, "expect").last().is_some_and(|it| !it.is_empty() && !it.eq_ignore_ascii_case(b"100-continue")) {
+    let expected = values(&headers, "expect").last().unwrap_or_default();
+    let expects_continue = expected.eq_ignore_ascii_case(b"100-continue");
+    if !expects_continue && !expected.is_empty() {
         return Err(refusal(417, "the only value of Expect that this server meets is 100-continue"));
     }
     let has = |name, token: &[u8]| values(&headers, name).flat_map(tokens).any(|it| it.eq_ignore_ascii_case(token));
@@ -163,7 +173,7 @@ fn head_of(method: &'static str, request: &httparse::Request, bytes_max: usize) 
     let is_websocket = method == "GET" && has("connection", b"upgrade") && has("upgrade", b"websocket");
     let keep_alive = !is_old && !is_websocket && !has("connection", b"close");
     let length = if is_websocket { Length::Bytes(0) } else { length };
-    Ok(Head { method, url: url.to_owned(), headers, length, keep_alive, is_websocket })
+    Ok(Head { method, url: url.to_owned(), headers, length, keep_alive, is_websocket, expects_continue })
 }
 
 /// What follows `scheme://` in the absolute form of a URL (RFC 9112, section 3.2.2).

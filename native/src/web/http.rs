@@ -11,7 +11,7 @@ pub struct Limits {
     /// Of a URL with the names and values of its headers.
     pub head_bytes: usize,
     pub chunks: usize,
-    /// A call begins no request after it has consumed so much. A whole head may have so much for its separators.
+    /// A whole head may have so much for its separators. A longer one is parsed only when it may be whole.
     pub piece_bytes: usize,
 }
 
@@ -45,13 +45,11 @@ pub struct Framer {
     blank_bytes: usize,
     /// So much of an incomplete head, chunk size or block of trailers is known not to hold its end.
     searched: usize,
-    /// The last call stopped at `piece_bytes`.
-    pub has_more: bool,
 }
 
 impl Framer {
     pub fn new(limits: Limits) -> Self {
-        Framer { limits, next: Next::Head, keep_alive: true, chunks: 0, blank_bytes: 0, searched: 0, has_more: false }
+        Framer { limits, next: Next::Head, keep_alive: true, chunks: 0, blank_bytes: 0, searched: 0 }
     }
 
     pub fn is_in_body(&self) -> bool {
@@ -59,40 +57,29 @@ impl Framer {
     }
 
     pub fn stop(&mut self) {
-        (self.next, self.has_more) = (Next::Nothing, false);
+        self.next = Next::Nothing;
     }
 
-    /// Consumes `data`, and adds what it holds to `parts`. Those before a refusal stand.
-    pub fn read(&mut self, data: &mut &[u8], parts: &mut Vec<Part>) -> Result<(), Refusal> {
-        let size = data.len();
-        self.has_more = false;
-        while !data.is_empty() {
-            if self.next == Next::Head && size - data.len() >= self.limits.piece_bytes {
-                self.has_more = true;
-                break;
-            }
-            match self.step(data, parts) {
-                Ok(0) => break,
-                Ok(consumed) => (*data, self.searched) = (&data[consumed..], 0),
-                Err(refusal) => {
-                    *data = &[];
-                    self.stop();
-                    return Err(refusal);
-                }
+    /// Consumes `data` up to the end of one request, and adds what it holds to `part`. That stands after a refusal.
+    pub fn read(&mut self, data: &mut &[u8], part: &mut Part) -> Result<(), Refusal> {
+        while !data.is_empty() && !part.is_complete {
+            match self.step(data, part)? {
+                0 => break,
+                consumed => (*data, self.searched) = (&data[consumed..], 0),
             }
         }
         Ok(())
     }
 
     /// Returns how much it has consumed: nothing if more must come.
-    fn step(&mut self, data: &[u8], parts: &mut Vec<Part>) -> Result<usize, Refusal> {
+    fn step(&mut self, data: &[u8], part: &mut Part) -> Result<usize, Refusal> {
         match self.next {
-            Next::Head => self.head(data, parts),
+            Next::Head => self.head(data, part),
             Next::Body(left) | Next::Chunk(left) => {
                 let size = left.min(data.len() as u64);
-                current(parts).body.extend(&data[..size as usize]);
+                part.body.extend(&data[..size as usize]);
                 match (self.next, left - size) {
-                    (Next::Body(_), 0) => self.complete(parts),
+                    (Next::Body(_), 0) => self.complete(part),
                     (Next::Body(_), left) => self.next = Next::Body(left),
                     (_, 0) => self.next = Next::ChunkEnd,
                     (_, left) => self.next = Next::Chunk(left),
@@ -108,12 +95,12 @@ impl Framer {
                 _ => Err(invalid("a chunk is longer than its size")),
             },
             Next::ChunkSize => self.chunk_size(data),
-            Next::Trailers => self.trailers(data, parts),
+            Next::Trailers => self.trailers(data, part),
             Next::Nothing => Ok(data.len()),
         }
     }
 
-    fn head(&mut self, data: &[u8], parts: &mut Vec<Part>) -> Result<usize, Refusal> {
+    fn head(&mut self, data: &[u8], part: &mut Part) -> Result<usize, Refusal> {
         let blank = data.iter().take_while(|byte| b"\r\n".contains(byte)).count();
         if blank > 0 {
             self.blank_bytes += blank;
@@ -125,9 +112,9 @@ impl Framer {
         };
         let length = head.length;
         (self.keep_alive, self.chunks, self.blank_bytes) = (head.keep_alive, 0, 0);
-        parts.push(Part { head: Some(head), ..Part::default() });
+        part.head = Some(head);
         match length {
-            Length::Bytes(0) => self.complete(parts),
+            Length::Bytes(0) => self.complete(part),
             Length::Bytes(size) => self.next = Next::Body(size),
             Length::Chunked => self.next = Next::ChunkSize,
         }
@@ -159,15 +146,15 @@ impl Framer {
         Ok(line.len())
     }
 
-    fn trailers(&mut self, data: &[u8], parts: &mut Vec<Part>) -> Result<usize, Refusal> {
+    fn trailers(&mut self, data: &[u8], part: &mut Part) -> Result<usize, Refusal> {
         let Some(block) = self.block(data) else { return Ok(0) };
         let Some(size) = head::skip_trailers(block)? else { return self.wait(block, || 0) };
-        self.complete(parts);
+        self.complete(part);
         Ok(size)
     }
 
-    fn complete(&mut self, parts: &mut Vec<Part>) {
-        current(parts).is_complete = true;
+    fn complete(&mut self, part: &mut Part) {
+        part.is_complete = true;
         self.next = if self.keep_alive { Next::Head } else { Next::Nothing };
     }
 
@@ -203,14 +190,6 @@ impl Framer {
     fn too_long(&self, url_bytes: usize) -> Refusal {
         too_long(url_bytes, self.limits.head_bytes)
     }
-}
-
-/// The part of the request whose body is being read.
-fn current(parts: &mut Vec<Part>) -> &mut Part {
-    if parts.is_empty() {
-        parts.push(Part::default());
-    }
-    parts.last_mut().expect("it is not empty")
 }
 
 /// Tokens and quoted strings. Behind a quote that stays open, a proxy might read on past the end of the line.

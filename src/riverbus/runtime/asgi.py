@@ -1,49 +1,46 @@
-"""Serves an ASGI application with uvicorn, for the admin endpoints and the console.
+"""Serves an ASGI application, for the admin endpoints and the console.
 
-uvicorn limits neither heads, chunks nor pipelining, and expects a proxy in front of it. `HttpConnection` takes that
-role: it applies the limits, and forwards one request at a time.
+Each request has a task. HTTP itself, with its limits, is the same as on the Pusher port (http_server.py).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
-from email.utils import formatdate
-from functools import partial
+from collections.abc import Sequence
+from ipaddress import ip_network
 from math import inf
-from typing import cast
+from urllib.parse import unquote
 
-import uvicorn
+import structlog
 from starlette.requests import ClientDisconnect
-from starlette.types import ASGIApp, Message, Receive, Scope, Send
-from uvicorn.server import ServerState
+from starlette.types import ASGIApp, Message, Scope
 
-from riverbus.limits import ADMIN_HEAD_BYTES_MAX
-from riverbus.runtime.http_server import REQUEST_DEADLINE_S, HttpConnection, HttpServer
-from riverbus.wire.http import HttpRefusal, Request
+from riverbus import limits
+from riverbus._native import Request
+from riverbus.runtime.http_server import HttpServer, Settings
+from riverbus.runtime.pusher.origins import address_of
 
 CONNECTIONS_MAX = 64
-_IDLE_S = 5.0
+SETTINGS = Settings(limits.ADMIN_HEAD_BYTES_MAX, body_bytes=64 * limits.KIB, idle_s=5.0)
+_PROXIES = (ip_network("127.0.0.1"), ip_network("::1"))  # a proxy on this machine may name its client and its scheme
+_TEXT = ("content-type: text/plain; charset=utf-8",)
+log = structlog.get_logger()
 
 
 def asgi_server(app: ASGIApp) -> HttpServer:
-    async def run(scope: Scope, receive: Receive, send: Send) -> None:
-        connection = scope["state"]["connection"]
-        with suppress(ClientDisconnect):  # the body will never be complete
-            await app(scope, partial(connection.receive, receive), partial(connection.send, send))
+    def serve(requests: Sequence[Request]) -> None:
+        for request in requests:
+            if request.state is not None:
+                request.state.set()
+            if request.fault is not None:
+                _refuse(request, *request.fault)
+                continue
+            request.set_deadline(inf if request.is_complete else SETTINGS.request_s)
+            if request.state is None:
+                server.spawn(_Call(request).run(app))
 
-    config = uvicorn.Config(
-        run,
-        http="httptools",
-        ws="none",
-        lifespan="off",
-        log_config=None,
-        access_log=False,
-        timeout_keep_alive=60,  # never reached: the timeouts of HttpConnection are shorter
-    )
-    config.load()
-    return HttpServer(partial(_Connection, config), CONNECTIONS_MAX, _IDLE_S)
+    server = HttpServer(serve, SETTINGS, CONNECTIONS_MAX)
+    return server
 
 
 def exempt_from_eviction(scope: Scope) -> None:
@@ -52,76 +49,79 @@ def exempt_from_eviction(scope: Scope) -> None:
         connection.server.evictable.leave(connection)
 
 
-class _Connection(HttpConnection):
-    head_bytes_max = ADMIN_HEAD_BYTES_MAX
+class _Call:
+    """The application's side of one request."""
 
-    def __init__(self, config: uvicorn.Config, server: HttpServer) -> None:
-        super().__init__(server)
-        self._state = ServerState()
-        self._state.tasks = server.tasks
-        self._new_upstream = partial(cast(Callable[..., asyncio.Protocol], config.http_protocol_class), config)
-        self._upstream = asyncio.Protocol()
-        self._request: Request | None = None  # the one that uvicorn has
-        self._is_forwarding = False  # uvicorn waits for more of the body
+    def __init__(self, request: Request) -> None:
+        self._request = request
+        self._news = request.state = asyncio.Event()
+        self._has_read_body = self._is_chunked = False
 
-    def serve(self, request: Request) -> None:
-        self.set_timeout(inf if request.is_complete else REQUEST_DEADLINE_S)
-        if request is not self._request:
-            self._request, self._is_forwarding = request, True
-            self._state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
-            framing = {b"content-length": None, b"transfer-encoding": b"chunked"}
-            self._upstream.data_received(request.encode_head(framing))
-        if request.body and not self.transport.is_closing():
-            self._upstream.data_received(b"%x\r\n%b\r\n" % (len(request.body), bytes(request.body)))
-            request.body.clear()
-        if request.is_complete:
-            self._end_body()
+    async def run(self, app: ASGIApp) -> None:
+        request = self._request
+        try:
+            await app(_scope(request), self._receive, self._send)
+        except ClientDisconnect:
+            pass  # the body will never be complete
+        except Exception:
+            log.exception("an HTTP request failed", route=request.path)
+        finally:
+            if request.is_responding:
+                request.connection.transport.close()  # so the client sees that the response is cut short
+            _refuse(request, 500, "Internal Server Error")
 
-    def _end_body(self) -> None:
-        if self._is_forwarding and not self.transport.is_closing():
-            self._is_forwarding = False
-            self._upstream.data_received(b"0\r\n\r\n")
+    async def _receive(self) -> Message:
+        request = self._request
+        request.send_continue()
+        while request.fault is None and not request.is_answered:
+            if not self._has_read_body and (request.body_bytes or request.is_complete):
+                self._has_read_body = request.is_complete
+                return {"type": "http.request", "body": request.take_body(), "more_body": not request.is_complete}
+            await self._await_news()
+        return {"type": "http.disconnect"}
 
-    def refuse(self, refusal: HttpRefusal) -> None:
-        super().refuse(refusal)
-        if self._is_forwarding:
-            self._close_upstream()
+    async def _send(self, message: Message) -> None:
+        request = self._request
+        while request.connection.is_write_paused and request.fault is None:
+            await self._await_news()
+        if message["type"] == "http.response.start":
+            lines = [(b"%b: %b" % tuple(header)).decode("latin-1") for header in message.get("headers", ())]
+            has_length = message["status"] in (204, 304) or any(line.startswith("content-length:") for line in lines)
+            self._is_chunked = not has_length
+            request.begin(message["status"], (*lines,) if has_length else (*lines, "transfer-encoding: chunked"))
+            return
+        if data := message.get("body"):
+            request.write(b"%x\r\n%b\r\n" % (len(data), data) if self._is_chunked else bytes(data))
+        if not message.get("more_body"):
+            request.write(b"0\r\n\r\n" if self._is_chunked else b"")
+            request.finish()
+            self._news.set()
 
-    async def receive(self, receive: Receive) -> Message:
-        """Wraps the application's `receive`, in which uvicorn resumes reading."""
-        message = await receive()
-        self.restore_backpressure()
-        return message
+    async def _await_news(self) -> None:
+        self._news.clear()
+        await self._news.wait()
 
-    async def send(self, send: Send, message: Message) -> None:
-        """Wraps the application's `send`, to learn when a response begins and ends."""
-        if self.transport.is_closing():
-            self._close_upstream()  # or it would write to a closed transport
-        self.is_responding = True
-        await send(message)
-        if message["type"] == "http.response.body" and not message.get("more_body"):
-            assert self._request is not None
-            self.is_responding = False
-            self._end_body()
-            self.finish(self._request)
 
-    def _close_upstream(self) -> None:
-        upstream, self._upstream = self._upstream, asyncio.Protocol()
-        upstream.connection_lost(None)
+def _scope(request: Request) -> Scope:
+    connection, headers = request.connection, request.headers
+    info = connection.transport.get_extra_info
+    client = address_of(connection.peer, headers, _PROXIES)
+    is_https = info("sslcontext") or (client != connection.peer and headers.get(b"x-forwarded-proto") == b"https")
+    return {
+        "type": "http",
+        "asgi": {"version": "3.0", "spec_version": "2.3"},  # by which `send` does nothing once the client has gone
+        "http_version": "1.1",
+        "scheme": "https" if is_https else "http",
+        "method": request.method,
+        "path": unquote(request.path),
+        "query_string": request.query.encode(),
+        "headers": list(headers.items()),
+        "client": client if info("peername") else None,
+        "server": info("sockname"),
+        "state": {"connection": connection},
+    }
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        super().connection_made(transport)
-        self._upstream = self._new_upstream(server_state=self._state, app_state={"connection": self})
-        self._upstream.connection_made(transport)
 
-    def connection_lost(self, error: Exception | None) -> None:
-        super().connection_lost(error)
-        self._close_upstream()
-
-    def pause_writing(self) -> None:
-        super().pause_writing()
-        self._upstream.pause_writing()
-
-    def resume_writing(self) -> None:
-        super().resume_writing()
-        self._upstream.resume_writing()
+def _refuse(request: Request, status: int, text: str) -> None:
+    request.keep_alive = False
+    request.connection.server.service.respond([(request, status, _TEXT, f"{text}\n".encode())])

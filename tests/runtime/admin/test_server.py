@@ -19,7 +19,7 @@ from riverbus.core.cluster.changes import Edit
 from riverbus.core.model.membership import NodeFacts, Refusal
 from riverbus.core.model.status import BasicStatus, Status
 from riverbus.messages import MessageId, NotAccepted
-from riverbus.runtime import asgi, http_server
+from riverbus.runtime import asgi
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.metrics import Metrics
@@ -147,7 +147,7 @@ async def test_with_a_token_status_and_metrics_ask_for_it_and_health_does_not() 
 
 
 async def test_a_connection_that_never_finishes_its_request_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_server, "REQUEST_DEADLINE_S", 0.1)
+    monkeypatch.setattr(asgi, "SETTINGS", asgi.SETTINGS._replace(request_s=0.1))
     async with admin_server() as (_, _, address):
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"GET /livez HTTP/1.1\r\nHost:")
@@ -160,7 +160,7 @@ async def test_a_connection_that_is_used_lives_on_after_the_deadline_for_a_reque
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It was closed at its tenth second, even between two requests of a backend: some lost what they had just sent."""
-    monkeypatch.setattr(http_server, "REQUEST_DEADLINE_S", 0.1)
+    monkeypatch.setattr(asgi, "SETTINGS", asgi.SETTINGS._replace(request_s=0.1))
     async with admin_server() as (_, _, address):
         loop = asyncio.get_running_loop()
         reader, writer = await asyncio.open_connection(*address)

@@ -67,8 +67,8 @@ async def test_nothing_is_left_of_a_stranger_who_asks_for_a_websocket_behind_ans
             connection.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024)
             connection.transport.set_write_buffer_limits(1)
             stranger.sendall(request)
-            await until(lambda: connection._is_write_paused, "an answer is blocked")
+            await until(lambda: connection.is_write_paused, "an answer is blocked")
             stranger.sendall(b"GET /resume.d.ts HTTP/1.1\r\nhost: localhost\r\n\r\n" + UPGRADE)
-            await until(lambda: len(connection._requests) == 2, "the upgrade is read")
+            await until(lambda: connection.held_bytes > len(UPGRADE), "the upgrade is read")
             assert not front.server.pusher.sessions
         await until(lambda: not state.connections and not state.tasks, "the connection has ended")

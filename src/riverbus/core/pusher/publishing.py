@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeAlias
+from typing import Generic, TypeAlias, TypeVar
 
 import msgspec
 
@@ -33,7 +33,9 @@ from riverbus.messages import (
 )
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
 
-OnPublished: TypeAlias = Callable[[list[bytes] | BusError], None]  # an id per channel; 0-0 if it keeps nothing
+Outcome: TypeAlias = list[bytes] | BusError  # an id per channel; 0-0 if it keeps nothing
+OnPublished: TypeAlias = Callable[[Outcome], None]
+Asker = TypeVar("Asker")  # stands for a request
 _Message: TypeAlias = Publish | PublishOnce
 
 
@@ -87,24 +89,25 @@ def _shown(name: str) -> str:
     return repr(name[: limits.WEB_CHANNEL_LENGTH_MAX])
 
 
-class _Requests(msgspec.Struct):
+class _Requests(msgspec.Struct, Generic[Asker]):
     """The messages of some requests, and how many each of them has."""
 
     commands: list[_Message] = []
-    requests: list[tuple[OnPublished, int]] = []
+    askers: list[Asker] = []
+    counts: list[int] = []
     size: int = 0
 
 
-class Publications:
+class Publications(Generic[Asker]):
     """Collects the messages of requests. The caller must `submit` them within the turn."""
 
-    def __init__(self, registry: Delivery, on_answered: Callable[[], None] = lambda: None) -> None:
-        """`on_answered` is called when all requests of a write have got their outcomes."""
+    def __init__(self, registry: Delivery, tell: Callable[[Sequence[Asker], Sequence[Outcome]], None]) -> None:
+        """`tell` gets the outcomes of all requests of a write at once."""
         self._registry = registry
-        self._on_answered = on_answered
-        self._batches = defaultdict[int, _Requests](_Requests)  # by shard
+        self._tell = tell
+        self._batches = defaultdict[int, _Requests[Asker]](_Requests)  # by shard
 
-    def add(self, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
+    def add(self, app: App, events: Sequence[NewEvent], asker: Asker) -> None:
         """Raises BadRequest before anything is published."""
         commands: list[_Message] = []
         for event in events:
@@ -114,9 +117,9 @@ class Publications:
                 commands.append(
                     _once(channel, payload, key.encode()) if key else Publish(channel, PUBLISH, [payload], "id")
                 )
-        self.add_commands(commands, app.prefix, on_published)
+        self.add_commands(commands, app.prefix, asker)
 
-    def add_commands(self, commands: list[_Message], prefix: bytes, on_published: OnPublished) -> None:
+    def add_commands(self, commands: list[_Message], prefix: bytes, asker: Asker) -> None:
         """The caller knows the channels without `prefix`. Raises BadRequest."""
         backend = self._registry.backend
         view, count, size = backend.view, len(commands), sum(map(size_of, commands))
@@ -124,11 +127,12 @@ class Publications:
         shards = {backend.shard_of(command.channel) for command in commands} if len(view.shards) > 1 else {0}
         shard = shards.pop()
         if shards or NONE in acks:
-            self._submit(_Requests(commands, [(on_published, count)], size), acks)
+            self._submit(_Requests(commands, [asker], [count], size), acks)
             return
         batch = self._batches[shard]
         batch.commands += commands
-        batch.requests.append((on_published, count))
+        batch.askers.append(asker)
+        batch.counts.append(count)
         batch.size += size
         if len(batch.commands) >= limits.BATCH_COMMANDS_MAX or batch.size >= limits.ENTRY_BYTES_TARGET:
             self._submit(self._batches.pop(shard))
@@ -137,26 +141,43 @@ class Publications:
         while self._batches:
             self._submit(self._batches.popitem()[1])
 
-    def _submit(self, batch: _Requests, acks: Sequence[str] = ()) -> None:
+    def _submit(self, batch: _Requests[Asker], acks: Sequence[str] = ()) -> None:
         """Without `acks`, all commands wait for a quorum."""
         backend = self._registry.backend
-        done = partial(_on_written, self._registry, self._on_answered, backend.time())
-        whole = Write(batch.commands, done, None, batch.requests, QUORUM, len(batch.commands), batch.size)
+        done = partial(self._on_written, backend.time())
+        whole = Write(batch.commands, done, None, batch, QUORUM, len(batch.commands), batch.size)
         for ack, part in split(whole, acks or [QUORUM]).items():
             part.ack = ack
             backend.submit(part)
 
+    def _on_written(self, began: float, write: Write) -> None:
+        registry, batch, results = self._registry, write.slot, write.results
+        seconds, succeeded, end = registry.backend.time() - began, len(results), 0
+        ids = [result if type(result) is bytes else _id_of(result) for result in results]
+        outcomes: list[Outcome] = []
+        for count in batch.counts:
+            start, end = end, end + count
+            if write.may_have_errors and (error := _error_of(results[start:end])) is not None:
+                succeeded -= count
+                registry.counters.count_publishes(count, seconds, True)
+                outcomes.append(error)
+            else:
+                outcomes.append(ids[start:end])
+        if succeeded:
+            registry.counters.count_publishes(succeeded, seconds, False)
+        self._tell(batch.askers, outcomes)
+
 
 def publish(registry: Delivery, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
     """One request, at once. Raises BadRequest before anything is published."""
-    publications = Publications(registry)
+    publications = Publications(registry, tell_each)
     publications.add(app, events, on_published)
     publications.submit()
 
 
 def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, on_published: OnPublished) -> None:
     """A message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
-    publications = Publications(registry)
+    publications = Publications(registry, tell_each)
     command = _once(channel, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
     publications.add_commands([command], b"", on_published)
     publications.submit()
@@ -179,21 +200,9 @@ def _ack(command: _Message, rule_of: Callable[[bytes], ChannelRule], prefix: byt
     raise BadRequest(413, f"a message of {name} has at most {rule_of(command.channel).payload} bytes")
 
 
-def _on_written(registry: Delivery, on_answered: Callable[[], None], began: float, write: Write) -> None:
-    results, seconds, end = write.results, registry.backend.time() - began, 0
-    ids = [result if type(result) is bytes else _id_of(result) for result in results]
-    succeeded = len(results)
-    for on_published, count in write.slot:
-        start, end = end, end + count
-        if write.may_have_errors and (error := _error_of(results[start:end])) is not None:
-            succeeded -= count
-            registry.counters.count_publishes(count, seconds, True)
-            on_published(error)
-        else:
-            on_published(ids[start:end])
-    if succeeded:
-        registry.counters.count_publishes(succeeded, seconds, False)
-    on_answered()
+def tell_each(callbacks: Sequence[OnPublished], outcomes: Sequence[Outcome]) -> None:
+    for on_published, outcome in zip(callbacks, outcomes, strict=True):
+        on_published(outcome)
 
 
 def _error_of(results: Sequence[Result]) -> BusError | None:

@@ -54,7 +54,7 @@ def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str
     return f"auth_signature is not that of {text!r}"
 
 
-def is_signed_body(query: Mapping[str, str], body: bytes | bytearray) -> bool:
+def is_signed_body(query: Mapping[str, str], body: bytes) -> bool:
     """Does the body match the digest of a request whose signature is right? An empty body needs no digest."""
     if not body and "body_md5" not in query:
         return True

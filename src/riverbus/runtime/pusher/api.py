@@ -10,15 +10,14 @@ read.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
 import msgspec
 
 from riverbus import limits
-from riverbus._native import parse_query, write_each
-from riverbus.core.model.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST
+from riverbus._native import parse_query
 from riverbus.core.pusher import publishing, users
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
@@ -26,13 +25,12 @@ from riverbus.core.pusher.tally import EVENTS, Rates
 from riverbus.messages import BusError
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json
 from riverbus.runtime.pusher.channel_info import PRESENCE, ChannelInfo
-from riverbus.runtime.pusher.dispatch import GET, POST, Exchange, Handler, Route
+from riverbus.runtime.pusher.dispatch import GET, POST, Exchange, Handler, Route, one_by_one, respond, respond_later
 from riverbus.runtime.pusher.origins import is_foreign
 from riverbus.runtime.pusher.responses import JSON, Response, failure, json, text
 from riverbus.runtime.turn import Core, Turn
 
 ATTRIBUTES = ("user_count", "subscription_count", "cache")
-_COUNTED = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
 _CHANNELS = "channels[]"  # a list in a query; its values stay joined as they are signed
 _EVENT_FIELDS = frozenset((*NewEvent.__struct_fields__, _CHANNELS))
 _ACCEPTED = text(202, "202 ACCEPTED")  # early libraries compare the body
@@ -52,31 +50,28 @@ class Api:
     def __init__(self, core: Core, turn: Turn) -> None:
         self._core = core
         self._turn = turn
-        self.publications = Publications(core.registry, self._write_responses)  # the server submits them
-        self._unsent: dict[asyncio.Transport, bytes] = {}
+        self._publications = Publications(core.registry, self._on_published)
         self._info = ChannelInfo(core, turn)
         self._rates = Rates(core.pusher.tally, EVENTS)  # the rates of messages, by the app's id
         rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
-            (POST, "/apps/{app}/events", self._event),
-            (POST, "/apps/{app}/batch_events", self._batch),
-            (GET, "/apps/{app}/connections", self._connections),  # Reverb's
-            (GET, "/apps/{app}/channels", self._channels),
-            (GET, "/apps/{app}/channels/{channel}", self._channel),
-            (GET, "/apps/{app}/channels/{channel}/users", self._users),
-            (POST, "/apps/{app}/channels/{channel}/events", self._channel_event),
-            (POST, "/apps/{app}/users/{user:path}/terminate_connections", self._terminate),
-            (POST, "/users/{user:path}/terminate_connections", self._terminate),  # as Python's library has it
+            (POST, "/apps/{app}/events", partial(self._publish, _event)),
+            (POST, "/apps/{app}/batch_events", partial(self._publish, _batch)),
+            (GET, "/apps/{app}/connections", one_by_one(self._connections)),  # Reverb's
+            (GET, "/apps/{app}/channels", one_by_one(self._channels)),
+            (GET, "/apps/{app}/channels/{channel}", one_by_one(self._channel)),
+            (GET, "/apps/{app}/channels/{channel}/users", one_by_one(self._users)),
+            (POST, "/apps/{app}/channels/{channel}/events", one_by_one(self._channel_event)),
+            (POST, "/apps/{app}/users/{user:path}/terminate_connections", one_by_one(self._terminate)),
+            (
+                POST,
+                "/users/{user:path}/terminate_connections",
+                one_by_one(self._terminate),
+            ),  # Python's library uses it
         )
         self.routes = [
-            Route(path, methods, partial(_verified, handle), limits.API_BODY_BYTES_MAX, self._authorize, self._count)
+            Route(path, methods, handle, limits.API_BODY_BYTES_MAX, self._authorize, _verify, is_counted=True)
             for methods, path, handle in rows
         ]
-
-    def _count(self, exchange: Exchange, response: Response) -> None:
-        counters = self._core.registry.counters
-        counters.api_answers[f"{response.status}"] += 1
-        if response.status in _COUNTED:
-            counters.drop(_COUNTED[response.status], exchange.connection.port.address_of(exchange).host)
 
     def _authorize(self, exchange: Exchange) -> None:
         """Finds the app, and checks the signature. Raises BadRequest."""
@@ -98,10 +93,25 @@ class Api:
 
     # --- events -------------------------------------------------------------------------------------------------------
 
-    def _event(self, exchange: Exchange) -> Awaitable[Response] | None:
-        is_in_body = _EVENT_FIELDS.isdisjoint(exchange.query)
-        event = decode(exchange, _events) if is_in_body else _event_of_query(exchange)
-        return self._publish(exchange, [event], is_batch=False)
+    def _publish(self, read: Callable[[Exchange], list[NewEvent]], exchanges: Sequence[Exchange]) -> None:
+        self._turn.enter()
+        for exchange in exchanges:
+            try:
+                events = read(exchange)
+                if self._admit(exchange, events):
+                    respond_later(exchange, self._publish_with_info(exchange.app, events, is_batch=read is _batch))
+                else:
+                    self._publications.add(exchange.app, events, exchange)
+            except Exception as error:  # noqa: BLE001 - it costs only this request
+                exchange.fail(error)
+        self._publications.submit()
+
+    def _on_published(self, exchanges: Sequence[Exchange], outcomes: Sequence[list[bytes] | BusError]) -> None:
+        receipts = [
+            self._receipt(exchange.app, outcome) if isinstance(outcome, list) else failure(outcome)
+            for exchange, outcome in zip(exchanges, outcomes, strict=True)
+        ]
+        respond(exchanges, receipts)
 
     async def _channel_event(self, exchange: Exchange) -> Response:
         """The route that Pusher has deprecated, and still serves: the body is the event's data."""
@@ -111,21 +121,10 @@ class Api:
             raise BadRequest(400, "an event's data must be UTF-8") from None
         name, socket_id = exchange.query.get("name", ""), exchange.query.get("socket_id")
         events = [NewEvent(name, data, channel=exchange.target.params["channel"], socket_id=socket_id)]
+        self._turn.enter()
         self._admit(exchange, events)
         ids = await self._turn.call(publishing.publish, self._core.registry, exchange.app, events)
         return msgspec.structs.replace(_ACCEPTED, headers=self._receipt(exchange.app, ids).headers)
-
-    def _batch(self, exchange: Exchange) -> Awaitable[Response] | None:
-        events = decode(exchange, _batches).batch
-        if not 0 < len(events) <= limits.EVENTS_PER_REQUEST_MAX:
-            raise BadRequest(400, f"a batch has 1 to {limits.EVENTS_PER_REQUEST_MAX} events")
-        return self._publish(exchange, events, is_batch=True)
-
-    def _publish(self, exchange: Exchange, events: Sequence[NewEvent], is_batch: bool) -> Awaitable[Response] | None:
-        if self._admit(exchange, events):
-            return self._publish_with_info(exchange.app, events, is_batch)
-        self.publications.add(exchange.app, events, partial(self._on_published, exchange))
-        return None
 
     def _admit(self, exchange: Exchange, events: Sequence[NewEvent]) -> bool:
         """Applies the request's headers and the app's rate. True if an event asks for `info`. Raises BadRequest."""
@@ -135,20 +134,11 @@ class Api:
         for event in events:
             if event.info:
                 wants_info = True
-        self._turn.enter()
         if app.events_per_second:
             count = sum(len(event.targets()) for event in events)
             if self._rates.is_over(app.id, app.events_per_second, self._core.time(), count):
                 raise BadRequest(429, f"this app may publish {app.events_per_second} events a second at each node")
         return wants_info
-
-    def _on_published(self, exchange: Exchange, outcome: list[bytes] | BusError) -> None:
-        response = self._receipt(exchange.app, outcome) if isinstance(outcome, list) else failure(outcome)
-        exchange.respond(response, self._unsent)
-
-    def _write_responses(self) -> None:
-        unsent, self._unsent = self._unsent, {}
-        write_each(list(unsent), list(unsent.values()))
 
     async def _publish_with_info(self, app: App, events: Sequence[NewEvent], is_batch: bool) -> Response:
         """Asks the nodes for the attributes of each event's channels meanwhile. If that fails, the events stand."""
@@ -210,12 +200,25 @@ def _apply_headers(events: Sequence[NewEvent], key: str, traceparent: str) -> No
         event.traceparent = event.traceparent or traceparent
 
 
+def _event(exchange: Exchange) -> list[NewEvent]:
+    """Raises BadRequest."""
+    return [decode(exchange, _events) if _EVENT_FIELDS.isdisjoint(exchange.query) else _event_of_query(exchange)]
+
+
+def _batch(exchange: Exchange) -> list[NewEvent]:
+    """Raises BadRequest."""
+    events = decode(exchange, _batches).batch
+    if not 0 < len(events) <= limits.EVENTS_PER_REQUEST_MAX:
+        raise BadRequest(400, f"a batch has 1 to {limits.EVENTS_PER_REQUEST_MAX} events")
+    return events
+
+
 def _event_of_query(exchange: Exchange) -> NewEvent:
     """Pusher takes an event's fields from the query too. Those of the body come first. Raises BadRequest."""
     fields: dict[str, object] = dict(exchange.query)
     if _CHANNELS in exchange.query:
         fields["channels"] = exchange.query[_CHANNELS].split(f"&{_CHANNELS}=")
-    if exchange.request.body:
+    if exchange.request.body_bytes:
         body = decode(exchange, _objects)
         fields |= body
     try:
@@ -224,10 +227,11 @@ def _event_of_query(exchange: Exchange) -> NewEvent:
         raise BadRequest(400, str(error)) from None
 
 
-def _verified(handle: Handler, exchange: Exchange) -> Response | Awaitable[Response] | None:
+def _verify(exchange: Exchange) -> None:
+    """Checks the body against its signed digest. Raises BadRequest."""
     request = exchange.request
     if is_signed_body(exchange.query, request.body):
-        return handle(exchange)
+        return
     if request.method in POST and request.headers.keys().isdisjoint((b"content-length", b"transfer-encoding")):
         raise BadRequest(411, "a request with a body needs Content-Length, or Transfer-Encoding: chunked")
     raise BadRequest(

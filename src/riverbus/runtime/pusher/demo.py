@@ -20,7 +20,7 @@ from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Event
 from riverbus.runtime.pusher import origins
 from riverbus.runtime.pusher.api import acknowledge, decode
-from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Handler, Route
+from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Responder, Route, one_by_one
 from riverbus.runtime.pusher.responses import HEALTHY, Response, json
 from riverbus.runtime.turn import Core, Turn
 
@@ -53,17 +53,17 @@ def routes(core: Core, turn: Turn) -> list[Route]:
             raise BadRequest(404, "this is only for the built-in app, and for clients on this machine")
         exchange.app = app
 
-    def local(path: str, handle: Handler) -> Route:
-        return Route(path, ("POST", "OPTIONS"), handle, limits.WEB_EVENT_BYTES_MAX, authorize)
+    def local(path: str, responder: Responder) -> Route:
+        return Route(path, ("POST", "OPTIONS"), one_by_one(responder), limits.WEB_EVENT_BYTES_MAX, authorize)
 
     return [
-        Route("/", PROBE, home),
+        Route("/", PROBE, one_by_one(home)),
         local("/chat", partial(_say, core, turn)),
         local("/pusher/auth", _sign_channel),
         local("/broadcasting/auth", _sign_channel),
         local("/pusher/user-auth", _sign_user),
-        Route("/resume.js", GET, partial(_file, "resume.js", "text/javascript")),
-        Route("/resume.d.ts", GET, partial(_file, "resume.d.ts", "text/plain")),
+        Route("/resume.js", GET, one_by_one(partial(_file, "resume.js", "text/javascript"))),
+        Route("/resume.d.ts", GET, one_by_one(partial(_file, "resume.d.ts", "text/plain"))),
     ]
 
 

@@ -1,6 +1,6 @@
-"""Takes each request of the Pusher port through the same steps: route, authorize, read the body, handle, respond.
+"""Takes the requests of the Pusher port through the same steps: route, authorize, read the body, handle, respond.
 
-The steps are callbacks. Only a handler that is a coroutine gets a task.
+A route's handler gets all its requests of one poll at once. Only one that is a coroutine gets a task for each.
 
 A proxy may leave its prefix on a path: `/ws/apps/1/events` is routed as `/apps/1/events`.
 """
@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import lru_cache, partial
 from math import inf
-from typing import NamedTuple, Protocol
+from typing import Protocol, TypeAlias, cast
 from urllib.parse import unquote
 
 import msgspec
@@ -20,17 +21,17 @@ import structlog
 from starlette.routing import compile_path
 
 from riverbus import limits
-from riverbus.core.model.counters import API_CROWDED
+from riverbus._native import Request
+from riverbus.core.model.counters import API_UNSIGNED, EVENT_LARGE, EVENTS_FAST
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.core.pusher.service import PusherService
 from riverbus.messages import BusError
 from riverbus.messages.pusher import App
 from riverbus.runtime.config.units import Address
-from riverbus.runtime.http_server import HttpConnection, HttpServer
+from riverbus.runtime.http_server import HttpServer
 from riverbus.runtime.pusher import responses
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import Response
-from riverbus.wire.http import HttpRefusal, Request
 
 ANSWER_S = 1.0  # if a handler takes so much longer than a command may wait, the client gets a 504
 GET = ("GET", "HEAD")
@@ -39,19 +40,24 @@ PROBE = (*GET, "OPTIONS")  # for health checks: HAProxy uses OPTIONS by default
 PREFIX_SEGMENTS_MAX = 8  # each costs an attempt with every route
 _PATHS_CACHED = 32  # backends repeat a few paths
 _OF_AN_APP = re.compile("/(?:apps?|sse)/[^/]")  # a wrong path of these must not pass for a prefix
+_DROPS = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
 log = structlog.get_logger()
 
-# A handler that returns None calls `Exchange.respond` later. It may raise BadRequest or BusError.
-Handler = Callable[["Exchange"], Response | Awaitable[Response] | None]
+# It responds to each exchange, now or later.
+Handler: TypeAlias = Callable[[Sequence["Exchange"]], None]
+# For `one_by_one`. If it returns None, it calls `Exchange.respond` later. It may raise BadRequest or BusError.
+Responder: TypeAlias = Callable[["Exchange"], Response | Awaitable[Response] | None]
 
 
-class Route(NamedTuple):
+@dataclass(eq=False, slots=True)
+class Route:
     path: str
     methods: Sequence[str]
     handle: Handler
     body_max: int = 0  # with 0, the handler does not wait for the body
     authorize: Callable[[Exchange], None] | None = None  # runs before the body is read, and raises BadRequest
-    observe: Callable[[Exchange, Response], None] | None = None  # sees every response, errors too
+    verify: Callable[[Exchange], None] | None = None  # runs when the body is complete, and raises BadRequest
+    is_counted: bool = False  # its responses, errors too, count as those of the API
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -100,49 +106,33 @@ class Router:
 
 
 class Port(Protocol):
-    """What the connections of the Pusher port share (server.py)."""
+    """What the requests of the Pusher port share (server.py)."""
 
+    http: HttpServer
     pusher: PusherService
     pace: Pace
-    body_bytes: int
 
     def route(self, request: Request) -> Target: ...
 
     def address_of(self, exchange: Exchange) -> Address: ...
 
 
-class Exchange:
+_NOWHERE = Target(Route("", (), lambda _: None))  # of a request that is refused before it is routed
+
+
+class Exchange(msgspec.Struct, eq=False):
     """A request on its way to a response."""
 
-    __slots__ = ("app", "body_bytes", "connection", "is_dispatched", "query", "request", "target")
-    app: App  # the route's `authorize` sets these two
-    query: dict[str, str]
+    port: Port
+    request: Request
+    target: Target
+    app: App = cast("App", None)  # the route's `authorize` sets these two
+    query: dict[str, str] = {}
+    is_authorized: bool = False
+    is_dispatched: bool = False
 
-    def __init__(self, connection: PusherConnection, request: Request, target: Target) -> None:
-        self.connection = connection
-        self.request = request
-        self.target = target
-        self.body_bytes = 0  # its share of `Port.body_bytes`
-        self.is_dispatched = False
-
-    def respond(self, response: Response, unsent: dict[asyncio.Transport, bytes] | None = None) -> None:
-        """Only the first response counts: a handler's may come after the deadline.
-
-        It may be left in `unsent`, which the caller writes before it returns to the event loop.
-        """
-        request, connection = self.request, self.connection
-        if request.is_answered:
-            return
-        connection.exchange = None
-        connection.port.body_bytes -= self.body_bytes
-        if (observe := self.target.route.observe) is not None:
-            observe(self, response)
-        if unsent is not None and request.keep_alive:
-            unsent[connection.transport] = response.encode(request)
-        else:
-            connection.transport.write(response.encode(request))
-        request.body.clear()
-        connection.finish(request)
+    def respond(self, response: Response) -> None:
+        respond([self], [response])
 
     def fail(self, error: Exception) -> None:
         if isinstance(error, BadRequest | BusError | TimeoutError):
@@ -153,112 +143,132 @@ class Exchange:
             self.respond(responses.text(500, "Internal Server Error"))
 
 
-class PusherConnection(HttpConnection):
-    """A connection to the Pusher port, until it becomes a WebSocket or an event stream."""
+def serve(port: Port, requests: Sequence[Request]) -> None:
+    """The requests of which there is news."""
+    batches: dict[Route, list[Exchange]] = {}
+    for request in requests:
+        if request.fault is not None:
+            _on_fault(request.state or Exchange(port, request, _NOWHERE), *request.fault)
+            continue
+        if (exchange := request.state) is None:
+            exchange = request.state = Exchange(port, request, port.route(request))
+        if not exchange.is_dispatched:
+            batches.setdefault(exchange.target.route, []).append(exchange)
+    for route, exchanges in batches.items():
+        if ready := _admit(port, route, exchanges):
+            _handle(route, ready)
 
-    def __init__(self, port: Port, server: HttpServer) -> None:
-        super().__init__(server)
-        self.port = port
-        self.exchange: Exchange | None = None
 
-    def serve(self, request: Request) -> None:
-        port, exchange = self.port, self.exchange
-        is_new = exchange is None
-        if exchange is None:
-            exchange = self.exchange = Exchange(self, request, port.route(request))
-        elif exchange.is_dispatched:
-            return
-        route = exchange.target.route
+def respond(exchanges: Sequence[Exchange], outcomes: Sequence[Response]) -> None:
+    """Only the first response to a request counts: a handler's may come after the deadline."""
+    port, answers = exchanges[0].port, []
+    counters = port.pusher.registry.counters
+    for exchange, response in zip(exchanges, outcomes, strict=True):
+        request, status = exchange.request, response.status
+        if exchange.target.route.is_counted and not request.is_answered:
+            counters.api_answers[f"{status}"] += 1
+            if status in _DROPS:
+                counters.drop(_DROPS[status], port.address_of(exchange).host)
+        answers.append((request, status, response.lines(request), response.body))
+    port.http.service.respond(answers)
+
+
+def one_by_one(responder: Responder) -> Handler:
+    """For a route whose requests have no work in common."""
+
+    def handle(exchanges: Sequence[Exchange]) -> None:
+        for exchange in exchanges:
+            try:
+                if isinstance(response := responder(exchange), Response):
+                    exchange.respond(response)
+                elif response is not None:
+                    respond_later(exchange, response)
+            except Exception as error:  # noqa: BLE001 - no request may stop the node
+                exchange.fail(error)
+
+    return handle
+
+
+def respond_later(exchange: Exchange, response: Awaitable[Response]) -> None:
+    exchange.port.http.spawn(_respond_with(exchange, response))
+
+
+def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exchange]:
+    """Those that can be handled now. The others are refused, or wait for their bodies or their turn."""
+    service, answer_s, ready = port.http.service, _answer_s(port), []
+    for exchange in exchanges:
+        request, is_new = exchange.request, not exchange.is_authorized
         try:
             if is_new and route.authorize is not None:
                 route.authorize(exchange)
+            exchange.is_authorized = True
             if route.body_max:
                 if is_new and not request.is_complete:
-                    self._await_body(request, route)
-                size = len(request.body)
-                port.body_bytes += size - exchange.body_bytes
-                exchange.body_bytes = size
-                if size > route.body_max:
+                    _await_body(request, route)
+                if request.body_bytes > route.body_max:
                     raise _too_large(route)
-                if port.body_bytes > limits.API_BODIES_BYTES_MAX:
+                if service.body_bytes > limits.API_BODIES_BYTES_MAX:
                     raise BadRequest(503, "this node has too many requests under way")
                 if not request.is_complete:
-                    return
-        except Exception as error:  # noqa: BLE001 - no request may stop the node
-            exchange.fail(error)
-            return
-        exchange.is_dispatched = True
-        if request.method == "GET":  # a storm of new clients is paced, and backends that publish do not wait for it
-            self.set_timeout(inf)
-            port.pace.hear(self.transport, partial(self._handle_paced, exchange))
-        else:
-            self._handle(exchange)
-
-    def _await_body(self, request: Request, route: Route) -> None:
-        """Raises BadRequest."""
-        if int(request.headers.get(b"content-length", b"").lstrip(b"0") or 0) > route.body_max:
-            raise _too_large(route)
-        self.set_timeout(limits.API_BODY_S)
-        if request.header(b"expect").lower() == "100-continue":
-            self.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-
-    def _handle_paced(self, exchange: Exchange) -> None:
-        self.restore_backpressure()  # `Pace` resumes reading
-        if self.transport.is_closing() or exchange.request.is_answered:
-            exchange.fail(BadRequest(400, "the client has gone"))
-        else:
-            self._handle(exchange)
-
-    def _handle(self, exchange: Exchange) -> None:
-        try:
-            response = exchange.target.route.handle(exchange)
+                    continue
+            if route.verify is not None:
+                route.verify(exchange)
         except Exception as error:  # noqa: BLE001
             exchange.fail(error)
-            return
-        timeout_s = self.port.pusher.registry.backend.wait_s + ANSWER_S
-        if isinstance(response, Response):
-            exchange.respond(response)
-        elif response is not None:
-            self.set_timeout(inf)
-            task = self._loop.create_task(_respond_with(exchange, response, timeout_s))
-            self.server.tasks.add(task)
-            task.add_done_callback(self.server.tasks.discard)
-        elif self.exchange is exchange:
-            self.set_timeout(timeout_s)
-
-    def on_timeout(self) -> None:
-        if self.exchange is None:
-            super().on_timeout()
-        elif self.exchange.is_dispatched:
-            self.exchange.fail(TimeoutError())
+            continue
+        exchange.is_dispatched = True
+        if request.method == "GET":  # a storm of new clients is paced, and backends that publish do not wait for it
+            request.set_deadline(inf)
+            port.pace.hear(request.connection.transport, partial(_handle_paced, exchange))
         else:
-            self.refuse(HttpRefusal(408, f"the request's body has not arrived within {limits.API_BODY_S:g} s"))
+            request.set_deadline(answer_s)
+            ready.append(exchange)
+    return ready
 
-    def refuse(self, refusal: HttpRefusal) -> None:
-        if self.exchange is None:
-            super().refuse(refusal)
-        else:
-            self.exchange.request.keep_alive = False
-            self.exchange.fail(BadRequest(refusal.status, refusal.text))
 
-    def on_evicted(self) -> None:
-        self.port.pusher.registry.counters.drop(API_CROWDED, self.peer.host)
-        super().on_evicted()
+def _await_body(request: Request, route: Route) -> None:
+    """Raises BadRequest."""
+    if int(request.headers.get(b"content-length", b"").lstrip(b"0") or 0) > route.body_max:
+        raise _too_large(route)
+    request.set_deadline(limits.API_BODY_S)
+    request.send_continue()
 
-    def detach(self) -> None:
-        if self.exchange is not None and not self.exchange.is_dispatched:
-            self.exchange.fail(BadRequest(400, "the request has no end"))
-        self.exchange = None
-        super().detach()
+
+def _handle_paced(exchange: Exchange) -> None:
+    request = exchange.request
+    request.connection.apply_backpressure()  # `Pace` resumes reading
+    if request.connection.transport.is_closing() or request.is_answered:
+        exchange.fail(BadRequest(400, "the client has gone"))
+    else:
+        request.set_deadline(_answer_s(exchange.port))
+        _handle(exchange.target.route, [exchange])
+
+
+def _handle(route: Route, exchanges: Sequence[Exchange]) -> None:
+    try:
+        route.handle(exchanges)
+    except Exception as error:  # noqa: BLE001
+        for exchange in exchanges:
+            exchange.fail(error)
+
+
+def _on_fault(exchange: Exchange, status: int, text: str) -> None:
+    """A handler goes on without its client, and its response is counted."""
+    if not exchange.is_dispatched or not exchange.request.connection.transport.is_closing():
+        exchange.fail(TimeoutError() if status == 504 else BadRequest(status, text))
+
+
+def _answer_s(port: Port) -> float:
+    return port.pusher.registry.backend.wait_s + ANSWER_S
 
 
 def _too_large(route: Route) -> BadRequest:
     return BadRequest(413, f"a request's body has at most {route.body_max} bytes")
 
 
-async def _respond_with(exchange: Exchange, response: Awaitable[Response], timeout_s: float) -> None:
+async def _respond_with(exchange: Exchange, response: Awaitable[Response]) -> None:
     try:
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(_answer_s(exchange.port)):
             exchange.respond(await response)
     except Exception as error:  # noqa: BLE001
         exchange.fail(error)

@@ -6,8 +6,8 @@ import re
 from base64 import b64encode
 from hashlib import sha1
 
+from riverbus._native import Request
 from riverbus.runtime.pusher.responses import Response, text
-from riverbus.wire.http import Request
 
 _SUBPROTOCOLS = ("pusher-channels-protocol-7", "pusher")  # Pusher's Swift library offers the first
 _KEY = re.compile(rb"[A-Za-z0-9+/]{22}==")
@@ -34,6 +34,6 @@ def acceptance(request: Request) -> bytes:
     """Accepts a valid handshake. It declines extensions, since all clients get the same frames."""
     digest = sha1(request.headers[b"sec-websocket-key"] + _GUID, usedforsecurity=False).digest()
     accept = f"sec-websocket-accept: {b64encode(digest).decode()}"
-    offered = request.tokens(b"sec-websocket-protocol")
+    offered = map(str.strip, request.header(b"sec-websocket-protocol").split(","))
     known = [f"sec-websocket-protocol: {name}" for name in offered if name in _SUBPROTOCOLS]
     return "\r\n".join(["HTTP/1.1 101 Switching Protocols", *_UPGRADE, accept, *known[:1], "", ""]).encode()

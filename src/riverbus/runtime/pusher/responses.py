@@ -7,27 +7,19 @@ public.
 from __future__ import annotations
 
 import re
-import time
-from email.utils import formatdate
-from functools import lru_cache
-from http import HTTPStatus
 
 import msgspec
 
+from riverbus._native import Request
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import OutcomeUnknown
-from riverbus.wire.http import Request
 
 EVENT_STREAM = "text/event-stream"
 JSON = "application/json"
 _ORIGIN = re.compile(rb"[!-~]+")
 UNCACHED = "cache-control: no-store"
-_ANY_ORIGIN = "access-control-allow-origin: *\r\n"
-_ONE_ORIGIN = (  # a browser that sends credentials does not accept `*`
-    "access-control-allow-origin: {}\r\n"
-    "access-control-allow-credentials: true\r\n"
-    "access-control-expose-headers: retry-after, riverbus-ids\r\n"
-)
+_ANY_ORIGIN = ("vary: Origin", "access-control-allow-origin: *")
+_CREDENTIALS = ("access-control-allow-credentials: true", "access-control-expose-headers: retry-after, riverbus-ids")
 _METHODS = ("GET", "HEAD", "POST")
 
 
@@ -37,25 +29,15 @@ class Response(msgspec.Struct):
     content_type: str = "text/plain; charset=utf-8"
     headers: tuple[str, ...] = ()  # lines such as "allow: GET"
 
-    def encode(self, request: Request) -> bytes:
-        head = _first_lines(self.status, self.content_type, time.time() // 1)
-        for line in self.headers:
-            head += f"{line}\r\n"
-        origin = request.headers.get(b"origin")
-        head += _ONE_ORIGIN.format(origin.decode()) if origin and _ORIGIN.fullmatch(origin) else _ANY_ORIGIN
-        if self.content_type != EVENT_STREAM:  # a stream ends with its connection
-            head += f"content-length: {len(self.body)}\r\n"
-        head += "\r\n" if request.keep_alive else "connection: close\r\n\r\n"
-        return head.encode("latin-1") + (b"" if request.method == "HEAD" else self.body)
+    def lines(self, request: Request) -> tuple[str, ...]:
+        """A browser that sends credentials does not accept `*` for its origin."""
+        cors: tuple[str, ...] = _ANY_ORIGIN
+        if (origin := request.headers.get(b"origin")) and _ORIGIN.fullmatch(origin):
+            cors = ("vary: Origin", f"access-control-allow-origin: {origin.decode()}", *_CREDENTIALS)
+        return (f"content-type: {self.content_type}", *self.headers, *cors)
 
 
 HEALTHY = Response(200, b"OK", headers=(UNCACHED,))
-
-
-@lru_cache(maxsize=16)
-def _first_lines(status: int, content_type: str, now_s: float) -> str:
-    phrase, date = HTTPStatus(status).phrase, formatdate(now_s, usegmt=True)
-    return f"HTTP/1.1 {status} {phrase}\r\ndate: {date}\r\ncontent-type: {content_type}\r\nvary: Origin\r\n"
 
 
 def text(status: int, line: str, *headers: str) -> Response:

@@ -21,26 +21,25 @@ from urllib.parse import parse_qsl, unquote
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus._native import Intake
-from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED
+from riverbus._native import Intake, Request
+from riverbus.core.model.counters import API_CROWDED, WEB_FULL, WEB_REFUSED
 from riverbus.core.model.membership import name_of
 from riverbus.core.pusher import subscribing
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
-from riverbus.runtime.http_server import HttpServer
-from riverbus.runtime.pusher import demo, handshake, origins
+from riverbus.runtime.http_server import HttpServer, Settings
+from riverbus.runtime.pusher import demo, dispatch, handshake, origins
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection, receive
-from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, PusherConnection, Route, Router, Target
+from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Route, Router, Target, one_by_one
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
 from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.event_stream import EventStreamEncoder
-from riverbus.wire.http import Request
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read_since
 from riverbus.wire.redis.parsing import CommandError
@@ -51,10 +50,11 @@ if TYPE_CHECKING:
 _WEBSOCKET = re.compile(r"/app/[^/]+\Z")
 # The retry time of an event stream: each client gets its own, so they don't all return at once.
 _RETRY_MS = (1000, 3000)
-_UNBUFFERED = (UNCACHED, "x-accel-buffering: no")
-_KEEP_ALIVE_S = 75.0  # most proxies give up an idle connection after 60 s
+_STREAM = Response(200, b"", EVENT_STREAM, (UNCACHED, "x-accel-buffering: no"))
+# Most proxies give up an idle connection after 60 s.
+_SETTINGS = Settings(limits.HTTP_HEAD_BYTES_MAX, limits.API_BODY_BYTES_MAX, idle_s=75.0)
 _NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others"
-_MISSING = Route("", (), lambda _: text(404, _NO_ROUTE))
+_MISSING = Route("", (), one_by_one(lambda _: text(404, _NO_ROUTE)))
 _STOPS = Failure(4200, "this node stops")
 _ABOUT_S = 1.0
 _SLICE_S = 0.1  # a draining node disconnects its clients in slices, so far apart
@@ -75,22 +75,19 @@ class PusherServer:
         self.intake = Intake(receive, sys.maxsize)  # of the WebSockets
         self.web_clients_max = web_clients_max
         self.proxies = proxies
-        self.body_bytes = 0  # of all requests in flight
-        self.http = HttpServer(partial(PusherConnection, self), limits.API_REQUESTS_MAX, _KEEP_ALIVE_S)
+        self.http = HttpServer(partial(dispatch.serve, self), _SETTINGS, limits.API_REQUESTS_MAX, self._on_evicted)
         self._about: dict[str, object] = {}
         self._about_until = -inf
         self._poster: HttpPoster | None = None
         self._encoders: dict[str, tuple[PusherEncoder, PusherEncoder]] = {}  # by the app's key
-        self._websocket = Route("/app/{key}", GET, partial(self._hand_over, self._open_websocket))
-        self._stream = Route("/sse/{key}/{channel}", GET, partial(self._hand_over, self._open_stream))
+        self._websocket = Route("/app/{key}", GET, one_by_one(partial(self._hand_over, self._open_websocket)))
+        self._stream = Route("/sse/{key}/{channel}", GET, one_by_one(partial(self._hand_over, self._open_stream)))
         checks = [  # at Reverb's and soketi's paths. The port is public, so they give no details.
-            Route("/up", PROBE, lambda _: json({"health": "OK"}, UNCACHED)),
-            Route("/ready", PROBE, self._readiness),
-            Route("/accept-traffic", PROBE, self._readiness),
+            Route("/up", PROBE, one_by_one(lambda _: json({"health": "OK"}, UNCACHED))),
+            Route("/ready", PROBE, one_by_one(self._readiness)),
+            Route("/accept-traffic", PROBE, one_by_one(self._readiness)),
         ]
-        api = Api(core, turn)
-        self.http.on_served = api.publications.submit
-        self._router = Router([*api.routes, *checks, *demo.routes(core, turn), self._stream], _MISSING)
+        self._router = Router([*Api(core, turn).routes, *checks, *demo.routes(core, turn), self._stream], _MISSING)
 
     @property
     def about(self) -> dict[str, object]:
@@ -143,6 +140,9 @@ class PusherServer:
         if self._poster is not None:
             await self._poster.close()
 
+    def _on_evicted(self, peer: Address) -> None:
+        self.pusher.registry.counters.drop(API_CROWDED, peer.host)
+
     # --- routing ------------------------------------------------------------------------------------------------------
 
     def route(self, request: Request) -> Target:
@@ -169,11 +169,11 @@ class PusherServer:
         return _MISSING
 
     def _readiness(self, _: Exchange) -> Response:
-        is_ready = not self.http.is_draining and not self._core.is_unfit()
+        is_ready = not self.http.service.is_draining and not self._core.is_unfit()
         return HEALTHY if is_ready else Response(503, b"not ready", headers=(UNCACHED,))
 
     def address_of(self, exchange: Exchange) -> Address:
-        return origins.address_of(exchange.connection.peer, exchange.request.headers, self.proxies)
+        return origins.address_of(exchange.request.connection.peer, exchange.request.headers, self.proxies)
 
     # --- WebSockets and event streams ---------------------------------------------------------------------------------
 
@@ -181,17 +181,14 @@ class PusherServer:
         """`open_` takes the connection over, or returns its last response. Until that is read, it can be evicted."""
         exchange.request.keep_alive = False
         if are_short():  # no answer: over TLS, that would keep it open
-            self.pusher.registry.counters.drop(WEB_FULL, exchange.connection.peer.host)
-            exchange.connection.transport.abort()
+            self.pusher.registry.counters.drop(WEB_FULL, exchange.request.connection.peer.host)
+            exchange.request.connection.transport.abort()
             return None
-        response = open_(exchange, str(self.address_of(exchange)))
-        if response is None:
-            exchange.connection.detach()
-        return response
+        return open_(exchange, str(self.address_of(exchange)))
 
     def _open_websocket(self, exchange: Exchange, address: str) -> Response | None:
         """At `/app/KEY` after any path. After `/page/NAME` the client resumes by this name."""
-        request, transport = exchange.request, exchange.connection.transport
+        request, transport = exchange.request, exchange.request.connection.transport
         if refusal := handshake.refusal(request):
             return refusal
         transport.write(handshake.acceptance(request))
@@ -202,17 +199,20 @@ class PusherServer:
             connection.refuse(app)
         else:
             connection.open(app, self._encoders[app_key], address, path[-1] if path[-2:-1] == ["page"] else "")
+        request.connection.detach()
         return None
 
     def _open_stream(self, exchange: Exchange, address: str) -> Response | None:
         """At `/sse/KEY/CHANNEL`. A browser reconnects only after a status of 200."""
-        request, transport = exchange.request, exchange.connection.transport
+        request, transport = exchange.request, exchange.request.connection.transport
         app_key, _, channel = exchange.target.path.removeprefix(f"{exchange.target.prefix}/sse/").partition("/")
         query = dict(parse_qsl(request.query))
-        head = Response(200, event_stream.retry(randrange(*_RETRY_MS)), EVENT_STREAM, _UNBUFFERED)
         app = self._admit(app_key, request, address)
         if isinstance(app, Failure):
-            return text(403, app.message) if app.code < 4100 else head
+            if app.code < 4100:
+                return text(403, app.message)
+            _begin_stream(request, is_over=True)
+            return None
         since = request.header(b"last-event-id") or query.get("since")
         try:
             start = None if since is None else read_since(since)
@@ -220,10 +220,10 @@ class PusherServer:
             return text(400, f"{since!r} is no id, `now` or number of events such as -50")
         if refusal := subscribing.stream_refusal(app, channel, query, time.time()):
             return text(refusal[1], refusal[0])
-        if request.method == "HEAD":
-            return head
-        transport.write(head.encode(request))
-        WebConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, Join(channel, since=start))
+        _begin_stream(request, is_over=request.method == "HEAD")
+        if not request.is_answered:
+            WebConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, Join(channel, since=start))
+            request.connection.detach()
         return None
 
     def _admit(self, app_key: str, request: Request, address: str) -> App | Failure:
@@ -232,10 +232,18 @@ class PusherServer:
         if refusal is not None:
             self.pusher.registry.counters.drop(WEB_REFUSED, address)
             return refusal
-        if self.http.is_draining:
+        if self.http.service.is_draining:
             return _STOPS
         app = self.pusher.apps[app_key]
         return self.pusher.crowd(app, address, self.web_clients_max) or app
+
+
+def _begin_stream(request: Request, is_over: bool) -> None:
+    """It has no length, and ends with its connection."""
+    request.begin(200, _STREAM.lines(request))
+    request.write(event_stream.retry(randrange(*_RETRY_MS)))
+    if is_over:
+        request.finish()
 
 
 def _wrong_method(route: Route) -> Response:
@@ -244,4 +252,4 @@ def _wrong_method(route: Route) -> Response:
 
 
 def _constant(response: Response) -> Route:
-    return Route("", (), lambda _: response)
+    return Route("", (), one_by_one(lambda _: response))
