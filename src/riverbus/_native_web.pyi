@@ -4,13 +4,11 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Self, final
 
-from riverbus.runtime.http_server import Connection, Settings
-
 @final
 class Request:
     """A request whose head has arrived. Path and query are still escaped, and header names are in lower case."""
 
-    connection: Connection
+    connection: HttpConnection
     method: str
     path: str
     query: str
@@ -49,7 +47,7 @@ class HttpService:
         cls,
         loop: asyncio.AbstractEventLoop,
         serve: Callable[[Sequence[Request]], None],
-        settings: Settings,
+        settings: object,  # `Settings` of runtime/http_server.py
         phrases: Mapping[int, str],
     ) -> Self: ...
     def respond(self, answers: Sequence[tuple[Request, int, tuple[str, ...], bytes]]) -> None:

@@ -29,13 +29,13 @@ def test_a_committed_membership_change_that_cannot_be_made() -> None:
 
 
 def test_a_request_that_breaks_the_protocol_after_it_has_begun() -> None:
-    """uvicorn answered 400, then let the application answer too, and logged a traceback for each."""
+    """It gets one response: the refusal or the application's, and no traceback is logged."""
     request = b"GET /livez HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n-1\r\n\r\n"
     replay(EDGES["http"], 1, [b"\x00" + request, b"\x80" + request, b"\xf0" + request])
 
 
 def test_what_follows_a_head_request_and_is_none() -> None:
-    """uvicorn's 400 had a body, which h11 refused to send after a HEAD: the exception went to the event loop."""
+    """No exception reaches the event loop."""
     request = b"HEAD /livez HTTP/1.0\r\nHost: a\r\n\r\n" + b"x" * 2000
     replay(EDGES["http"], 1, [b"\x00" + request, b"\x20" + request, b"\x80" + request])
 

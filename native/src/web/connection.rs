@@ -106,8 +106,8 @@ impl HttpConnection {
         let body_bytes = Self::current(slf).map_or(0, |request| request.borrow().body.len());
         let must_pause = slf.borrow().has_backlog || body_bytes > Self::settings(slf).body_bytes;
         let was_paused = std::mem::replace(&mut slf.borrow_mut().is_read_paused, must_pause);
-        if (must_pause || was_paused) && !Self::tell(slf, "is_closing")? {
-            Self::tell(slf, if must_pause { "pause_reading" } else { "resume_reading" })?;
+        if (must_pause || was_paused) && !Self::invoke(slf, "is_closing")? {
+            Self::invoke(slf, if must_pause { "pause_reading" } else { "resume_reading" })?;
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl HttpConnection {
         Self::stop_serving(slf).inspect(Request::retire);
         Self::set_timer(slf, f64::INFINITY)?;
         if slf.borrow().is_half_closed {
-            Self::tell(slf, "close")?; // the next protocol would never learn of it
+            Self::invoke(slf, "close")?; // the next protocol would never learn of it
         }
         Self::apply_backpressure(slf)
     }
@@ -127,7 +127,7 @@ impl HttpConnection {
     }
 
     fn connection_lost(slf: &Bound<'_, Self>, _error: &Bound<'_, PyAny>) -> PyResult<()> {
-        Self::tell(slf, "close")?;
+        Self::invoke(slf, "close")?;
         Self::set_timer(slf, f64::INFINITY)?;
         let Some(request) = Self::stop_serving(slf).filter(|it| it.borrow().stage != Stage::Answered) else {
             return Ok(());
@@ -173,7 +173,7 @@ impl HttpConnection {
             }
             Some(_) => Self::fail(slf, late("the request's body"))?,
             None if is_in_head => Self::fail(slf, late("the request"))?,
-            None => return Self::tell(slf, "close").map(drop),
+            None => return Self::invoke(slf, "close").map(drop),
         };
         Self::show(slf, news)
     }
@@ -276,7 +276,7 @@ impl HttpConnection {
 
     /// Serves without new input.
     pub fn go_on<'py>(slf: &Bound<'py, Self>) -> News<'py> {
-        if Self::tell(slf, "is_closing")? {
+        if Self::invoke(slf, "is_closing")? {
             return Ok(None);
         }
         let news = Self::receive_data(slf, b"")?;
@@ -328,12 +328,12 @@ impl HttpConnection {
     fn close(slf: &Bound<'_, Self>, is_sending: bool) -> PyResult<()> {
         Self::stop_serving(slf);
         let must_linger = is_sending && !slf.borrow().is_half_closed;
-        if !must_linger || Self::tell(slf, "is_closing")? || !Self::tell(slf, "can_write_eof")? {
-            return Self::tell(slf, "close").map(drop);
+        if !must_linger || Self::invoke(slf, "is_closing")? || !Self::invoke(slf, "can_write_eof")? {
+            return Self::invoke(slf, "close").map(drop);
         }
         Self::apply_backpressure(slf)?;
         Self::set_deadline(slf, Self::settings(slf).linger_s)?;
-        Self::tell(slf, "write_eof").map(drop)
+        Self::invoke(slf, "write_eof").map(drop)
     }
 
     fn stop_reading(&mut self) {
@@ -354,7 +354,7 @@ impl HttpConnection {
     }
 
     /// Calls a method of the transport, and returns whether its result is true.
-    fn tell(slf: &Bound<'_, Self>, method: &str) -> PyResult<bool> {
+    fn invoke(slf: &Bound<'_, Self>, method: &str) -> PyResult<bool> {
         Self::transport(slf)?.call_method0(method)?.is_truthy()
     }
 

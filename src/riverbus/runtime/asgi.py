@@ -17,7 +17,7 @@ from starlette.types import ASGIApp, Message, Scope
 
 from riverbus import limits
 from riverbus._native import Request
-from riverbus.runtime.http_server import HttpServer, Settings
+from riverbus.runtime.http_server import HttpServer, Settings, connection_of
 from riverbus.runtime.pusher.origins import address_of
 
 CONNECTIONS_MAX = 64
@@ -68,7 +68,8 @@ class _Call:
         finally:
             if request.is_responding:
                 request.connection.transport.close()  # so the client sees that the response is cut short
-            _refuse(request, 500, "Internal Server Error")
+            elif not request.is_answered:
+                _refuse(request, 500, "Internal Server Error")
 
     async def _receive(self) -> Message:
         request = self._request
@@ -84,6 +85,8 @@ class _Call:
         request = self._request
         while request.connection.is_write_paused and request.fault is None:
             await self._await_news()
+        if request.fault is not None or request.connection.transport.is_closing():
+            await asyncio.sleep(0)  # or a long response would be made to its end, for nobody and without a pause
         if message["type"] == "http.response.start":
             lines = [(b"%b: %b" % tuple(header)).decode("latin-1") for header in message.get("headers", ())]
             has_length = message["status"] in (204, 304) or any(line.startswith("content-length:") for line in lines)
@@ -103,7 +106,7 @@ class _Call:
 
 
 def _scope(request: Request) -> Scope:
-    connection, headers = request.connection, request.headers
+    connection, headers = connection_of(request), request.headers
     info = connection.transport.get_extra_info
     client = address_of(connection.peer, headers, _PROXIES)
     is_https = info("sslcontext") or (client != connection.peer and headers.get(b"x-forwarded-proto") == b"https")
@@ -124,4 +127,4 @@ def _scope(request: Request) -> Scope:
 
 def _refuse(request: Request, status: int, text: str) -> None:
     request.keep_alive = False
-    request.connection.server.service.respond([(request, status, _TEXT, f"{text}\n".encode())])
+    connection_of(request).server.service.respond([(request, status, _TEXT, f"{text}\n".encode())])

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from http import HTTPStatus
-from typing import NamedTuple, Self
+from typing import NamedTuple, Self, cast
 
 from riverbus import limits
 from riverbus._native import HttpConnection, HttpService, Intake, Request, Socket
@@ -112,7 +112,7 @@ class HttpServer:
 
 
 class Connection(HttpConnection):
-    """Adds its place among the server's connections."""
+    """The server keeps track of it, and may evict it."""
 
     __slots__ = ("peer", "server")
 
@@ -146,3 +146,7 @@ class Connection(HttpConnection):
     def _leave(self) -> None:
         self.server.connections.discard(self)
         self.server.evictable.leave(self)
+
+
+def connection_of(request: Request) -> Connection:
+    return cast(Connection, request.connection)

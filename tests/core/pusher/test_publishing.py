@@ -13,7 +13,7 @@ from riverbus import limits
 from riverbus.core.engine import Engine
 from riverbus.core.model.rules import NONE, ChannelRule, Rules
 from riverbus.core.ports.writes import split
-from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications, publish, tell_each
+from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications, notify_each, publish
 from riverbus.messages import ID_MIN, BusError, MessageId, NotAccepted, OutcomeUnknown
 from riverbus.messages.pusher import App
 from tests.core.fakes import FakeNode
@@ -128,7 +128,7 @@ def test_a_refusal_is_certain_or_it_is_none(outcomes: list[BusError | None]) -> 
 
 def test_requests_that_come_together_share_a_write_and_each_has_its_own_outcome() -> None:
     node = ScriptedNode([None, NotAccepted("no"), None, OutcomeUnknown("who knows"), None])
-    publications, told = Publications(node.registry, tell_each), list[Outcome]()
+    publications, told = Publications(node.registry, notify_each), list[Outcome]()
     for channels in (["a"], ["b"], ["c", "d"], ["a"]):
         publications.add(APP, [NewEvent("news", "x", channels)], told.append)
     with pytest.raises(BadRequest):
@@ -143,7 +143,7 @@ def test_requests_that_come_together_share_a_write_and_each_has_its_own_outcome(
 def test_a_request_does_not_wait_for_a_shard_that_only_others_need() -> None:
     node = FakeNode(Rules(), 2)
     here, there = sorted("ab", key=lambda name: node.engine.shard_of(b"1:" + name.encode()))
-    publications, told = Publications(node.registry, tell_each), list[int]()
+    publications, told = Publications(node.registry, notify_each), list[int]()
     for number, channels in enumerate(([there], [here], [here, there], [here])):
         publications.add(APP, [NewEvent("news", "x", channels)], lambda _, number=number: told.append(number))
     publications.submit()
@@ -156,7 +156,7 @@ def test_a_request_does_not_wait_for_a_shard_that_only_others_need() -> None:
 def test_a_write_of_many_requests_is_bounded(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     writes = []
     monkeypatch.setattr(node.engine, "submit", writes.append)
-    publications = Publications(node.registry, tell_each)
+    publications = Publications(node.registry, notify_each)
     for data in ["x"] * limits.BATCH_COMMANDS_MAX + ["x" * APP.data_max] * 100:
         publications.add(APP, [NewEvent("news", data, ["a"])], print)
     publications.submit()

@@ -125,7 +125,7 @@ async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp
 async def test_the_proxy_avoids_a_node_that_runs_but_is_not_ready(name, tmp_path, monkeypatch):
     async with AsyncExitStack() as stack:
         fronts = [await stack.enter_async_context(serving(APP)) for _ in range(3)]
-        monkeypatch.setattr(fronts[0].server.http, "is_draining", True)
+        monkeypatch.setattr(fronts[0].server.http.service, "is_draining", True)
         address = await stack.enter_async_context(proxy(name, tmp_path, [front.address for front in fronts]))
         client = await stack.enter_async_context(httpx.AsyncClient())
         assert (await client.get(f"http://{fronts[0].address}/ready")).status_code == 503

@@ -101,10 +101,10 @@ class _Requests(msgspec.Struct, Generic[Asker]):
 class Publications(Generic[Asker]):
     """Collects the messages of requests. The caller must `submit` them within the turn."""
 
-    def __init__(self, registry: Delivery, tell: Callable[[Sequence[Asker], Sequence[Outcome]], None]) -> None:
-        """`tell` gets the outcomes of all requests of a write at once."""
+    def __init__(self, registry: Delivery, notify: Callable[[Sequence[Asker], Sequence[Outcome]], None]) -> None:
+        """`notify` gets the outcomes of all requests of a write at once."""
         self._registry = registry
-        self._tell = tell
+        self._notify = notify
         self._batches = defaultdict[int, _Requests[Asker]](_Requests)  # by shard
 
     def add(self, app: App, events: Sequence[NewEvent], asker: Asker) -> None:
@@ -165,19 +165,19 @@ class Publications(Generic[Asker]):
                 outcomes.append(ids[start:end])
         if succeeded:
             registry.counters.count_publishes(succeeded, seconds, False)
-        self._tell(batch.askers, outcomes)
+        self._notify(batch.askers, outcomes)
 
 
 def publish(registry: Delivery, app: App, events: Sequence[NewEvent], on_published: OnPublished) -> None:
     """One request, at once. Raises BadRequest before anything is published."""
-    publications = Publications(registry, tell_each)
+    publications = Publications(registry, notify_each)
     publications.add(app, events, on_published)
     publications.submit()
 
 
 def publish_one(registry: Delivery, channel: bytes, payload: bytes, key: bytes, on_published: OnPublished) -> None:
     """A message that belongs to no app. The caller has checked the channel's name. Raises BadRequest."""
-    publications = Publications(registry, tell_each)
+    publications = Publications(registry, notify_each)
     command = _once(channel, payload, key) if key else Publish(channel, PUBLISH, [payload], "id")
     publications.add_commands([command], b"", on_published)
     publications.submit()
@@ -200,7 +200,7 @@ def _ack(command: _Message, rule_of: Callable[[bytes], ChannelRule], prefix: byt
     raise BadRequest(413, f"a message of {name} has at most {rule_of(command.channel).payload} bytes")
 
 
-def tell_each(callbacks: Sequence[OnPublished], outcomes: Sequence[Outcome]) -> None:
+def notify_each(callbacks: Sequence[OnPublished], outcomes: Sequence[Outcome]) -> None:
     for on_published, outcome in zip(callbacks, outcomes, strict=True):
         on_published(outcome)
 

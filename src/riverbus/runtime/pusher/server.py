@@ -29,7 +29,7 @@ from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
-from riverbus.runtime.http_server import HttpServer, Settings
+from riverbus.runtime.http_server import HttpServer, Settings, connection_of
 from riverbus.runtime.pusher import demo, dispatch, handshake, origins
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection, receive
@@ -173,7 +173,7 @@ class PusherServer:
         return HEALTHY if is_ready else Response(503, b"not ready", headers=(UNCACHED,))
 
     def address_of(self, exchange: Exchange) -> Address:
-        return origins.address_of(exchange.request.connection.peer, exchange.request.headers, self.proxies)
+        return origins.address_of(connection_of(exchange.request).peer, exchange.request.headers, self.proxies)
 
     # --- WebSockets and event streams ---------------------------------------------------------------------------------
 
@@ -181,7 +181,7 @@ class PusherServer:
         """`open_` takes the connection over, or returns its last response. Until that is read, it can be evicted."""
         exchange.request.keep_alive = False
         if are_short():  # no answer: over TLS, that would keep it open
-            self.pusher.registry.counters.drop(WEB_FULL, exchange.request.connection.peer.host)
+            self.pusher.registry.counters.drop(WEB_FULL, connection_of(exchange.request).peer.host)
             exchange.request.connection.transport.abort()
             return None
         return open_(exchange, str(self.address_of(exchange)))
