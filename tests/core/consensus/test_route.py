@@ -507,3 +507,12 @@ def test_a_lost_write_that_a_later_one_has_overtaken_fails_and_is_not_sent_again
     log.apply(take(route, NEXT_LEADER)[1], term=NEXT_LEADER[1])
     assert [type(outcome) for outcome in lost[0].outcomes] == [NotAccepted]
     assert (overtaking[0].outcomes, behind[0].outcomes) == ([MessageId(1006, 0)], [MessageId(1008, 0)])
+
+
+def test_what_a_snapshot_may_hide_is_unknown_as_soon_as_a_later_batch_is_applied():
+    log = Log(route := new_route())
+    hidden, applied, behind = [(submit(route), take(route)[1]) for _ in range(3)]
+    route.on_snapshot(5)
+    log.apply(applied[1])
+    assert [type(outcome) for outcome in hidden[0].outcomes] == [OutcomeUnknown]
+    assert (applied[0].outcomes, behind[0].outcomes) == ([MessageId(1006, 0)], [])

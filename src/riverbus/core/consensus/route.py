@@ -326,6 +326,10 @@ class BaseRoute(ABC):
     def _finish(self, batch: _Batch, results: Sequence[Reply], messages: list[int]) -> None:
         """The batch has landed, and is applied."""
         self._applied_seq = batch.seq & ~IN_MEMORY
+        while self._flying and (first := next(iter(self._flying.values()))).is_hidden:
+            if first.seq & ~IN_MEMORY > self._applied_seq:
+                break
+            self._fail(first.seq, OutcomeUnknown(_TOO_FAR_BEHIND))  # it came before this one, so no outcome will come
         self.pending_bytes -= batch.charge_bytes
         self._pace.done_bytes += batch.charge_bytes
         if self._is_leader_full and self._is_last(batch) and not frees_space(batch.commands[0]):
