@@ -96,6 +96,22 @@ def test_a_durable_name_resumes_at_another_gateway(home, linked):
     assert back.do("CLIENT SETNAME durable:x", "SUBSCRIBE a")[2:] == [[b"message", b"a", b"2"]]
 
 
+@pytest.mark.parametrize("how", ["lost", "dropped"])
+def test_a_durable_name_gets_again_what_its_gateway_had_not_written_at_the_end(home, linked, how):
+    client, publisher = linked.connect(), home.connect()
+    client.do("CLIENT SETNAME durable:x", "SUBSCRIBE a")
+    publisher.do("PUBLISH a 1")
+    linked.down.is_stalled = True
+    publisher.do("PUBLISH a 2")
+    linked.down.is_stalled = False
+    while linked.down.frames:  # in the turn in which the connection ends
+        linked.gateway.on_frame(linked.down.frames.popleft())
+    client.session.on_closed() if how == "lost" else client.session.disconnect(None)
+    home.advance(1.0)
+    assert client.messages() == [b"1"]
+    assert home.connect().do("CLIENT SETNAME durable:x", "SUBSCRIBE a")[2:] == [[b"message", b"a", b"2"]]
+
+
 def test_logins_are_the_homes_and_a_right_that_is_taken_ends_the_subscription(home, linked):
     admin = home.connect()
     admin.do("ACL SETUSER ann on >secret &a +@all", "ACL SETUSER default >other")

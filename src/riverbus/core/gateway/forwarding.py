@@ -124,7 +124,9 @@ class Forwarding:
         forwarder.begin(commands, bool(subscriptions))
 
     def send_receipt(self, forwarder: Forwarder) -> None:
-        session = forwarder.session
+        """A closed session has dropped its unwritten output, which would count as arrived."""
+        if (session := forwarder.session).is_closed:
+            return
         forwarder.acknowledged = max(forwarder.acknowledged, forwarder.received_bytes - session.unconfirmed_bytes)
         self._home.send(Receipt(session.id, forwarder.acknowledged, session.is_blocked))
 

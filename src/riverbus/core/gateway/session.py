@@ -262,6 +262,11 @@ class GatewaySession(Session):
         super().on_writable()
         self._send_receipt()
 
+    def on_closed(self) -> None:
+        if self.is_pinned:
+            self._send_receipt()
+        super().on_closed()
+
     def _send_receipt(self) -> None:
         if (forwarder := self._forwarder) is not None:
             self.forwarding.send_receipt(forwarder)
