@@ -109,6 +109,7 @@ class FeedCursor:
     def __post_init__(self) -> None:
         ring, positions = self._ring, self.positions
         self._is_ordered = self._level >= ORDERED_FEED
+        self.is_first = not positions  # the gateway has not started at any home
         self.positions = positions or list(ring.ends)
         self.number = -1 if positions else ring.next  # of the next entry to read
         self._began = ring.next  # the last home has sent the ephemeral messages before this entry

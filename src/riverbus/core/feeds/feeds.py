@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from riverbus.core.consensus.reservations import Reservations
     from riverbus.core.consensus.shard import Shard
     from riverbus.core.delivery.reports import Given
+    from riverbus.core.feeds.cursor import FeedCursor
     from riverbus.core.ports.interfaces import FeedLink, Links, ReplyEncoder
     from riverbus.core.ports.results import AppliedEntry
     from riverbus.core.pusher.service import PusherService
@@ -296,7 +297,7 @@ class Feeds:
             self._touch()
         if (pulse is None and feed.view is view) or feed.room_bytes <= 0:
             return
-        if feed.view is not view and feed.cursor is not None and not (feed.cursor.ahead or feed.lags_in_users):
+        if feed.view is not view and feed.cursor is not None and self._may_show_view(feed, feed.cursor):
             feed.view, pulse = view, pulse or self._pulse()
             feed.cursor.send_positions()
             feed.frame.add(self.views.for_level(feed.level))
@@ -304,6 +305,16 @@ class Feeds:
             shards = self._node.shards  # during an election all homes may lack entries, and none is better
             is_catching_up = any(pulse.is_unfit or self._led_term(shards[each].replica) for each in feed.lacking)
             feed.frame.add(msgspec.structs.replace(pulse, is_catching_up=True) if is_catching_up else pulse)
+
+    def _may_show_view(self, feed: Feed, cursor: FeedCursor) -> bool:
+        """An edge takes clients from its first view on. That waits until all shards are at the cluster's level.
+
+        The logs of a new cluster begin at level 1, where an edge would lose writers with its home. Once its positions
+        are past the change of level, no later home can show it a lower one. A worker has only this node anyway.
+        """
+        if feed.view is None and cursor.is_first and not feed.is_worker:
+            return cursor.is_live and self._backend.view.level >= self._node.members.membership.level
+        return not (cursor.ahead or feed.lags_in_users)
 
     def _pulse(self) -> records.Pulse:
         shards, topology = self._node.shards, self._backend.topology()
