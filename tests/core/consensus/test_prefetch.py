@@ -194,3 +194,18 @@ def test_a_claim_holds_few_of_the_pending_entries_at_once():
         assert tracemalloc.get_traced_memory()[1] < 100 * size
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("has_new", [False, True])
+@pytest.mark.parametrize("at_ms", [10**9 + 10, 10**10])
+@pytest.mark.parametrize(
+    "write", [[b"room", XADD, [BODY]], c.XAdd(b"room", BODY), c.XGroupCreate(b"room", b"g", ID_MIN, mkstream=True)]
+)
+def test_a_channel_that_becomes_a_stream_drops_its_aged_messages_without_blocking(write, at_ms, has_new):
+    both = Replicas()
+    for published_ms in (1, 100):
+        both.do(published_ms, [b"room", PUBLISH, [BODY] * 150])
+    make_cold(both.machine)
+    both.do(at_ms, *[[b"room", PUBLISH, [BODY]]] * has_new, write)
+    assert both.machine.length(b"room") < 300
+    assert both.volume.blocking_reads == 0

@@ -25,7 +25,7 @@ from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
 from riverbus.core.state.streams.deliveries import candidates, foresee, measure
 from riverbus.core.state.streams.done import read_done
 from riverbus.core.state.sweeping import count_to_cut
-from riverbus.messages import ID_MAX, ID_MIN, MessageId
+from riverbus.messages import ID_MAX, ID_MIN, XADD, MessageId
 
 Use = tuple[bytes, Any]  # a name, and an operation on it or None
 
@@ -172,6 +172,16 @@ class _Probe:
             copy.stream = channel.stream
         return copy
 
+    def make_stream(self, channel: Channel) -> None:
+        """A channel drops its aged messages when it becomes a stream (keys/lifetime.py)."""
+        if channel.is_explicit:
+            return
+        copy = self.copy(channel)
+        self.scratch.expire(left := copy.frozen(), self.space.store.cut_ms(channel, self.time_ms))
+        if count := copy.length - left.length:
+            self.scratch.drop_messages(copy, min(count, copy.length - (channel.name in self.added)))
+            _read_lone(copy)
+
     def add(self, channel: Channel, count: int, size: int) -> None:
         before = self.added.get(channel.name, (0, 0))
         count, size = self.added[channel.name] = before[0] + count, before[1] + size
@@ -212,11 +222,15 @@ _READS: ByType[Callable[[_Probe, Any, Channel], None]] = ByType()
 
 @_READS.register
 def _run(probe: _Probe, run: Run, channel: Channel) -> None:
+    if run.kind == XADD:
+        probe.make_stream(channel)
     probe.add(channel, run.count, run.body_bytes)
 
 
 @_READS.register
 def _publish(probe: _Probe, command: commands.Publish | commands.PublishRun, channel: Channel) -> None:
+    if type(command) is commands.Publish and command.kind == XADD:
+        probe.make_stream(channel)
     probe.add(channel, len(command.payloads), sum(map(len, command.payloads)))
 
 
@@ -227,6 +241,7 @@ def _publish_once(probe: _Probe, command: commands.PublishOnce, channel: Channel
 
 @_READS.register
 def _xadd(probe: _Probe, command: XAdd, channel: Channel) -> None:
+    probe.make_stream(channel)
     probe.add(channel, 1, len(command.body))
     if command.trim is not None:
         probe.trim(channel, command.trim)
@@ -268,6 +283,8 @@ def _xreadgroup(probe: _Probe, command: commands.XReadGroup, channel: Channel) -
 def _position_group(
     probe: _Probe, command: commands.XGroupCreate | commands.ChannelGroupCreate | commands.XGroupSetId, channel: Channel
 ) -> None:
+    if type(command) is not commands.XGroupSetId:
+        probe.make_stream(channel)
     probe.positions[channel.name, command.group] = command.after or ID_MAX
 
 
