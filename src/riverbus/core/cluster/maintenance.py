@@ -40,7 +40,7 @@ from riverbus.messages.peer import Health, Stage
 
 _PERIOD_S = 1.0
 _STALLED_S = 5.0  # a node that waits so long for a flush counts as not writable. Shorter stalls are backpressure
-_SNAPSHOT_REPORT_S = 5.0  # an install may take longer: the follower ignores the same message while it is busy
+_SNAPSHOT_REPORT_S = 1.0  # then the offer may be lost, and is repeated. A follower that is installing it ignores that
 
 
 @dataclass(eq=False)
