@@ -1,10 +1,11 @@
 """Types of native/src/connections/: the core of all client connections, without I/O."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Generic, Self, TypeVar, final
+from typing import Any, ClassVar, Generic, Self, TypeVar, final
 
 from riverbus._native import Runs
 from riverbus.commands import Command, Order
+from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.model.counters import Counters, Latency
 from riverbus.core.ports.interfaces import Output, ReplyEncoder
 from riverbus.messages import MessageId, Reply
@@ -94,19 +95,19 @@ class Connection:
         """Raises AssertionError."""
 
 class ReadBase:
+    order: ClassVar[Order]  # a subclass has these two
+    is_alone: ClassVar[bool]  # all later commands of its connection wait for it
     session: Any
     command: Any
     name: str
     channels: tuple[bytes, ...]
     slot: int
     began: float
-    is_alone: bool  # all later commands of its connection wait for it
-    is_muted: bool
-    def __new__(
-        cls, session: Connection, command: Command, name: str, channels: tuple[bytes, ...], is_alone: bool
-    ) -> Self: ...
+    ticket: int  # its place in the wait queues, or 0
+    pending: PendingReply | None  # once the pipeline has taken its slot over
+    def __new__(cls, session: Connection, command: Command, name: str, channels: tuple[bytes, ...]) -> Self: ...
     def answer(self, reply: Reply, bytes_max: int, now: float, latencies: dict[str, Latency]) -> int:
-        """Returns the size of the encoded reply. 0: it is too long, or the connection is not in its usual state."""
+        """Returns the size of the encoded reply. 0: it is too long, or the pipeline has to decide."""
 
 def observe_latency(latency: Latency, usec: float, times: int) -> None: ...
 
@@ -115,6 +116,8 @@ class Tickets:
     count: int  # pipelined publishes count one by one
     size: int
     only_connection: Any  # None if they are of several
+    @staticmethod
+    def of(writes: Sequence[ReadBase]) -> Tickets: ...
     def pick(self, positions: Sequence[int]) -> Tickets: ...
     def connections(self) -> list[Any]: ...
     def ids(self) -> list[int]: ...
@@ -135,6 +138,7 @@ class Connections:
         self,
         writes: Sequence[tuple[type, bool | Callable[[Any], bool], str | Callable[[Any], str]]],
         reads: list[type],
+        blocking_writes: list[type],
         publish: type,
         publish_names: dict[Any, str],
     ) -> None:
@@ -144,6 +148,7 @@ class Connections:
     ) -> tuple[list[_Session], list[Command], list[_Session], list[Command], dict[_Session, list[Command]], int]:
         """Takes the plain writes, or else the reads, with which each input begins, as far as they may start now.
 
+        One blocking write may follow the plain writes. It is listed with the reads.
         Returns writers and their writes, readers and their reads, the rest of each input, and the rest of the budget.
         """
     def plain_writes(self, first: Command, behind: Sequence[Command], at: int) -> list[Command]:
@@ -192,8 +197,10 @@ class FanoutBase:
 class WaitQueues(Generic[_Waiter]):
     next_deadline: float
     waiter_count: int
-    def add(self, waiter: _Waiter, keys: Sequence[bytes], deadline: float) -> int:
-        """Returns its ticket, which is never 0."""
+    def next_ticket(self) -> int:
+        """A place in all queues, for a waiter that may be added later. It is never 0."""
+    def add(self, waiter: _Waiter, keys: Sequence[bytes], deadline: float, ticket: int) -> int:
+        """Returns its ticket: the next one if it has 0. To add a waiter again changes nothing."""
     def remove(self, ticket: int) -> _Waiter | None: ...
     def mark(self, key: bytes, messages: int) -> bool:
         """So many messages have come to the key. Returns whether any key is marked."""

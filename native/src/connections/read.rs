@@ -1,33 +1,34 @@
-//! The Python class `ReadBase`: a read that has its slot, and waits for a read index or for new entries.
+//! The Python class `ReadBase`: a command that has its slot, and waits for a read index, the log, or new data.
 //!
 //! It takes the usual answer itself. For any other, its connection's pipeline takes the slot over.
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyList, PyString, PyTuple, PyType};
 use pyo3::{intern, PyTraverseError, PyVisit};
 
 use super::connection::Connection;
-use super::flight::READ;
 use super::turn::Queue;
 
 #[pyclass(subclass, module = "riverbus._native")]
 pub struct ReadBase {
     #[pyo3(get)]
-    session: Py<Connection>,
+    pub session: Py<Connection>,
+    #[pyo3(get, set)]
+    pub command: Py<PyTuple>,
     #[pyo3(get)]
-    command: Py<PyAny>,
-    #[pyo3(get)]
-    name: Py<PyString>,
-    #[pyo3(get)]
+    pub name: Py<PyString>,
+    #[pyo3(get, set)]
     channels: Py<PyTuple>,
     #[pyo3(get)]
-    slot: u64,
-    #[pyo3(get)]
-    began: f64,
-    #[pyo3(get)]
-    is_alone: bool,
+    pub slot: u64,
     #[pyo3(get, set)]
-    is_muted: bool,
+    began: f64,
+    #[pyo3(get, set)]
+    ticket: u64,
+    #[pyo3(get, set)]
+    pending: Option<Py<PyAny>>,
+    order: u8,
+    is_alone: bool,
     /// The hashes under which it is in flight. One that is alone needs none.
     names: Vec<isize>,
 }
@@ -44,23 +45,26 @@ pub fn observe_latency(latency: &Bound<'_, PyAny>, usec: f64, times: usize) -> P
 #[pymethods]
 impl ReadBase {
     #[new]
+    #[classmethod]
     fn new(
+        kind: &Bound<'_, PyType>,
         session: Bound<'_, Connection>,
-        command: Py<PyAny>,
+        command: Py<PyTuple>,
         name: Bound<'_, PyString>,
         channels: Bound<'_, PyTuple>,
-        is_alone: bool,
     ) -> PyResult<Self> {
+        let order = kind.getattr(intern!(kind.py(), "order"))?.extract()?;
+        let is_alone = kind.getattr(intern!(kind.py(), "is_alone"))?.extract()?;
         let named = channels.iter().take(if is_alone { 0 } else { usize::MAX });
         let names = named.map(|name| name.hash()).collect::<PyResult<Vec<_>>>()?;
         let mut connection = session.borrow_mut();
-        connection.flight.begin(READ, 1, 0, &names);
+        connection.flight.begin(order, 1, 0, &names);
         connection.is_alone |= is_alone;
         connection.last_command = Some(name.clone().unbind());
         let (slot, began) = (connection.line.reserve(), connection.active_at);
         drop(connection);
         let (session, name, channels) = (session.unbind(), name.unbind(), channels.unbind());
-        Ok(ReadBase { session, command, name, channels, slot, began, is_alone, is_muted: false, names })
+        Ok(ReadBase { session, command, name, channels, slot, began, ticket: 0, pending: None, order, is_alone, names })
     }
 
     /// Returns the size of the encoded reply, or 0 if the pipeline has to decide.
@@ -73,7 +77,7 @@ impl ReadBase {
     ) -> PyResult<usize> {
         let (py, session) = (reply.py(), self.session.bind(reply.py()));
         let state = session.borrow();
-        let is_usual = !state.is_closed && !self.is_muted && state.rights_changed_at < self.began;
+        let is_usual = !state.is_closed && self.pending.is_none();
         let has_room = !state.has_long_replies && !state.is_congested(py);
         let encoder = state.encoder.as_ref().filter(|_| is_usual && has_room).map(|encoder| encoder.bind(py).clone());
         drop(state);
@@ -85,7 +89,7 @@ impl ReadBase {
         let (size, mut connection) = (data.as_bytes().len(), session.borrow_mut());
         connection.check_open(self.slot)?;
         connection.line.fill(self.slot, data.unbind(), size);
-        connection.flight.end(READ, 1, 0, &self.names);
+        connection.flight.end(self.order, 1, 0, &self.names);
         connection.is_alone &= !self.is_alone;
         connection.enqueue(session, Queue::Replied);
         let is_waiting = !connection.is_direct || connection.is_lagging;
@@ -98,6 +102,10 @@ impl ReadBase {
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.session)
+        visit.call(&self.session).and_then(|()| visit.call(&self.pending))
+    }
+
+    fn __clear__(&mut self) {
+        self.pending = None;
     }
 }

@@ -1,4 +1,4 @@
-//! The Python class `Tickets`: for each plain write of a batch, the connection and the slot that wait for its reply.
+//! The Python class `Tickets`: for each write of a batch, the connection and the slot that wait for its reply.
 
 use pyo3::exceptions::{PyIndexError, PyValueError};
 use pyo3::prelude::*;
@@ -7,7 +7,9 @@ use pyo3::{intern, PyTraverseError, PyVisit};
 
 use super::connection::Connection;
 use super::flight::WRITE;
+use super::read::ReadBase;
 use super::turn::Queue;
+use crate::sizes::size_of;
 
 pub struct Ticket {
     pub connection: Py<Connection>,
@@ -58,6 +60,18 @@ impl Tickets {
 
 #[pymethods]
 impl Tickets {
+    /// For blocking writes. These fill their slots themselves, so their tickets only say whose they are.
+    #[staticmethod]
+    fn of(py: Python<'_>, writes: Vec<PyRef<'_, ReadBase>>) -> Tickets {
+        let mut tickets = Tickets::default();
+        for write in writes {
+            let (connection, name) = (write.session.clone_ref(py), write.name.clone_ref(py));
+            let bytes = size_of(write.command.bind(py), 0);
+            tickets.push(Ticket { connection, slot: write.slot, count: 1, bytes, key: 0, name });
+        }
+        tickets
+    }
+
     fn pick(&self, py: Python<'_>, positions: Vec<usize>) -> PyResult<Tickets> {
         let mut picked = Tickets::default();
         for at in positions {

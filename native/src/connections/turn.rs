@@ -59,6 +59,7 @@ struct Kinds {
     /// By the address of the type, which lives as long as the process.
     writes: HashMap<usize, WriteFacts>,
     reads: Vec<usize>,
+    blocking_writes: Vec<usize>,
     publish: usize,
     publish_names: Option<Py<PyDict>>,
 }
@@ -138,13 +139,15 @@ impl Connections {
         &mut self,
         writes: Vec<(Bound<'_, PyType>, Py<PyAny>, Py<PyAny>)>,
         reads: Vec<Bound<'_, PyType>>,
+        blocking_writes: Vec<Bound<'_, PyType>>,
         publish: Bound<'_, PyType>,
         publish_names: Py<PyDict>,
     ) {
         let address = |kind: &Bound<'_, PyType>| kind.as_ptr().addr();
         let writes = writes.into_iter().map(|(kind, is_plain, name)| (address(&kind), WriteFacts { is_plain, name }));
         let (writes, reads) = (writes.collect(), reads.iter().map(address).collect());
-        self.kinds = Kinds { writes, reads, publish: address(&publish), publish_names: Some(publish_names) }.into();
+        let (blocking_writes, publish) = (blocking_writes.iter().map(address).collect(), address(&publish));
+        self.kinds = Kinds { writes, reads, blocking_writes, publish, publish_names: Some(publish_names) }.into();
     }
 
     // --- input
@@ -170,8 +173,13 @@ impl Connections {
                 writers.append(&connection).and(writes.append(command))?;
                 taken += 1;
             }
-            for command in commands.iter().take(if taken == 0 { read_room } else { 0 }) {
-                if !kinds.reads.contains(&kind_of(&command)) {
+            let next = (taken < write_room.min(commands.len())).then(|| commands.get_item(taken)).transpose()?;
+            let (others, room) = match next.is_some_and(|next| kinds.blocking_writes.contains(&kind_of(&next))) {
+                true => (&kinds.blocking_writes, 1),
+                false => (&kinds.reads, if taken == 0 { read_room } else { 0 }),
+            };
+            for command in commands.iter().skip(taken).take(room) {
+                if !others.contains(&kind_of(&command)) {
                     break;
                 }
                 budget_us -= INPUT_US;

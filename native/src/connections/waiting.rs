@@ -50,9 +50,14 @@ impl WaitQueues {
         WaitQueues::default()
     }
 
-    fn add(&mut self, py: Python<'_>, object: Py<PyAny>, keys: Vec<Py<PyBytes>>, deadline: f64) -> u64 {
+    fn next_ticket(&mut self) -> u64 {
         self.last_ticket += 1;
-        let (ticket, deadline) = (self.last_ticket, deadline.is_finite().then(|| deadline.max(0.0).to_bits()));
+        self.last_ticket
+    }
+
+    fn add(&mut self, py: Python<'_>, object: Py<PyAny>, keys: Vec<Py<PyBytes>>, deadline: f64, ticket: u64) -> u64 {
+        let ticket = if ticket == 0 { self.next_ticket() } else { ticket };
+        let deadline = deadline.is_finite().then(|| deadline.max(0.0).to_bits());
         for key in &keys {
             let new = || KeyQueue { key: key.clone_ref(py), tickets: BTreeSet::new(), arrived: None };
             self.queues.entry(key.as_bytes(py).into()).or_insert_with(new).tickets.insert(ticket);

@@ -35,7 +35,7 @@ from riverbus.core.consensus.tickets import RightsCheck, feed_of
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.feeds.feeds import Feeds
-from riverbus.core.handlers.table import HANDLERS, READ_KINDS
+from riverbus.core.handlers.table import BATCHED, HANDLERS
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
 from riverbus.core.local.warming import Warmer
@@ -83,7 +83,7 @@ class Engine(CoreBase):
         self.history = self.local = LocalState(settings.shards, self.shard_of)
         self.query, self.view = self.local.query, self.local.view
         self.registry = Registry(self, HANDLERS, self.local, settings.storage.reads)
-        self.registry.read_kinds = READ_KINDS
+        self.registry.take_directly(HANDLERS, BATCHED)
         self.registry.reports.add("groups", Groups(self, self.local).report)
         self.pusher = PusherService(self.registry, settings.origin)
         self.fanout: Fanout = self.registry.fanout

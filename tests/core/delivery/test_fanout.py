@@ -254,7 +254,7 @@ def test_the_runs_of_a_batch_are_delivered_as_if_each_came_alone(
     alone, together = Hall(), Hall()
     members = [(alone.member(*sorted(each)), together.member(*sorted(each))) for each in subscribed]
     for hall in (alone, together):
-        hall.blocked.waiting.add("a reader", [b"a"], float("inf"))
+        hall.blocked.waiting.add("a reader", [b"a"], float("inf"), 0)
     for ms, batch in enumerate(batches, 1):
         builder, alone.ms = BatchBuilder(1), ms
         for at, (channel, kind, count) in enumerate(batch):

@@ -1,5 +1,7 @@
 """Blocking pops: who is served, what is written, and that no element is dropped."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from riverbus import limits
@@ -197,7 +199,7 @@ def leave_during_pop(waiter, is_closed=True):
     """The pop is applied although its client has left. What follows from that is not committed yet."""
     node = waiter.node
     [write] = node.queues[0]
-    write.client = None  # as if it were sent already
+    write.client = SimpleNamespace(id=0, is_closed=False, rights_changed_at=-1.0)  # as if it were sent already
     node.registry.hung_up.on_half_closed(waiter.session)
     if is_closed:
         node.end_turn()

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -131,7 +131,12 @@ class BaseRoute(ABC):
         if self.pending_bytes >= self._pending_bytes_max:
             self._fail_write(write, Overloaded("too many writes of this node wait to be committed"))
             return False
-        self._queue.append(self._charged(write, now))
+        self._charged(write, now)
+        if write.plain_count or write.tickets is None or len(write.commands) == 1 or not _is_heavy(write):
+            self._queue.append(write)
+        else:  # the blocking writes of several clients, which are too much for one entry
+            for part in self._uncharged_parts(write):
+                self.submit(part, now)
         return True
 
     def _charged(self, write: Write, submitted_at: float) -> Write:
@@ -279,9 +284,13 @@ class BaseRoute(ABC):
 
     def _singles(self, write: Write) -> list[Write]:
         """Replaces a write by one for each command."""
+        return [self._charged(part, write.submitted_at) for part in self._uncharged_parts(write)]
+
+    def _uncharged_parts(self, write: Write) -> Iterable[Write]:
         self.pending_bytes -= write.charge_bytes
-        parts = split(write, range(len(write.commands))).values()
-        return [self._charged(part, write.submitted_at) for part in parts]
+        if write is self._estimate_until:  # it will be in no batch
+            self._estimate = self._estimate_until = None
+        return split(write, range(len(write.commands))).values()
 
     # --- outcomes -------------------------------------------------------------------------------------------------
 
@@ -520,6 +529,10 @@ def writes_in(batch: bytes) -> int | BusError:
         return sum([op.count if type(op) is Run else 1 for op in check_batch(batch).ops])
     except UnknownEntry as unknown:
         return BusError(f"the shard's leader is of an older version: {unknown}")
+
+
+def _is_heavy(write: Write) -> bool:
+    return write.extra_work >= limits.HEAVY_WORK or write.charge_bytes > limits.ENTRY_BYTES_TARGET
 
 
 def _is_mixed(commands: Sequence[Command]) -> bool:

@@ -87,8 +87,8 @@ class BlockedReads:
         """The number of blocked clients."""
         return self.waiting.waiter_count - self.tracked
 
-    def add(self, read: BlockedRead, deadline: float = inf) -> None:
-        read.ticket = self.waiting.add(read, read.channels, deadline)  # type: ignore[misc]  # a slot of subclasses
+    def add(self, read: BlockedRead, deadline: float = inf, ticket: int = 0) -> None:
+        read.ticket = self.waiting.add(read, read.channels, deadline, ticket)  # type: ignore[misc]  # a slot of subclasses
         if deadline < self._timer_at:
             self._set_timer(deadline)
 

@@ -44,7 +44,7 @@ class GatewayRegistry(Registry):
         handlers = {kind: handler if kind in OWN_COMMANDS else _not_here for kind, handler in HANDLERS.items()}
         handlers |= dict.fromkeys(KEY_WRITES, _write) | {XRead: cast(Handler, xread)}
         super().__init__(backend, handlers, None, reads)
-        self.take_directly([*OWN_COMMANDS, *KEY_WRITES, XRead])
+        self.take_directly([*OWN_COMMANDS, *KEY_WRITES, XRead], {})
         self.serves_keys = False  # the level KEYS_AT_GATEWAYS is in force, so every home knows it
         self.home = home
         self.tails = Tails(self)

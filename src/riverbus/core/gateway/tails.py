@@ -15,7 +15,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterator
 from functools import partial
 from itertools import islice
-from math import ceil, inf
+from math import ceil
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -29,6 +29,7 @@ from riverbus.messages import ID_MAX, NULL_ARRAY, SEQ_MAX, XADD, Encoded, Entrie
 from riverbus.messages.feed import ForgetTails, ReadTails, TailsFed, TailState
 
 if TYPE_CHECKING:
+    from riverbus.core.delivery.replies import PendingReply
     from riverbus.core.gateway.registry import GatewayRegistry
     from riverbus.core.gateway.session import GatewaySession
 
@@ -267,21 +268,24 @@ def xread(session: GatewaySession, command: XRead) -> Reply:
     session.counters.commands["xread"] -= 1
     if session.registry.tails.may_serve(command):
         session.is_reading = True
-        session.registry.tails.gathered.append(FedReader(session, command, command.channels, command.block_ms))
+        session.pipeline.adopt(reader := FedReader.of(session, command))
+        session.registry.tails.gathered.append(reader)
     else:
         session.repeat([without_database(command)])
     return NOTHING
 
 
-class FedReader(BlockingCommand[XRead]):
+class FedReader(BlockingCommand):
     """An XREAD BLOCK."""
 
     __slots__ = ()
-    _session: GatewaySession
+    session: GatewaySession
+    command: XRead
+    pending: PendingReply
 
     def on_read_index(self, fetched: dict[bytes, None], expiring: list[int]) -> None:
         """In the `expiring` shards, a stream's time may be over, though no entry of the log has removed it yet."""
-        session, command = self._session, self._command
+        session, command = self.session, self.command
         if session.is_closed:
             return
         tails = list(map(session.registry.tails.by_name.get, self.channels))
@@ -291,7 +295,7 @@ class FedReader(BlockingCommand[XRead]):
                 return
         if None in command.after:
             starts = [after or tail.last for after, tail in zip(command.after, tails, strict=True) if tail is not None]
-            self._command = command._replace(after=tuple(starts))
+            self.command = command._replace(after=tuple(starts))
         reply = self._read(tails)
         if reply is NULL_ARRAY and not session.is_closing:
             self.block()
@@ -301,8 +305,8 @@ class FedReader(BlockingCommand[XRead]):
             self.unblock(reply)
 
     def wake(self, shared: dict[Hashable, Reply] | None) -> None:
-        session = self._session
-        request = self._command[:3], session.encoder
+        session = self.session
+        request = self.command[:3], session.encoder
         if shared is None or (reply := shared.get(request)) is None:
             tails = list(map(session.registry.tails.by_name.__getitem__, self.channels))
             kinds = {tail.kind for tail in tails}
@@ -319,8 +323,8 @@ class FedReader(BlockingCommand[XRead]):
 
     def _read(self, tails: list[Any]) -> Reply:
         """The entries, or NULL_ARRAY. NOTHING if only the home knows."""
-        items, limit = [], self._command.limit or SEQ_MAX
-        for name, tail, start in zip(self.channels, tails, self._command.after, strict=True):
+        items, limit = [], self.command.limit or SEQ_MAX
+        for name, tail, start in zip(self.channels, tails, self.command.after, strict=True):
             if (runs := tail.after(start, limit)) is None:
                 return NOTHING
             if runs:
@@ -328,17 +332,17 @@ class FedReader(BlockingCommand[XRead]):
         return _new(Pairs, (tuple(items),)) if items else NULL_ARRAY
 
     def unblock(self, reply: Reply = NULL_ARRAY) -> None:
-        self._session.counters.commands["xread"] += not self._pending.is_muted
+        self.session.counters.commands["xread"] += not self.pending.is_muted
         BlockingCommand.unblock(self, reply)
 
     def hand_over(self) -> None:
         """The proxy goes on with it."""
-        session, pending = self._session, self._pending
+        session, pending = self.session, self.pending
         if session.is_closed:
             return
         if pending.refusal is None and not session.is_closing:
-            left_s = self._deadline - session.backend.time()
-            block_ms = 0 if left_s == inf else max(1, min(self._command.block_ms or 0, ceil(left_s * 1000)))
-            session.repeat([without_database(self._command._replace(block_ms=block_ms))])
+            if block_ms := self.command.block_ms:
+                block_ms = max(1, ceil(block_ms - (session.backend.time() - self.began) * 1000))
+            session.repeat([without_database(self.command._replace(block_ms=block_ms))])
             pending.is_muted = True
         self.unblock()

@@ -1,5 +1,8 @@
 """What all commands share that block until a key has data: the reply's slot, the wait queue and the timeout.
 
+A blocking write (a pop, XREADGROUP) may find something at once. So the first attempts of all connections in a turn are
+one `Write`, and only those that find nothing enter the wait queue.
+
 An edge may have closed a waiting client without its home's knowledge. So the home probes the edge before it takes
 something for that client. Other waiters get their chance if the answer is late.
 """
@@ -7,58 +10,75 @@ something for that client. Other waiters get their chance if the answer is late.
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Callable, Sequence
 from math import inf
-from typing import Generic, TypeVar
+from operator import attrgetter
+from types import GeneratorType
+from typing import Any, ClassVar, Self
 
-from riverbus.commands import Order
-from riverbus.core.delivery.replies import PendingReply, error_reply
+from riverbus._native import Tickets
+from riverbus.commands import Command, Order, keys_of
+from riverbus.core.delivery.replies import error_reply
 from riverbus.core.delivery.waiting import BlockedRead, RemoteClient
+from riverbus.core.ports.writes import Result, Write
+from riverbus.core.sessions.long_replies import CHUNK_BYTES
+from riverbus.core.sessions.registry import Batched, Registry
 from riverbus.core.sessions.session import Session
-from riverbus.limits import POP_PRECEDENCE_S
+from riverbus.limits import BYTES_PER_US, POP_PRECEDENCE_S, SHORT_REPLY_BYTES
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply
 
-CommandT = TypeVar("CommandT")
 RETRY_S = 0.1  # after an error that is known to have changed nothing
 
 
-class BlockingCommand(BlockedRead, Generic[CommandT]):
+class BlockingCommand(Batched, BlockedRead):
     """A `Waiting`. A subclass calls `block` when it finds nothing, and implements `wake`.
 
     Later commands of the connection wait for its reply. It is never part of a transaction.
     """
 
-    __slots__ = ("_command", "_deadline", "_pending", "_session", "channels", "ticket")
-    order = Order.READ
+    __slots__ = ()
+    is_alone = True
+    timeout_of: ClassVar[Callable[[Any], int | None]] = attrgetter("block_ms")
 
-    def __init__(self, session: Session, command: CommandT, keys: tuple[bytes, ...], timeout_ms: int | None) -> None:
-        self.channels, self.ticket = keys, 0
-        self._session, self._command = session, command
-        self._deadline = session.backend.time() + timeout_ms / 1000 if timeout_ms else inf
-        self._pending = PendingReply(session.pipeline, self.order)
-        session.pipeline.expect(self._pending, is_alone=True)
+    @classmethod
+    def of(cls, session: Session, command: Command) -> Self:
+        """For a handler. The command may have waited, and its timeout begins only now."""
+        self = cls(session, command, session.pipeline.command_name, keys_of(command))
+        self.began = session.backend.time()
+        if session.pipeline.is_muted:
+            session.pipeline.adopt(self).is_muted = True
+        return self
 
     def block(self) -> None:
-        session = self._session
+        session, timeout_ms = self.session, type(self).timeout_of(self.command)
         session.blocked_read = self
-        session.registry.blocked.add(self, self._deadline)
-        if self._pending.refusal is not None:
-            self.unblock(self._pending.refusal)
+        session.registry.blocked.add(self, self.began + timeout_ms / 1000 if timeout_ms else inf, self.ticket)
+        if self.pending is not None and self.pending.refusal is not None:
+            self.unblock(self.pending.refusal)
 
     def on_timeout(self) -> None:
         self.unblock()
 
     def unblock(self, reply: Reply = NULL_ARRAY) -> None:
-        self.give_up()
-        self._pending.resolve(reply)
+        session, size = self.session, 0
+        registry = session.registry
+        if session.blocked_read is self:
+            self.give_up()
+        if type(reply) is not ErrorReply and type(reply) is not GeneratorType:
+            most = CHUNK_BYTES if registry.queue.left > 0 else SHORT_REPLY_BYTES
+            size = self.answer(reply, most, registry.backend.time(), registry.counters.latencies)
+            registry.queue.left -= size // BYTES_PER_US
+        if not size and not session.is_closed:
+            session.pipeline.adopt(self).resolve(reply)
 
     def give_up(self) -> None:
-        session = self._session
+        session = self.session
         if session.blocked_read is self:
             session.registry.blocked.waiting.remove(self.ticket)
             session.blocked_read, self.ticket = None, 0
 
 
-class BlockingWrite(BlockingCommand[CommandT]):
+class BlockingWrite(BlockingCommand):
     """Takes what it waits for, so each attempt is a write. It stays first in line if another node's client was faster.
 
     An attempt that is under way may have taken something. So a timeout or CLIENT UNBLOCK waits for its result.
@@ -66,22 +86,28 @@ class BlockingWrite(BlockingCommand[CommandT]):
 
     __slots__ = ("_last_reply", "group", "is_asking")
     order = Order.WRITE
+    _last_reply: Reply | None  # replaces an empty result, once the command may wait no longer
 
-    def __init__(
-        self, session: Session, command: CommandT, keys: tuple[bytes, ...], group: bytes | str, timeout_ms: int | None
+    @classmethod
+    def submit_all(
+        cls, registry: Registry, some: list[Self], commands: Sequence[Command], grace_s: float = 0.0
     ) -> None:
-        BlockingCommand.__init__(self, session, command, keys, timeout_ms)
-        # Replaces an empty result, once the command may wait no longer.
-        self._last_reply: Reply | None = NULL_ARRAY if timeout_ms is None else None
-        self.group = group
-        self.is_asking = False
+        """Makes an attempt for each, by a command of one shard."""
+        tickets, by_session = Tickets.of(some), {each.session: each for each in some}
+        registry.batched.update(dict.fromkeys(some))
+        client = tickets.only_connection
+        registry.backend.submit(Write(commands, _on_attempts, client, by_session, grace_s=grace_s, tickets=tickets))
+
+    @abstractmethod
+    def on_result(self, result: Result) -> None:
+        """Of an attempt."""
 
     @abstractmethod
     def ask(self) -> None:
         """Makes an attempt. `is_asking` is true until its result is known."""
 
     def wake(self, shared: object = None) -> None:
-        session = self._session
+        session = self.session
         if session.blocked_read is not self or self.is_asking:  # a retry's timer may outlive the command
             return
         remote = session.remote
@@ -97,7 +123,7 @@ class BlockingWrite(BlockingCommand[CommandT]):
 
         self.is_asking = True
         self._claim()
-        timer = self._session.backend.schedule(remote.probe(on_answer) + POP_PRECEDENCE_S, self._step_aside)
+        timer = self.session.backend.schedule(remote.probe(on_answer) + POP_PRECEDENCE_S, self._step_aside)
 
     def _on_probed(self) -> None:
         if self._has_left:
@@ -122,7 +148,7 @@ class BlockingWrite(BlockingCommand[CommandT]):
     @property
     def _has_left(self) -> bool:
         """A blocked client that has hung up is closed at the end of the turn."""
-        session = self._session
+        session = self.session
         if session.blocked_read is not self:
             return session.is_closed
         return session in session.registry.hung_up.sessions or (session.remote is not None and session.remote.is_gone)
@@ -139,7 +165,7 @@ class BlockingWrite(BlockingCommand[CommandT]):
 
     def _on_error(self, error: BusError, may_retry: bool) -> None:
         self.is_asking = False
-        session = self._session
+        session = self.session
         if session.is_closed:
             self._pass_on()
         elif session.blocked_read is None or not may_retry:
@@ -150,23 +176,31 @@ class BlockingWrite(BlockingCommand[CommandT]):
             session.backend.schedule(session.backend.time() + RETRY_S, self._retry)
 
     def _retry(self) -> None:
-        if self._session.is_closed:
+        if self.session.is_closed:
             self._pass_on()
         else:
             self.wake()
 
     def _end(self, reply: Reply) -> None:
-        if self._session.blocked_read is self:
-            self.give_up()
-            if type(reply) is ErrorReply or self._last_reply is reply:
-                self._pass_on()
-        self._pending.resolve(reply)
+        was_blocked = self.session.blocked_read is self
+        BlockingCommand.unblock(self, reply)
+        if was_blocked and (type(reply) is ErrorReply or self._last_reply is reply):
+            self._pass_on()
 
     def _pass_on(self) -> None:
         """There may be something that this command has not taken: wakes the first waiter in line."""
-        registry = self._session.registry
+        registry = self.session.registry
         for key in self.channels:
             if self.supply(key, 1) > 0:
                 registry.blocked.on_run(key)
         if registry.blocked.is_waking:
             registry.ask_for_turn()
+
+
+def _on_attempts(write: Write) -> None:
+    """They may be a part of their batch, such as those of one shard."""
+    assert write.tickets is not None
+    for session, result in zip(write.tickets.connections(), write.results, strict=True):
+        attempt: BlockingWrite = write.slot.pop(session)
+        session.registry.batched.pop(attempt, None)
+        attempt.on_result(result)

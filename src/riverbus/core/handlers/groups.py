@@ -11,6 +11,8 @@ could be handed out to a consumer that sees only the error of another key.
 
 from __future__ import annotations
 
+from typing import Self
+
 from riverbus.commands import ChannelGroupCreate, XGroupCreate, XInfoGroups, XReadGroup
 from riverbus.core.handlers.blocking import BlockingWrite
 from riverbus.core.handlers.parts import bounded, by_shard, put_together
@@ -20,7 +22,8 @@ from riverbus.core.loop.cold_reads import STUCK, STUCK_REPLY
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.levels import STREAMS_APART
 from riverbus.core.ports.queries import StreamLastId
-from riverbus.core.ports.writes import Write, first_error
+from riverbus.core.ports.writes import Result, Write, first_error
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.limits import QUANTUM_US
@@ -39,42 +42,57 @@ def xreadgroup(session: Session, command: XReadGroup) -> Reply:
     parts = by_shard(session, bounded(session, command))
     if len(parts) == 1 and command.block_ms is None:
         return write_to(session, *parts.popitem())
-    GroupRead(session, command, parts).ask()
+    session.pipeline.adopt(read := GroupRead.of(session, command))
+    read.parts = parts
+    read.ask()
     return NOTHING
 
 
-class GroupRead(BlockingWrite[XReadGroup]):
+class GroupRead(BlockingWrite):
     """An XREADGROUP that may wait, or that is of several shards."""
 
-    __slots__ = ("_last_ids", "_parts")
+    __slots__ = ("_last_ids", "parts")
+    command: XReadGroup
 
-    def __init__(self, session: Session, command: XReadGroup, parts: dict[int, XReadGroup]) -> None:
-        BlockingWrite.__init__(self, session, command, command.keys, command.group, command.block_ms)
-        self._parts = parts
+    def __init__(self, session: Session, command: XReadGroup, name: str, keys: tuple[bytes, ...]) -> None:
+        self.group, self.is_asking = command.group, False
+        self._last_reply = NULL_ARRAY if command.block_ms is None else None
+        self.parts: dict[int, XReadGroup] = {}  # by shard. One that began in a batch has them once it blocks
         self._last_ids: list[MessageId] | None = None  # of its streams, when it last asked several shards
+
+    @staticmethod
+    def takes(session: Session, command: XReadGroup) -> bool:
+        """Those that wait for new entries of one shard. Others read the replica, and perhaps the disk, beforehand."""
+        if command.block_ms is None or command.claim_ms is not None or any(command.after):
+            return False
+        return len(command.keys) == 1 or len(set(map(session.backend.shard_of, command.keys))) == 1
+
+    @classmethod
+    def start_all(cls, registry: Registry, batch: list[Self]) -> None:
+        cls.submit_all(registry, batch, [bounded(each.session, each.command) for each in batch])
 
     def ask(self) -> None:
         self.is_asking = True
-        if self._command.claim_ms is not None and self._session.blocked_read is self:
-            self._session.registry.queue.spend(QUANTUM_US)  # the entries that it may claim are looked up
-        if len(self._parts) == 1:
-            self._submit(self._parts)
+        if self.command.claim_ms is not None and self.session.blocked_read is self:
+            self.session.registry.queue.spend(QUANTUM_US)  # the entries that it may claim are looked up
+        if len(self.parts) == 1:
+            self._submit(self.parts)
         else:
-            self._session.backend.await_read_index(
-                map(self._session.backend.shard_of, self.channels), self._on_read_index
+            self.session.backend.await_read_index(
+                map(self.session.backend.shard_of, self.channels), self._on_read_index
             )
 
     def _on_read_index(self, error: BusError | None) -> None:
         if error is not None:
             self._on_error(error, may_retry=True)
         else:
-            self._session.registry.reads.call(self._poll, self._submit, self._on_unreadable)
+            self.session.registry.reads.call(self._poll, self._submit, self._on_unreadable)
 
     def _poll(self) -> dict[int, XReadGroup]:
         if (wrong := self._without_group()) is not None:
-            return by_shard(self._session, wrong)  # the answer to this says what is wrong
+            return by_shard(self.session, wrong)  # the answer to this says what is wrong
         self._last_ids = self._read_last_ids()
-        return self._parts
+        return self.parts
 
     def _on_unreadable(self, error: ErrorReply) -> None:
         self._on_error(STUCK if error is STUCK_REPLY else BusError(error.text.removeprefix("ERR ")), may_retry=False)
@@ -86,35 +104,41 @@ class GroupRead(BlockingWrite[XReadGroup]):
             return True
 
     def _read_last_ids(self) -> list[MessageId]:
-        backend = self._session.backend
+        backend = self.session.backend
         return [backend.query(backend.shard_of(key), StreamLastId(key)) for key in self.channels]
 
     def _without_group(self) -> XReadGroup | None:
         """The command, reduced to the first key that has no such group."""
-        for key, after in zip(self._command.keys, self._command.after, strict=True):
-            groups = query(self._session, key, XInfoGroups(key))
+        for key, after in zip(self.command.keys, self.command.after, strict=True):
+            groups = query(self.session, key, XInfoGroups(key))
             if not isinstance(groups, list) or all(group[b"name"] != self.group for group in groups):
-                return self._command._replace(keys=(key,), after=(after,), block_ms=None)
+                return self.command._replace(keys=(key,), after=(after,), block_ms=None)
         return None
 
     def _submit(self, parts: dict[int, XReadGroup]) -> None:
-        self._session.backend.submit(Write([*parts.values()], self._on_written, self._session, shards=[*parts]))
+        self.session.backend.submit(Write([*parts.values()], self._on_written, self.session, shards=[*parts]))
 
     def _on_written(self, write: Write) -> None:
-        session, results = self._session, write.results
-        reply = results[0] if len(results) == 1 else first_error(results) or put_together(self._command, [*results])
-        if isinstance(reply, BusError):
-            self._on_error(reply, may_retry=not isinstance(reply, OutcomeUnknown))
+        results = write.results
+        self.on_result(
+            results[0] if len(results) == 1 else first_error(results) or put_together(self.command, [*results])
+        )
+
+    def on_result(self, result: Result) -> None:
+        session = self.session
+        if isinstance(result, BusError):
+            self._on_error(result, may_retry=not isinstance(result, OutcomeUnknown))
             return
         self.is_asking = False
         if session.is_closed:
             return
-        if reply is not NULL_ARRAY:
-            self._end(reply)
+        if result is not NULL_ARRAY:
+            self._end(result)
         elif self._last_reply is not None:
             self._end(self._last_reply)
         else:
             if session.blocked_read is None:
+                self.parts = self.parts or by_shard(session, bounded(session, self.command))
                 self.block()
             if self._last_ids is not None and self._may_have_news():
                 self._pass_on()  # a shard that had answered may have got a message while another had not

@@ -166,7 +166,7 @@ class KeyRead(Read):
                 queue.left -= size // BYTES_PER_US
             if not size and not read.session.is_closed:
                 produce = partial(backend.query, shard, LongRead(command))
-                read.session.pipeline.answer_with(read.release(), produce, error)
+                read.session.pipeline.answer_with(read.session.pipeline.adopt(read), produce, error)
 
 
 # --- of several -------------------------------------------------------------------------------------------------------

@@ -10,18 +10,22 @@ A gateway is probed for that, and the reply waits for its answer: a reply that w
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from operator import attrgetter
+from typing import Any, Self
 
 from riverbus import limits
 from riverbus.commands import ListMove, PopFirst, PutBack, keys_of, split_name, stored_name
 from riverbus.core.delivery.claims import Claim
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.blocking import RETRY_S, BlockingWrite
+from riverbus.core.handlers.parts import is_across_shards
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.counters import POP_UNDELIVERED
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.refusals import CROSS_SHARD
 from riverbus.core.ports.queries import KeySummary, StoredKey
 from riverbus.core.ports.writes import Result, Write
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import write_to
 from riverbus.core.state.operations import refusal_at
@@ -37,32 +41,63 @@ def pop(session: Session, command: PopFirst | ListMove) -> Reply:
         return error_reply(refusal)
     if len(shards) == 1 and command.timeout_ms is None:
         return write_to(session, shards[0], command)
-    BlockingPop(session, command, shards).start()
+    session.pipeline.adopt(waiter := BlockingPop.of(session, command))
+    BlockingPop.start_all(session.registry, [waiter])
     return NOTHING
 
 
-class BlockingPop(BlockingWrite[PopFirst | ListMove]):
-    __slots__ = ("_is_fresh", "_probe_claim", "_refused_since", "_shards")
+class BlockingPop(BlockingWrite):
+    __slots__ = ("_expire_ms", "_is_fresh", "_probe_claim", "_refused_since", "_shards", "_write_claim")
+    command: PopFirst | ListMove
+    timeout_of = attrgetter("timeout_ms")
 
-    def __init__(self, session: Session, command: PopFirst | ListMove, shards: list[int]) -> None:
-        keys, kind = (command.keys, command.key_type) if isinstance(command, PopFirst) else ((command.key,), "list")
-        BlockingWrite.__init__(self, session, command, keys, kind, command.timeout_ms)
-        self._shards = shards
+    def __init__(self, session: Session, command: PopFirst | ListMove, name: str, keys: tuple[bytes, ...]) -> None:
+        self.channels, self.group = (keys, command.key_type) if isinstance(command, PopFirst) else (keys[:1], "list")
+        self.is_asking = False
+        self._last_reply = NULL_ARRAY if command.timeout_ms is None else None
+        self._shards = sorted(set(map(session.backend.shard_of, keys)))
         self._is_fresh = False  # the replicas have all that was acknowledged before the command came
         self._refused_since: float | None = None
         self._probe_claim: Claim | None = None
 
-    def start(self) -> None:
-        if self._command.timeout_ms is not None:
-            self.block()
-            self._pass_on()
-        if not self.is_asking and self._pending.owner is not None:
+    @staticmethod
+    def takes(session: Session, command: PopFirst | ListMove) -> bool:
+        """Those that may block, follow no unfinished command, and that `pop` can't refuse."""
+        if command.timeout_ms is None or session.commands_in_flight or session.writes_in_flight:
+            return False
+        return session.backend.view.level == LEVEL and (
+            type(command) is PopFirst or not is_across_shards(session, command)
+        )
+
+    @classmethod
+    def start_all(cls, registry: Registry, batch: list[Self]) -> None:
+        """One that finds an element, and nobody in line, only notes its place. A proxy may have to probe first."""
+        waiting, attempts = registry.blocked.waiting, {}
+        for pop in batch:
+            is_simple = pop._last_reply is None and len(pop._shards) == 1 and not pop.session.is_proxy
+            is_first = is_simple and not any(map(waiting.__contains__, pop.channels))
+            if is_first and (key := pop._ready_key()) is not None:
+                pop.session.blocked_read, pop.ticket = pop, waiting.next_ticket()
+                attempts[pop] = pop._begin_attempt(key)
+        if attempts:
+            cls.submit_all(registry, [*attempts], [*attempts.values()], limits.POP_GRACE_S)
+        for pop in batch:
+            if pop not in attempts:
+                pop._get_in_line()
+
+    def _get_in_line(self) -> None:
+        if self.command.timeout_ms is None:
+            self._await_read_index()
+            return
+        self.block()
+        self._pass_on()
+        if not self.is_asking and self.session.blocked_read is self:
             self._await_read_index()
 
     # --- what the replicas have ---------------------------------------------------------------------------------------
 
     def _summary(self, key: bytes, skips_disk: bool = True) -> StoredKey | None:
-        backend = self._session.backend
+        backend = self.session.backend
         return backend.query(backend.shard_of(key), KeySummary(key, skips_disk))
 
     def supply(self, key: bytes, arrived: int = 0) -> int:
@@ -70,15 +105,15 @@ class BlockingPop(BlockingWrite[PopFirst | ListMove]):
             return 0
         # A claim may fail. A last attempt can't wait for that, and leaves it to the log.
         is_last = self._last_reply is not None
-        return summary.length - (0 if is_last else self._session.registry.blocked.claims.elements[key])
+        return summary.length - (0 if is_last else self.session.registry.blocked.claims.elements[key])
 
     def _await_read_index(self) -> None:
         self.is_asking = True
-        self._session.backend.await_read_index(self._shards, self._on_read_index)
+        self.session.backend.await_read_index(self._shards, self._on_read_index)
 
     def _on_read_index(self, error: BusError | None) -> None:
         if error is None:
-            self._session.registry.reads.call(self._key_of_wrong_type, self._on_looked_up, self._on_looked_up)
+            self.session.registry.reads.call(self._key_of_wrong_type, self._on_looked_up, self._on_looked_up)
         else:
             self._on_looked_up(error)
 
@@ -112,7 +147,10 @@ class BlockingPop(BlockingWrite[PopFirst | ListMove]):
         return None
 
     def _ready_key(self) -> bytes | None:
-        return next((key for key in self.channels if self.supply(key) > 0), None)
+        for key in self.channels:
+            if self.supply(key) > 0:
+                return key
+        return None
 
     # --- an attempt ---------------------------------------------------------------------------------------------------
 
@@ -129,59 +167,59 @@ class BlockingPop(BlockingWrite[PopFirst | ListMove]):
     def _claim(self) -> None:
         """It counts as a move into its own key. So reads that wait for it also wait for the pop that follows."""
         if (key := self._ready_key()) is not None:
-            command = self._command
+            command = self.command
             keys, count = ((command.new_key,), 1) if isinstance(command, ListMove) else ((), command.limit or 1)
-            self._probe_claim = self._session.registry.blocked.claims.add((key, key, *keys), count)
+            self._probe_claim = self.session.registry.blocked.claims.add((key, key, *keys), count)
 
     def _unclaim(self) -> None:
         claim, self._probe_claim = self._probe_claim, None
         if claim is not None:
-            self._session.registry.blocked.claims.remove(claim)
+            self.session.registry.blocked.claims.remove(claim)
 
     def _submit(self, key: bytes) -> None:
-        """Within one shard, the log chooses among the keys."""
-        session, command, claims = self._session, self._command, self._session.registry.blocked.claims
-        if isinstance(command, ListMove):
-            claim = claims.add((key, command.new_key), 1)
-        else:
-            claim = claims.add((key,), command.limit or 1)
-            if len(self._shards) > 1:
-                command = command._replace(keys=(key,))
-        self.is_asking = True
+        grace_s = 0.0 if self.command.timeout_ms is None else limits.POP_GRACE_S
+        self.submit_all(self.session.registry, [self], [self._begin_attempt(key)], grace_s)
+
+    def _begin_attempt(self, key: bytes) -> PopFirst | ListMove:
+        """Returns the command for the log. Within one shard, that chooses among the keys."""
+        command, claims = self.command, self.session.registry.blocked.claims
         summary = self._summary(key, skips_disk=False)  # it was just looked up
         assert summary is not None
-        done = partial(self._on_written, claim, summary.expire_ms)
-        grace_s = 0.0 if command.timeout_ms is None else limits.POP_GRACE_S
-        session.backend.submit(Write((command,), done, session, grace_s=grace_s))
+        self.is_asking, self._expire_ms = True, summary.expire_ms
+        if isinstance(command, ListMove):
+            self._write_claim = claims.add((key, command.new_key), 1)
+            return command
+        self._write_claim = claims.add((key,), command.limit or 1)
+        return command._replace(keys=(key,)) if len(self._shards) > 1 else command
 
-    def _on_written(self, claim: Claim, expire_ms: int | None, write: Write) -> None:
-        session, [result] = self._session, write.results
-        session.registry.blocked.claims.remove(claim)
-        has_popped = isinstance(self._command, PopFirst) and isinstance(result, list)
+    def on_result(self, result: Result) -> None:
+        session = self.session
+        session.registry.blocked.claims.remove(self._write_claim)
+        has_popped = isinstance(self.command, PopFirst) and isinstance(result, list)
         if has_popped and session.remote is not None and session.blocked_read is self and not self._has_left:
-            session.remote.probe(partial(self._on_result, result, claim.keys[0], expire_ms))
+            session.remote.probe(partial(self._finish_attempt, result))
             self._pass_on()
         else:
-            self._on_result(result, claim.keys[0], expire_ms)
+            self._finish_attempt(result)
 
-    def _on_result(self, result: Result, key: bytes, expire_ms: int | None) -> None:
-        session, command = self._session, self._command
+    def _finish_attempt(self, result: Result) -> None:
+        session, command = self.session, self.command
         self.is_asking = False
         if self._has_left:
             if isinstance(command, PopFirst) and isinstance(result, list):
                 until = session.backend.time() + limits.POP_GRACE_S
-                _put_back(session, _undoing(command, result, key, expire_ms), until)
+                _put_back(session, _undoing(command, result, self._write_claim.keys[0], self._expire_ms), until)
             self._pass_on()
-        elif isinstance(result, BusError):
-            self._on_refused(result)
-        elif result is None or result is NULL_ARRAY:
-            self._go_on(may_try_last=len(self._shards) > 1)
+        elif result is None or result is NULL_ARRAY or isinstance(result, BusError):
+            if self._last_reply is None:
+                self.block()  # it may only have noted its place
+            self._on_refused(result) if isinstance(result, BusError) else self._go_on(len(self._shards) > 1)
         else:
             self._end(result)
 
     def _on_refused(self, error: BusError) -> None:
         """Rides out an election. After a longer outage the error lets the client try another node."""
-        now = self._session.backend.time()
+        now = self.session.backend.time()
         if self._refused_since is None:
             self._refused_since = now
         self._on_error(error, isinstance(error, NotAccepted) and now < self._refused_since + limits.POP_GRACE_S)
@@ -193,7 +231,7 @@ class BlockingPop(BlockingWrite[PopFirst | ListMove]):
         self._pass_on()
 
     def _end(self, reply: Reply) -> None:
-        if self._command.timeout_ms is None:  # it was never in line, but others may have waited for its claim
+        if self.command.timeout_ms is None:  # it was never in line, but others may have waited for its claim
             self._pass_on()
         super()._end(reply)
 
@@ -202,7 +240,7 @@ class BlockingPop(BlockingWrite[PopFirst | ListMove]):
 
         That one may wait for another type, if the key was replaced while it was claimed.
         """
-        registry = self._session.registry
+        registry = self.session.registry
         registry.queue.spend(2 * len(self.channels))
         for key in self.channels:
             summary = self._summary(key) if key in registry.blocked.waiting else None

@@ -9,7 +9,7 @@ from __future__ import annotations
 from types import FunctionType
 from typing import Any
 
-from riverbus.commands import FACTS, Order, XRead, types_taken_by
+from riverbus.commands import FACTS, ListMove, Order, PopFirst, XRead, XReadGroup, types_taken_by
 from riverbus.core.handlers import (
     channels,
     client_list,
@@ -28,8 +28,8 @@ from riverbus.core.handlers import (
     users,
 )
 from riverbus.core.handlers.parts import SEEDED
-from riverbus.core.handlers.read_batches import Read
 from riverbus.core.sessions.pipeline import Handler
+from riverbus.core.sessions.registry import Batched
 
 FAMILIES = (
     connection,
@@ -77,5 +77,6 @@ def _usual(command: Any, order: Order) -> Handler:
 
 HANDLERS: dict[type, Handler] = _own()
 HANDLERS |= {kind: _usual(kind, facts.order) for kind, facts in FACTS.items() if kind not in HANDLERS and facts.order}
-READ_KINDS: dict[type, type[Read]] = {XRead: tails.TailReader}
-READ_KINDS |= {kind: keys.KeyRead for kind, handler in HANDLERS.items() if handler is keys.read and kind not in SEEDED}
+BATCHED: dict[type, type[Batched]] = {XRead: tails.TailReader, XReadGroup: groups.GroupRead}
+BATCHED |= dict.fromkeys((PopFirst, ListMove), pops.BlockingPop)
+BATCHED |= {kind: keys.KeyRead for kind, handler in HANDLERS.items() if handler is keys.read and kind not in SEEDED}

@@ -9,13 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
 from functools import partial
-from math import inf
 from typing import Self
 
 from riverbus._native import Channel, Excerpt, NotYet
 from riverbus.commands import NEWEST, Pairs, XRead
 from riverbus.core.delivery.replies import error_reply
-from riverbus.core.delivery.waiting import BlockedRead
+from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.handlers.streams import entries_of, history_of
@@ -58,9 +57,7 @@ def xread(session: Session, command: XRead) -> Reply:
             return _read_cold(session, command, starts) if reply is NOTHING else reply
 
         return read_shards(session, shards, produce)
-    reader = TailReader(session, command, "xread", command.channels, True)
-    reader.is_muted = session.pipeline.is_muted
-    TailReader.await_index(session.registry, [reader])
+    TailReader.start_all(session.registry, [TailReader.of(session, command)])
     return NOTHING
 
 
@@ -164,12 +161,16 @@ def _lazy(session: Session, frozen: list[_Tail], limit: int) -> Pairs:
     return Pairs(tuple((name, entries_of(session, view, at.next(), ID_MAX, limit, False)) for name, view, at in frozen))
 
 
-class TailReader(Read, BlockedRead):
+class TailReader(BlockingCommand, Read):
     """An XREAD BLOCK. It is a `Waiting`."""
 
-    __slots__ = ("_starts", "ticket")
+    __slots__ = ("_starts",)
     command: XRead
     _starts: _Starts  # known from its read index on. Empty while they have to come from the disk
+
+    @staticmethod
+    def takes(session: Session, command: XRead) -> bool:
+        return command.block_ms is not None
 
     @classmethod
     def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
@@ -192,12 +193,17 @@ class TailReader(Read, BlockedRead):
             if reply is NULL_ARRAY:
                 reader.block()
             elif reply is NOTHING:
-                registry.spawn(reader._fetch(is_woken=False))
+                reader._go_to_disk(is_woken=False)
             else:
                 reader.unblock(reply)
 
-    def _fetch(self, is_woken: bool) -> Task[None]:
+    def _go_to_disk(self, is_woken: bool) -> None:
         """It is not blocked meanwhile, so a timeout can't hide entries that are there."""
+        self.give_up()
+        self.session.pipeline.adopt(self)
+        self.session.registry.spawn(self._fetch(is_woken))
+
+    def _fetch(self, is_woken: bool) -> Task[None]:
         session, command, reads = self.session, self.command, self.session.registry.reads
         try:
             if not self._starts:
@@ -211,13 +217,6 @@ class TailReader(Read, BlockedRead):
         if not session.is_closed:
             self.block() if reply is NULL_ARRAY and not session.is_closing else self.unblock(streamed(reply))
 
-    def block(self) -> None:
-        session, block_ms = self.session, self.command.block_ms
-        session.blocked_read = self
-        session.registry.blocked.add(self, self.began + block_ms / 1000 if block_ms else inf)
-        if session.rights_changed_at >= self.began:
-            session.judge_blocked_read()
-
     def wake(self, shared: dict[Hashable, Reply] | None) -> None:
         session, command = self.session, self.command
         request = None if shared is None else (self.channels, self._starts, command.limit, session.encoder)
@@ -226,25 +225,6 @@ class TailReader(Read, BlockedRead):
             if shared is not None and type(reply) is Pairs and len(shared) < _SHARED_MAX:
                 reply = shared[request] = _new(Encoded, (session.encoder.encode(reply),))
         if reply is NOTHING:
-            self.give_up()
-            session.registry.spawn(self._fetch(is_woken=True))
+            self._go_to_disk(is_woken=True)
         elif reply is not NULL_ARRAY:
             self.unblock(reply)
-
-    def on_timeout(self) -> None:
-        self.unblock(NULL_ARRAY)
-
-    def unblock(self, reply: Reply) -> None:
-        self.give_up()
-        registry, size = self.session.registry, 0
-        if type(reply) is Pairs or type(reply) is Encoded:
-            size = self.answer(reply, CHUNK_BYTES, registry.backend.time(), registry.counters.latencies)
-            registry.queue.left -= size // BYTES_PER_US
-        if not size:
-            self.release().resolve(reply)
-
-    def give_up(self) -> None:
-        session = self.session
-        if session.blocked_read is self:
-            session.registry.blocked.waiting.remove(self.ticket)
-            session.blocked_read, self.ticket = None, 0

@@ -55,7 +55,9 @@ class Write(msgspec.Struct, eq=False):
     size: int = 0
     shards: Sequence[int] | None = None  # of each command. None: that of its first key
     grace_s: float = 0.0  # a sent write waits for its outcome until this age, even if the node is cut off
-    tickets: Tickets | None = None  # for plain writes of connections. `client` is None if they are of several
+    tickets: Tickets | None = (
+        None  # for plain or blocking writes of connections. `client` is None if they are of several
+    )
 
     results: Sequence[Result] = ()
     may_have_errors: bool = False
@@ -164,7 +166,9 @@ def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | E
 
 
 def split_by_shard(write: Write, shard_of: ShardOf) -> dict[int, Write]:
-    if write.tickets is not None:  # a plain write has its one name first, and DEL has it in a tuple
+    if (
+        write.tickets is not None and write.plain_count
+    ):  # a plain write has its one name first, and DEL has it in a tuple
         names = [name if type(name) is bytes else name[0] for name in map(itemgetter(0), write.commands)]
         return split(write, list(map(shard_of, names)))
     return split(write, write.shards or [shard_of(FACTS[type(each)].keys_of(each)[0]) for each in write.commands])
@@ -193,8 +197,8 @@ def split(write: Write, labels: Sequence[Label]) -> dict[Label, Write]:
 
 def _picked(write: Write, positions: list[int], tickets: Tickets) -> Write:
     commands, client = list(map(write.commands.__getitem__, positions)), tickets.only_connection
-    part = Write(commands, write.done, client, write.slot, write.ack, tickets.count, tickets.size)
-    part.tickets, part.is_held = tickets, write.is_held
+    part = Write(commands, write.done, client, write.slot, write.ack, write.plain_count and tickets.count, tickets.size)
+    part.tickets, part.is_held, part.grace_s = tickets, write.is_held, write.grace_s
     return part
 
 

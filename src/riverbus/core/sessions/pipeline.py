@@ -18,7 +18,7 @@ from types import GeneratorType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from riverbus import limits
-from riverbus._native import NotYet
+from riverbus._native import NotYet, ReadBase
 from riverbus.commands import (
     FACTS,
     Answered,
@@ -384,11 +384,16 @@ class Pipeline:
         session.begin(pending.order, pending.count, pending.charge_bytes, pending.names)
         self._pending[pending] = None
 
-    def adopt(self, pending: PendingReply, exclusive: Command | None) -> None:
-        """Takes over the slot of a `Read`. `exclusive` is its command, if all behind it wait."""
-        self._pending[pending] = None
-        if exclusive is not None:
-            self._exclusive, self._waiting = pending, exclusive
+    def adopt(self, batched: ReadBase) -> PendingReply:
+        """Takes over the slot of a batched command, unless it has done so before. The connection is not closed."""
+        if (pending := batched.pending) is None:
+            pending = batched.pending = PendingReply(self, batched.order, 1, 0, batched.name, slot=batched.slot)
+            pending.began, self._pending[pending] = batched.began, None
+            if batched.is_alone:
+                self._exclusive, self._waiting = pending, batched.command
+            else:
+                pending.asked, pending.names = batched.command, batched.channels
+        return pending
 
     def answer(self, reply: Reply) -> None:
         """The reply to the present command."""

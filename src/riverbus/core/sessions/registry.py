@@ -11,10 +11,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from riverbus import limits
-from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, XRead, in_database
+from riverbus._native import ReadBase
+from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, in_database
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
 from riverbus.core.delivery import cluster_query
@@ -45,17 +46,24 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.pipeline import Handler
 
 
-class BatchedRead(Protocol):
-    """See core/handlers/read_batches.py."""
+_READ = Order.READ  # an enum lookup takes as long as a call
 
-    def __new__(
-        cls, session: Session, read: Command, name: str, keys: tuple[bytes, ...], is_alone: bool, /
-    ) -> Self: ...
+
+class Batched(ReadBase):
+    """A command that starts together with those of its kind from all connections. A subclass is such a kind.
+
+    It has its slot from its creation on. Until it is answered, it is in `Registry.batched`, or its session's
+    `blocked_read`, or adopted by the pipeline: so a change of rights finds it.
+    """
+
+    __slots__ = ()
+    session: Session
+    order, is_alone = Order.READ, False
+    takes: ClassVar[Callable[[Session, Any], bool] | None] = None  # which commands of its types. None: all
 
     @classmethod
-    def await_index(cls, registry: Registry, reads: Sequence[Self]) -> None: ...
-
-    def refuse_if_denied(self) -> bool: ...
+    def start_all(cls, registry: Registry, batch: list[Self]) -> None:
+        raise NotImplementedError
 
 
 class Registry(Delivery):
@@ -73,8 +81,7 @@ class Registry(Delivery):
     ) -> None:
         super().__init__(backend, reads)
         self.handlers = handlers  # core/handlers/table.py
-        self.read_kinds: Mapping[type, type[BatchedRead]] = {}  # from the same table
-        self.awaited_reads: dict[int, list[Any]] = {}  # the batches that wait for a read index, by their `id`
+        self.batched: dict[Batched, None] = {}  # those that wait for a read index or for the log
         self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
         self.warming: Warming | None = None  # None while all history is in memory
         self.settings = NodeSettings()
@@ -99,7 +106,7 @@ class Registry(Delivery):
         self.turn = 0  # the number of turns that have ended
         self.seeds = 0  # how many random numbers commands have drawn
         self._last_id = 0
-        self.take_directly(handlers)
+        self.take_directly(handlers, {})
         self.gateways = Gateways(self, self.slowlog)
         Clients(self, self).add_reports()
 
@@ -118,12 +125,12 @@ class Registry(Delivery):
         self.counters.connections_opened += 1
         return session
 
-    def take_directly(self, kinds: Iterable[type]) -> None:
-        """Lets the crate start the plain writes and the reads among these types of commands."""
-        facts = {kind: FACTS[kind] for kind in kinds}
-        writes = [(kind, each.is_plain, each.name) for kind, each in facts.items() if each.is_plain]
-        reads = [kind for kind, each in facts.items() if each.order is Order.READ and each.order_of is None]
-        self.connections.set_kinds(writes, reads, Publish, PUBLISH_NAMES)
+    def take_directly(self, types: Iterable[type], kinds: Mapping[type, type[Batched]]) -> None:
+        """Lets the crate start the plain writes and the reads among these types of commands, and those of `kinds`."""
+        facts, self._kinds = {each: FACTS[each] for each in types}, kinds
+        writes = [(each, it.is_plain, it.name) for each, it in facts.items() if it.is_plain]
+        reads = [each for each, it in facts.items() if it.order is _READ and it.order_of is None]
+        self.connections.set_kinds(writes, reads, [each for each in kinds if each not in reads], Publish, PUBLISH_NAMES)
 
     def receive(self, sessions: list[Session], inputs: list[list[Command]]) -> list[Session]:
         """Carries out the commands that each of these different sessions has sent.
@@ -141,32 +148,37 @@ class Registry(Delivery):
         writers, writes, readers, reads, rest, queue.left = self.connections.sort(sessions, inputs, now, queue.left)
         left = start_all(self, writers, writes) if writes else {}
         if reads:
-            self._start_reads(readers, reads, left)
+            self._start_batched(readers, reads, left)
         for session, commands in rest.items():
             left.setdefault(session, []).extend(commands)
         return left
 
-    def _start_reads(self, readers: list[Session], reads: list[Command], left: dict[Session, list[Command]]) -> None:
-        """Adds those that are refused or have to wait to `left`."""
-        batches: dict[type[BatchedRead], list[BatchedRead]] = defaultdict(list)
-        counts, has_claims, batched = self.counters.commands, bool(self.blocked.claims.newest), None
-        for session, asked in zip(readers, reads, strict=True):
-            kind, facts = self.read_kinds.get(type(asked)), FACTS[type(asked)]
-            if type(asked) is XRead and asked.block_ms is None:
+    def _start_batched(
+        self, senders: list[Session], commands: list[Command], left: dict[Session, list[Command]]
+    ) -> None:
+        """Starts reads and blocking writes. Adds those that are refused or have to wait to `left`."""
+        batches: dict[type[Batched], list[Batched]] = defaultdict(list)
+        counts, has_claims, last = self.counters.commands, bool(self.blocked.claims.newest), None
+        for session, asked in zip(senders, commands, strict=True):
+            kind, facts = self._kinds.get(type(asked)), FACTS[type(asked)]
+            command = in_database(asked, session.database) if session.database else asked
+            if kind is not None and kind.takes is not None and not kind.takes(session, command):
                 kind = None
-            must_wait = has_claims or not session.is_direct or session.is_alone or (kind is None and session is batched)
-            if must_wait or session in left or (session.rights is not None and not is_allowed_now(session, asked)):
+            if facts.order is _READ:
+                must_wait = has_claims or (kind is None and session is last)
+            else:
+                must_wait = kind is None or bool(self.backend.view.full_shards)
+            must_wait = must_wait or not session.is_direct or session.is_alone or session in left
+            if must_wait or (session.rights is not None and not is_allowed_now(session, asked)):
                 left.setdefault(session, []).append(asked)
-                continue
-            read = in_database(asked, session.database) if session.database else asked
-            if kind is None:
-                session.pipeline.run(facts, read)
-                continue
-            name, batched = facts.name if isinstance(facts.name, str) else facts.name(read), session
-            counts[name] += 1
-            batches[kind].append(kind(session, read, name, facts.keys_of(read), type(read) is XRead))
+            elif kind is None:
+                session.pipeline.run(facts, command)
+            else:
+                name, last = facts.name if isinstance(facts.name, str) else facts.name(command), session
+                counts[name] += 1
+                batches[kind].append(kind(session, command, name, facts.keys_of(command)))
         for kind, batch in batches.items():
-            kind.await_index(self, batch)
+            kind.start_all(self, batch)
 
     def next_id(self) -> int:
         self._last_id += 1
@@ -211,7 +223,6 @@ class Registry(Delivery):
         for session in self.by_user.get(name, ()):
             if session.is_authenticated and not session.is_closed:
                 session.follow_user(user)
-        self._judge_awaited_reads()
         self.users.is_stale = True
 
     def renew_rights(self) -> None:
@@ -225,12 +236,13 @@ class Registry(Delivery):
                 session.renew_rights()
             elif is_open:
                 session.log_in(DEFAULT)
-        self._judge_awaited_reads()
 
-    def _judge_awaited_reads(self) -> None:
-        """They would show what is written after the change, even if the right is back by then."""
-        for reads in list(self.awaited_reads.values()):
-            reads[:] = [read for read in reads if not read.refuse_if_denied()]
+    def unbatch(self) -> None:
+        """Leaves all batched commands under way to their pipelines, where they can be judged."""
+        for each in self.batched:
+            if not each.session.is_closed:
+                each.session.pipeline.adopt(each)
+        self.batched.clear()
 
     # --- the end of a turn ------------------------------------------------------------------------------------------
 

@@ -228,7 +228,9 @@ class Session(Subscriber):
         """
         if (rights := self.rights) is None:
             return
-        self.judge_blocked_read()
+        self.registry.unbatch()
+        if isinstance(self.blocked_read, ReadBase):
+            self.pipeline.adopt(self.blocked_read)
         for pending, command, is_alone in self.pipeline.unanswered():
             is_subscribing = isinstance(command, Subscribe | BusSubscribe)
             may_show = is_subscribing or pending.order is Order.READ or (is_alone and pending.order is Order.WRITE)
@@ -241,12 +243,6 @@ class Session(Subscriber):
             pending.refusal = denial.reply(self.user)
             if is_alone and self.blocked_read is not None:
                 self.blocked_read.unblock(pending.refusal)
-
-    def judge_blocked_read(self) -> None:
-        """Ends an XREAD BLOCK to which the user has lost the right. `Read.release` then finds the refusal."""
-        read, rights = self.blocked_read, self.rights
-        if isinstance(read, ReadBase) and rights is not None and rights.denial(without_database(read.command)):
-            read.unblock(NULL_ARRAY)
 
     def _revoke(self) -> None:
         """Ends the connection of a client that has lost a right. Commands in flight are still answered."""
