@@ -1,9 +1,10 @@
-"""A blocked reader gets what the same read would get right after the write that woke it."""
+"""Commands that block: what they get when they are woken, and the first attempts of blocking writes in a batch."""
 
 import pytest
 
+from riverbus import limits
 from riverbus.wire.redis.table import command_of
-from tests.core.fakes import ask, words_of
+from tests.core.fakes import ask, error_text, words_of
 from tests.core.shapes import several_shards
 
 
@@ -67,3 +68,68 @@ def test_a_message_that_comes_while_another_shard_is_asked_wakes_the_consumer(ma
     node.commit(node.shard_of(b"a"))
     node.settle()
     assert consumer.read() == [[[b"a", [[b"1-0", [b"f", b"v"]]]]]]
+
+
+@pytest.mark.parametrize("line", ["XREAD BLOCK 1000 STREAMS s $", "XREADGROUP GROUP g c BLOCK 1000 STREAMS s >"])
+def test_the_timeout_of_a_pipelined_command_begins_when_it_starts(node, client, line):
+    ask(client, "XGROUP CREATE s g $ MKSTREAM")
+    send(client, line, line)
+    for seconds, replies in ((1, [None]), (0.5, []), (0.5, [None])):
+        node.settle()
+        node.advance(seconds)
+        assert client.read() == replies
+
+
+# --- first attempts ---------------------------------------------------------------------------------------------------
+
+
+def in_one_turn(node, *inputs):
+    """Each input is a line, or a list of lines, of a new connection."""
+    clients = [node.connect() for _ in inputs]
+    lines = [[each] if isinstance(each, str) else each for each in inputs]
+    node.registry.receive([it.session for it in clients], [[command_of(words_of(it)) for it in each] for each in lines])
+    return clients
+
+
+def entry(key, id_, value=b"v"):
+    return [[key, [[id_, [b"f", value]]]]]
+
+
+def test_the_group_reads_of_a_turn_are_one_write_and_only_those_without_an_entry_wait(node, client, monkeypatch):
+    send(client, "XADD a 1 f v", "XGROUP CREATE a g 0", "XADD b 1 f v", "XGROUP CREATE b g 0")
+    client.do()
+    sizes, submit = [], node.engine.submit
+    monkeypatch.setattr(node.engine, "submit", lambda write: (sizes.append(len(write.commands)), submit(write)))
+    lines = [f"XREADGROUP GROUP {group} c BLOCK 0 STREAMS {key} >" for group, key in ("ga", "ga", "ha", "gb")]
+    first, second, stranger, other = in_one_turn(node, *lines[:3], [lines[3], "XACK b g 1"])
+    assert sizes == [4]
+    node.settle()
+    assert (first.read(), second.read(), other.read()) == ([entry(b"a", b"1-0")], [], [entry(b"b", b"1-0"), 1])
+    assert error_text(*stranger.read()).startswith("NOGROUP")
+    assert (node.registry.blocked.count, node.registry.batched) == (1, {})
+    ask(client, "XADD a 2 f v")
+    assert second.read() == [entry(b"a", b"2-0")]
+
+
+def test_a_group_read_shares_the_commit_of_the_writes_before_it(node, client):
+    ask(client, "XGROUP CREATE s g $ MKSTREAM")
+    [consumer] = in_one_turn(node, ["XADD s 1 f v", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"])
+    node.commit()
+    node.end_turn()
+    assert consumer.read() == [b"1-0", entry(b"s", b"1-0")]
+
+
+@pytest.mark.parametrize(("size", "entries"), [(100, 1), (2 * limits.MIB, 3)])
+def test_first_attempts_that_copy_much_get_entries_of_their_own(node, client, size, entries):
+    send(client, f"XADD s 1 f {'x' * size}", *[f"XGROUP CREATE s {group} 0" for group in "abc"])
+    client.do()
+    shard = node.shards[node.shard_of(b"s")]
+    del shard.route.submit  # the fake's, which splits every write
+    index = shard.replica.applied_index
+    consumers = in_one_turn(node, *[f"XREADGROUP GROUP {group} c BLOCK 0 STREAMS s >" for group in "abc"])
+    for _ in range(20):
+        node.advance(limits.COMMIT_WAIT_S)
+        node.sync_log()
+    node.settle()
+    assert [each.read() for each in consumers] == [[entry(b"s", b"1-0", b"x" * size)]] * 3
+    assert (shard.replica.applied_index - index, shard.route.pending_bytes) == (entries, 0)

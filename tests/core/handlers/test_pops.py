@@ -10,7 +10,7 @@ from riverbus.core.model.counters import POP_UNDELIVERED
 from riverbus.messages import NotAccepted, OutcomeUnknown
 from riverbus.sim.ports import SimInterpreter
 from tests.core.fakes import FakeNode, ask, error_text
-from tests.core.handlers.test_blocking import send
+from tests.core.handlers.test_blocking import in_one_turn, send
 from tests.core.shapes import SHARDED, SHIPPED
 
 # A pop, the write that feeds it, and its reply.
@@ -282,3 +282,31 @@ def test_what_must_be_atomic_needs_one_shard(client, lines):
     ask(client, "RPUSH a 1")
     assert "hash tag" in error_text([ask(client, line) for line in lines][-1])
     assert ask(client, "LLEN a") == 1
+
+
+def test_the_pops_of_a_turn_share_the_elements_in_order_of_arrival(node, client):
+    send(client, "RPUSH q a b c", "ZADD z 1 m")
+    client.do()
+    clients = in_one_turn(node, "BLPOP q 0", "BRPOP q 0", "BZPOPMIN z 0", "BLMOVE q q LEFT LEFT 0", "BLPOP q 0")
+    assert sum(map(len, node.queues)) == 4
+    node.settle()
+    replies = [[b"q", b"a"], [b"q", b"c"], [b"z", b"m", b"1"], b"b", [b"q", b"b"]]
+    assert [each.read() for each in clients] == [[reply] for reply in replies]
+
+
+@pytest.mark.parametrize("end", ["push", "timeout"])
+def test_a_pop_whose_first_attempt_finds_nothing_has_kept_its_place_and_its_deadline(node, client, end):
+    ask(client, "RPUSH q a")
+    send(client, "LPOP q")
+    first, second = node.connect(), node.connect()
+    for each in (first, second):
+        send(each, "BLPOP q 1")
+    node.settle()
+    ask(client, "RPUSH q b") if end == "push" else node.advance(1)
+    assert (first.do(), second.do()) == (([b"q", b"b"], []) if end == "push" else (None, None))
+
+
+def test_a_pop_sees_the_writes_that_its_connection_has_under_way(node):
+    [client] = in_one_turn(node, ["SET q string", "BLPOP q 0"])
+    node.release_reads()
+    assert error_text(client.do()[1]).startswith("WRONGTYPE")

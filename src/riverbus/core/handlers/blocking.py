@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from operator import attrgetter
 from types import GeneratorType
-from typing import Any, ClassVar, Self
+from typing import ClassVar, Self
 
 from riverbus._native import Tickets
 from riverbus.commands import Command, Order, keys_of
@@ -38,7 +38,7 @@ class BlockingCommand(Batched, BlockedRead):
 
     __slots__ = ()
     is_alone = True
-    timeout_of: ClassVar[Callable[[Any], int | None]] = attrgetter("block_ms")
+    timeout_of: ClassVar[Callable[..., int | None]] = attrgetter("block_ms")
 
     @classmethod
     def of(cls, session: Session, command: Command) -> Self:

@@ -1,9 +1,9 @@
 """XREADGROUP. It is an operation of the log, because all nodes must know which consumer has which entry.
 
-A read with BLOCK asks at once. If the answer is empty, it waits on this node (delivery/waiting.py) and asks again when
-there may be something for it. If it gets nothing again, because a consumer on another node was faster, it keeps its
-position in line. It also asks again if the cluster had no leader meanwhile. If the key or the group is gone, the client
-gets that error.
+A read with BLOCK asks at once, usually in a batch (blocking.py). If the answer is empty, it waits on this node and asks
+again when there may be something for it. If it gets nothing again, because a consumer on another node was faster, it
+keeps its position in line. It also asks again if the cluster had no leader meanwhile. If the key or the group is gone,
+the client gets that error.
 
 Keys of several shards need an operation each. This node first checks that every key has the group. Otherwise entries
 could be handed out to a consumer that sees only the error of another key.

@@ -150,15 +150,16 @@ class KeyRead(Read):
     def answer_all(cls, registry: Registry, shards: Sequence[int], reads: list[Self], error: BusError | None) -> None:
         [shard], backend, queue, volume = shards, registry.backend, registry.queue, registry.reads.volume
         space, now_ms, now = keyspace_of(registry, shard), backend.time_ms(shard), backend.time()
-        is_slow = 0 <= registry.settings.slow_usec <= (now - reads[0].began) * 1e6
+        is_usual = error is None and not 0 <= registry.settings.slow_usec <= (now - reads[0].began) * 1e6
+        latencies = registry.counters.latencies
         for read in reads:
             command, size = read.command, 0
-            if error is None and not is_slow and queue.left > 0:
+            if is_usual and queue.left > 0:
                 volume.may_block = False
                 try:
                     reply = READS[type(command)](space, command, now_ms)
                     if type(reply) is not GeneratorType and type(reply) is not ErrorReply:
-                        size = read.answer(reply, CHUNK_BYTES, now, registry.counters.latencies)
+                        size = read.answer(reply, CHUNK_BYTES, now, latencies)
                 except (NotYet, OSError):
                     pass  # the pipeline asks again
                 finally:

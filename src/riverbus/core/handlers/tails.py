@@ -99,16 +99,19 @@ def _read(session: Session, command: XRead, starts: _Starts, times: Mapping[int,
             if after >= (channel.last_ms, channel.last_seq):
                 continue
             if not tails:
-                left = min(CHUNK_BYTES if registry.queue.left > 0 else SHORT_REPLY_BYTES, session.pipeline.room_bytes)
+                left = CHUNK_BYTES if registry.queue.left > 0 else SHORT_REPLY_BYTES
+                if times is not None:  # it may be part of a transaction
+                    left = min(left, session.pipeline.room_bytes)
             cut_ms = -1 if channel.is_explicit else machine.store.cut_ms(channel, machine.time_ms)
             if after[0] <= cut_ms:
                 after = MessageId(cut_ms, SEQ_MAX)
-            if not (new := Excerpt(channel, after, min(limit, 1 + left // BYTES_PER_US), left)):
+            most = 1 + left // BYTES_PER_US
+            if not (count := len(new := Excerpt(channel, after, limit if limit < most else most, left))):
                 continue
             tails.append((name, channel, cut_ms, after))
-            if left and (len(new) == limit or new.is_last_in(channel)):
+            if left and (count == limit or new.is_last_in(channel)):
                 copied.append((name, _new(Entries, (new.runs(EntryRun),))))
-                left = max(0, left - new.bytes - len(new) * BYTES_PER_US)
+                left = max(0, left - new.bytes - count * BYTES_PER_US)
             else:
                 left = 0
         if not tails:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from riverbus import limits
 from riverbus._native import ReadBase
-from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, in_database
+from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, in_database, touched_by
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
 from riverbus.core.delivery import cluster_query
@@ -59,7 +59,7 @@ class Batched(ReadBase):
     __slots__ = ()
     session: Session
     order, is_alone = Order.READ, False
-    takes: ClassVar[Callable[[Session, Any], bool] | None] = None  # which commands of its types. None: all
+    takes: ClassVar[Callable[..., bool] | None] = None  # of a session and a command of its types. None: it takes all
 
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
@@ -158,16 +158,18 @@ class Registry(Delivery):
     ) -> None:
         """Starts reads and blocking writes. Adds those that are refused or have to wait to `left`."""
         batches: dict[type[Batched], list[Batched]] = defaultdict(list)
-        counts, has_claims, last = self.counters.commands, bool(self.blocked.claims.newest), None
+        counts, claimed, last = self.counters.commands, self.blocked.claims.newest, None
         for session, asked in zip(senders, commands, strict=True):
             kind, facts = self._kinds.get(type(asked)), FACTS[type(asked)]
             command = in_database(asked, session.database) if session.database else asked
             if kind is not None and kind.takes is not None and not kind.takes(session, command):
                 kind = None
-            if facts.order is _READ:
-                must_wait = has_claims or (kind is None and session is last)
-            else:
+            if facts.order is not _READ:
                 must_wait = kind is None or bool(self.backend.view.full_shards)
+            elif claimed and not claimed.keys().isdisjoint(touched_by(command)):
+                must_wait = True  # for a pop that is under way
+            else:
+                must_wait = kind is None and session is last  # it would overtake the batched reads of its connection
             must_wait = must_wait or not session.is_direct or session.is_alone or session in left
             if must_wait or (session.rights is not None and not is_allowed_now(session, asked)):
                 left.setdefault(session, []).append(asked)
