@@ -103,7 +103,7 @@ class ReadBase:
     channels: tuple[bytes, ...]
     slot: int
     began: float
-    ticket: int  # its place in the wait queues, or 0
+    ticket: int  # its position in the wait queues, or 0
     pending: PendingReply | None  # once the pipeline has taken its slot over
     def __new__(cls, session: Connection, command: Command, name: str, channels: tuple[bytes, ...]) -> Self: ...
     def answer(self, reply: Reply, bytes_max: int, now: float, latencies: dict[str, Latency]) -> int:
@@ -198,7 +198,7 @@ class WaitQueues(Generic[_Waiter]):
     next_deadline: float
     waiter_count: int
     def next_ticket(self) -> int:
-        """A place in all queues, for a waiter that may be added later. It is never 0."""
+        """A position in all queues, for a waiter that may be added later. It is never 0."""
     def add(self, waiter: _Waiter, keys: Sequence[bytes], deadline: float, ticket: int) -> int:
         """Returns its ticket: the next one if it has 0. To add a waiter again changes nothing."""
     def remove(self, ticket: int) -> _Waiter | None: ...

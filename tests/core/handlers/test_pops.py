@@ -295,7 +295,7 @@ def test_the_pops_of_a_turn_share_the_elements_in_order_of_arrival(node, client)
 
 
 @pytest.mark.parametrize("end", ["push", "timeout"])
-def test_a_pop_whose_first_attempt_finds_nothing_has_kept_its_place_and_its_deadline(node, client, end):
+def test_a_pop_whose_first_attempt_finds_nothing_has_kept_its_position_and_its_deadline(node, client, end):
     ask(client, "RPUSH q a")
     send(client, "LPOP q")
     first, second = node.connect(), node.connect()

@@ -16,7 +16,7 @@ from collections.abc import Callable, Hashable, Iterator
 from functools import partial
 from itertools import islice
 from math import ceil
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 import msgspec
 
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.replies import PendingReply
     from riverbus.core.gateway.registry import GatewayRegistry
     from riverbus.core.gateway.session import GatewaySession
+    from riverbus.core.sessions.registry import Registry
 
 _Answer = tuple[list[TailState], list[int]]
 _STREAMS_MAX = 64  # of one reader
@@ -268,8 +269,7 @@ def xread(session: GatewaySession, command: XRead) -> Reply:
     session.counters.commands["xread"] -= 1
     if session.registry.tails.may_serve(command):
         session.is_reading = True
-        session.pipeline.adopt(reader := FedReader.of(session, command))
-        session.registry.tails.gathered.append(reader)
+        FedReader.start_all(session.registry, [FedReader.of(session, command)])
     else:
         session.repeat([without_database(command)])
     return NOTHING
@@ -282,6 +282,12 @@ class FedReader(BlockingCommand):
     session: GatewaySession
     command: XRead
     pending: PendingReply
+
+    @classmethod
+    def start_all(cls, registry: Registry, batch: list[Self]) -> None:
+        for reader in batch:
+            reader.session.pipeline.adopt(reader)
+            reader.session.registry.tails.gathered.append(reader)
 
     def on_read_index(self, fetched: dict[bytes, None], expiring: list[int]) -> None:
         """In the `expiring` shards, a stream's time may be over, though no entry of the log has removed it yet."""

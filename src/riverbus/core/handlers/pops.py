@@ -71,7 +71,7 @@ class BlockingPop(BlockingWrite):
 
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        """One that finds an element, and nobody in line, only notes its place. A proxy may have to probe first."""
+        """One that finds an element, and nobody in line, only notes its position. A proxy may have to probe first."""
         waiting, attempts = registry.blocked.waiting, {}
         for pop in batch:
             is_simple = pop._last_reply is None and len(pop._shards) == 1 and not pop.session.is_proxy
@@ -212,7 +212,7 @@ class BlockingPop(BlockingWrite):
             self._pass_on()
         elif result is None or result is NULL_ARRAY or isinstance(result, BusError):
             if self._last_reply is None:
-                self.block()  # it may only have noted its place
+                self.block()  # it may only have noted its position
             self._on_refused(result) if isinstance(result, BusError) else self._go_on(len(self._shards) > 1)
         else:
             self._end(result)

@@ -9,6 +9,7 @@ PUBSUB's questions from other nodes come to `answer`; a state that was replaced 
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Self
@@ -62,8 +63,9 @@ class Batched(ReadBase):
     takes: ClassVar[Callable[..., bool] | None] = None  # of a session and a command of its types. None: it takes all
 
     @classmethod
+    @abstractmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        raise NotImplementedError
+        """They are of different connections, or else reads in the order in which they came."""
 
 
 class Registry(Delivery):
