@@ -51,6 +51,7 @@ def test_what_follows_a_plain_write_goes_to_the_pipeline(node):
 
 
 def test_a_closed_connection_loses_only_its_own_writes(node, whole):
+    node.finish_upgrade()
     gone, staying = node.connect(), node.connect()
     receive(node, (gone, "SET a gone"), (staying, "APPEND a stays"))
     gone.session.disconnect(None)
@@ -60,6 +61,7 @@ def test_a_closed_connection_loses_only_its_own_writes(node, whole):
 
 
 def test_a_refused_write_holds_back_only_its_own_connection(node, whole):
+    node.finish_upgrade()
     bob, other = user(node, "~a* +@all"), node.connect()
     receive(node, (bob, "INCR a", "INCR z", "INCR a"), (other, "INCR z"))
     node.settle()
