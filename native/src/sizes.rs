@@ -1,5 +1,6 @@
 //! The memory that a command holds, for backpressure.
 
+use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
@@ -18,7 +19,7 @@ fn size_of_field(field: &Bound<'_, PyAny>, item_bytes: usize) -> usize {
     } else if let Ok(bytes) = field.cast_exact::<PyBytes>() {
         bytes.as_bytes().len()
     } else if let Ok(list) = field.cast_exact::<PyList>() {
-        list.iter().map(|item| item_bytes + size_of_field(&item, item_bytes)).sum()
+        size_of_list(list, item_bytes)
     } else if let Ok(tuple) = field.cast::<PyTuple>() {
         item_bytes * tuple.len() + size_of(tuple, item_bytes)
     } else if field.is_exact_instance_of::<Ids>() {
@@ -26,4 +27,18 @@ fn size_of_field(field: &Bound<'_, PyAny>, item_bytes: usize) -> usize {
     } else {
         0
     }
+}
+
+/// A pipeline's payloads come here by the thousand. PyO3's iterator would call the interpreter five times for each.
+fn size_of_list(list: &Bound<'_, PyList>, item_bytes: usize) -> usize {
+    let size_at = |at: usize| {
+        // SAFETY: the position is in the list, which keeps its items alive: no Python code runs meanwhile.
+        let item = unsafe { Borrowed::from_ptr(list.py(), ffi::PyList_GetItem(list.as_ptr(), at as isize)) };
+        match item.is_exact_instance_of::<PyBytes>() {
+            // SAFETY: bytes have a variable size, which is their length.
+            true => unsafe { ffi::Py_SIZE(item.as_ptr()) as usize },
+            false => size_of_field(&item, item_bytes),
+        }
+    };
+    (0..list.len()).map(|at| item_bytes + size_at(at)).sum()
 }

@@ -252,14 +252,15 @@ impl FanoutBase {
         this: &Bound<'py, Self>,
         channel: Bound<'py, PyBytes>,
         kind: u8,
-        payloads: Vec<Value<'py>>,
+        payloads: Value<'py>,
         unread: Value<'py>,
         is_event: bool,
     ) -> PyResult<()> {
         let py = this.py();
         let mut audience = if kind < KIND_XADD { Self::audience(this, &channel, kind)? } else { Vec::new() };
         audience.retain(|subscribers| !(is_event && subscribers.borrow(py).is_bus));
-        let has_ids = audience.last().is_some_and(|subscribers| subscribers.borrow(py).is_bus);
+        let Some(last) = audience.last() else { return Ok(()) };
+        let (has_ids, payloads) = (last.borrow(py).is_bus, payloads.extract::<Vec<Value<'py>>>()?);
         let spans = payloads.chunks(if has_ids { 1 } else { usize::MAX });
         let spans = spans.map(|some| Ok(((0, 0), PyList::new(py, some)?.unbind()))).collect::<PyResult<Vec<_>>>()?;
         let runs =
