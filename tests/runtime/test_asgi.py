@@ -95,7 +95,7 @@ async def test_a_proxy_on_this_machine_names_its_client_and_scheme() -> None:
 
 async def test_a_connection_that_has_ended_needs_no_collector() -> None:
     def alive():
-        return sum(isinstance(each, HttpConnection | Request) for each in gc.get_objects())
+        return sum(issubclass(type(each), HttpConnection | Request) for each in gc.get_objects())  # no lazy proxy runs
 
     async def app(scope, receive, send):
         await receive()
