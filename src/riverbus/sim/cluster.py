@@ -225,8 +225,8 @@ class SimCluster:
         if window.count is not None and first is not None and count >= window.count:
             return first.previous()
         if window.age_ms is not None:
-            now_ms = max(
-                shard.replica.machine.time_ms for node in self.nodes if node.engine for shard in node.engine.shards
-            )
+            living = [shard.replica.machine for node in self.nodes if node.engine for shard in node.engine.shards]
+            # A reply may arrive after all nodes have died.
+            now_ms = max(machine.time_ms for machine in living or self.observer.reference.machines.values())
             return MessageId(max(0, now_ms - window.age_ms), 2**64 - 1)
         return None
