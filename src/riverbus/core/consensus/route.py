@@ -28,7 +28,7 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.tickets import SEQ_MASK, UNCHECKED, RightsCheck, StaleRights
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, SentBatch
 from riverbus.core.model.counters import Counters
-from riverbus.core.model.levels import LEVEL, RESENDS
+from riverbus.core.model.levels import LEVEL, RESENDS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.rules import MEMORY
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.ports.writes import Client, Write, hand_out, payloads_of, split
@@ -50,6 +50,7 @@ from riverbus.messages import (
 )
 
 _TOO_FAR_BEHIND = "the node was too far behind to see the outcome"
+_OVERTAKEN = f"the command was lost on its way to the leader, and retry is safe; {UPGRADE_IS_UNDER_WAY}"
 _ERRORS = {error.code: error for error in (NotAccepted, DiskFull, Overloaded)}  # of a leader
 _REFUSALS = {error.code: error for error in (BusError, OutOfMemory, WrongType)}  # of the state
 
@@ -376,7 +377,7 @@ class BaseRoute(ABC):
         Below the level RESENDS a later batch may have overtaken a lost one. That fails, or it would be out of order.
         """
         for seq in [seq for seq, it in self._flying.items() if first_seq <= it.seq & ~IN_MEMORY < self._applied_seq]:
-            self._fail(seq, NotAccepted("the command was lost on its way to the leader; retry is safe"))
+            self._fail(seq, NotAccepted(_OVERTAKEN))
         lost = [batch for batch in self._flying.values() if batch.seq & ~IN_MEMORY >= first_seq]
         for batch in lost:
             self._land(batch.seq, is_lost=True)
