@@ -53,7 +53,7 @@ $(VENV)/.installed: $(VENV)/.built requirements.lock
 CLIENTS := .venv-clients
 REDIS_5 := redis==5.2.1  # for broadcaster 0.3.1, which loses its first subscriber with redis-py 8 even on Redis
 
-clients: $(addprefix $(CLIENTS)/., python queues node programs go php ruby suites)
+clients: $(addprefix $(CLIENTS)/., python queues node programs go asynq php ruby suites)
 
 $(CLIENTS)/.python: tests/clients/requirements.lock
 	$(PYTHON) -m venv $(CLIENTS)
@@ -81,6 +81,12 @@ $(CLIENTS)/.go: $(wildcard tests/clients/go/*) | $(CLIENTS)/.python
 	@if command -v go >/dev/null; \
 		then cd tests/clients/go && go build -o $(CURDIR)/$(CLIENTS)/go-redis .; \
 		else echo "there is no go: the Go application is not built" >&2; fi
+	@touch $@
+
+$(CLIENTS)/.asynq: $(wildcard tests/programs/go/*) | $(CLIENTS)/.python
+	@if command -v go >/dev/null; \
+		then cd tests/programs/go && go build -o $(CURDIR)/$(CLIENTS)/asynq .; \
+		else echo "there is no go: the application of asynq is not built" >&2; fi
 	@touch $@
 
 $(CLIENTS)/.php: tests/clients/php/composer.json | $(CLIENTS)/.python
@@ -196,7 +202,7 @@ $(PEERS)/.valkey: Makefile | $(VENV)/.python
 	@touch $@
 
 # It fails if a curve is above its bound or a row below its floor, but it measures all of them first.
-bench: setup peers
+bench: setup peers $(addprefix $(CLIENTS)/., programs asynq)
 	$(BIN)/python -m benchmarks.growth; curves=$$?; $(BIN)/python -m benchmarks.run && exit $$curves
 
 # The release before this one. There is no tag yet, so it is a commit. Its build reuses our compiled crates.

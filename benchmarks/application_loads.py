@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import itertools
+import json
 import shlex
+import shutil
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks import pages, peers
 from benchmarks.harness import FULL, BenchmarkError, Budget
-from benchmarks.load import Option, consume, interactive
+from benchmarks.load import Option, consume, interactive, talking_to
 from benchmarks.peers import CHANNEL, DELIVERED, Cluster
 from riverbus.client.connection import encode_command
 
@@ -31,6 +34,22 @@ redis.call('EXPIRE', KEYS[1], 600)
 redis.call('PUBLISH', ARGV[1], ARGV[2])
 return id
 """
+# Adds a job, takes the oldest, and finishes it.
+_QUEUE_SCRIPT = """
+local id = redis.call('INCR', KEYS[1])
+redis.call('HSET', KEYS[5] .. id, 'name', 'job', 'data', ARGV[1])
+redis.call('LPUSH', KEYS[2], id)
+redis.call('XADD', KEYS[4], 'MAXLEN', '~', 10000, '*', 'event', 'waiting', 'job', id)
+local taken = redis.call('RPOPLPUSH', KEYS[2], KEYS[3])
+local data = redis.call('HGET', KEYS[5] .. taken, 'data')
+redis.call('LREM', KEYS[3], -1, taken)
+redis.call('DEL', KEYS[5] .. taken)
+redis.call('ZADD', KEYS[6], id, id % 100)
+redis.call('XADD', KEYS[4], 'MAXLEN', '~', 10000, '*', 'event', 'completed', 'job', taken)
+return #data
+"""
+_QUEUE_KEYS = " ".join(f"{{{CHANNEL}}}:{name}" for name in ("id", "wait", "active", "events", "job:", "completed"))
+_CLIENTS = Path(__file__).parent.parent / ".venv-clients"  # `make clients`
 
 
 class Result(NamedTuple):
@@ -86,6 +105,8 @@ class Traffic:
 
 TOKENS = Traffic((f"XADD {NAME} MAXLEN ~ 5000 * data {PAYLOAD}", f"EXPIRE {NAME} 600"), "xread")
 SCRIPTS = Traffic((f'EVAL "{_SCRIPT}" 1 history:{{{NAME}}} {NAME} {PAYLOAD}',), "subscribe")
+QUEUE = Traffic((f'EVAL "{_QUEUE_SCRIPT}" 6 {_QUEUE_KEYS} {PAYLOAD}',), writers=50)
+LONE_QUEUE = Traffic(QUEUE.commands, writers=1)
 ROOMS = Traffic((f"PUBLISH {NAME} {PAYLOAD}",), "subscribe")
 SET = Traffic((f"SET {NAME} {PAYLOAD} EX 60",), writers=50)
 SET_PIPELINED = Traffic(SET.commands, writers=50, pipeline=64)
@@ -152,6 +173,29 @@ def centrifugo(servers: list[Cluster], budget: Budget) -> Iterator[Run]:
         pages.centrifugo_backends(server, budget.scaled(pages.CHANNELS), connections=50) as backends,
     ):
         yield lambda seconds: _result(backends.do("publish", 0, 0, seconds))
+
+
+@dataclass(frozen=True, slots=True)
+class JobQueue:
+    """A real library, at the leader: 20 producers, and a worker with a concurrency of 20. A message is a job."""
+
+    name: str
+
+    @contextmanager
+    def __call__(self, servers: list[Cluster], _: Budget) -> Iterator[Run]:
+        installed = _CLIENTS / ("asynq" if self.name == "asynq" else "programs/node_modules")
+        if not installed.exists():
+            raise BenchmarkError(f"{self.name} is not installed: run `make clients`")
+        command = [str(installed)]
+        if installed.is_dir():  # Node.js looks for modules beside the file
+            command = ["node", str(shutil.copy(Path(__file__).parent / "queues/bull_load.mjs", installed.parent))]
+        given = json.dumps({"name": self.name, "port": servers[0].leader, "mode": "load"})
+        with talking_to([*command, given]) as queue:
+            yield lambda seconds: _result(queue.do(seconds))
+
+
+def queue_at_leader(servers: list[Cluster], budget: Budget) -> AbstractContextManager[Run]:
+    return QUEUE(servers[:1], budget)
 
 
 @contextmanager

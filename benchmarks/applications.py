@@ -40,6 +40,7 @@ _VOLATILE_REDIS = f"{REDIS}, no disk"
 _DURABLE_SECURED_REDIS = f"{_DURABLE_REDIS}, TLS and a user"
 _VOLATILE_SECURED_REDIS = f"{_VOLATILE_REDIS}, TLS and a user"
 _ONE_SHARD = "1 shard"
+_AT_LEADER = "all at the leader"
 _OWN_SET = "Riverbus' SET"
 _SMALL = f"{loads.SMALL} members"
 
@@ -71,6 +72,7 @@ _PEERS: dict[str, Start] = {
     NATS: lambda _: _listed(peers.nats_cluster(NATS, republishes=True)),
     CENTRIFUGO: lambda _: _listed(peers.centrifugo()),
     _ONE_SHARD: _three_nodes,
+    _AT_LEADER: _three_nodes,
     _OWN_SET: _one_node,
     _SMALL: _one_node,
 }
@@ -123,13 +125,31 @@ def _against_small(command: str) -> Case:
     return Case(text, large, 0.5, 0.8, _SMALL, peer_load=small, time_share=0.6)
 
 
+def _job_queue(name: str) -> Case:
+    return Case(f"{name}, a concurrency of 20, 3 nodes", loads.JobQueue(name.lower()), 0.3, 0.7, start=_three_nodes)
+
+
 CASES: dict[str, AnyCase] = {
     "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 0.8, 1.4, calls=(40, 20)),
     "tokens-tls": Case(
         "tokens, TLS and a restricted user", loads.TOKENS, 0.7, 1.3, _DURABLE_SECURED_REDIS, _secured_node
     ),
     "tokens-workers": WorkersCase("tokens, 2 workers: the node's CPU time a message", loads.TOKENS, 0.7, 0.4),
-    "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.2, 0.5),
+    "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.5, 1),
+    "queue-lone": Case("a queue's script of 10 calls on shared keys, 1 caller", loads.LONE_QUEUE, 0.3, 0.6),
+    "queue": Case("a queue's script of 10 calls on shared keys, 50 callers", loads.QUEUE, 0.25, 0.6),
+    "queue-spread": Case(
+        "a queue's script, 50 callers at 3 nodes",
+        loads.QUEUE,
+        0.7,
+        0.9,
+        _AT_LEADER,
+        _three_nodes,
+        loads.queue_at_leader,
+    ),
+    "bullmq": _job_queue("BullMQ"),
+    "bull": _job_queue("Bull"),
+    "asynq": _job_queue("asynq"),
     "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.6, 0.9, _VOLATILE_REDIS, calls=(10, 5)),
     "rooms-tls": Case(
         "rooms, TLS and a restricted user", loads.ROOMS, 0.55, 0.9, _VOLATILE_SECURED_REDIS, _secured_node
@@ -142,7 +162,7 @@ CASES: dict[str, AnyCase] = {
     "minid": Case("XADD MINID to 5,000 streams, 50 clients, pipelines of 64", loads.MINID, 0.4, 1),
     "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 0.6, 1, start=_three_nodes),
     "events": Case("3 nodes, POST /events", loads.events, 0.35, 0.7, CENTRIFUGO, _three_nodes),
-    "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.2, 0.6),
+    "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.35, 0.7),
     "hset": _against_set("HSET", loads.HSET),
     "zadd": _against_set("ZADD", loads.ZADD),
     "rpush": _against_set("RPUSH", loads.RPUSH),

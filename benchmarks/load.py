@@ -11,7 +11,7 @@ import os
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -114,11 +114,15 @@ class Interactive:
         return self.end()
 
 
-@contextmanager
-def interactive(program: str, **options: Option) -> Iterator[Interactive]:
+def interactive(program: str, **options: Option) -> AbstractContextManager[Interactive]:
     """native/PROGRAM.c with these options, for the length of a `with`."""
+    return talking_to(_command(program, options))
+
+
+@contextmanager
+def talking_to(command: list[str]) -> Iterator[Interactive]:
     with subprocess.Popen(
-        _command(program, options), text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        command, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
     ) as process:
         try:
             yield Interactive(process)

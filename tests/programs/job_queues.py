@@ -1,4 +1,4 @@
-"""The scenario of Celery, RQ or arq, with its worker. scenario.py describes its input and output.
+"""The scenario of Celery, RQ, arq or Dramatiq, with its worker. scenario.py describes its input and output.
 
 Nothing here retries or catches an error, and the worker must live to the end. A job adds its number to a list.
 """
@@ -12,9 +12,11 @@ from pathlib import Path
 
 import arq
 import celery
+import dramatiq
 import redis
 import rq
 from arq.connections import RedisSettings
+from dramatiq.brokers.redis import RedisBroker
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -35,6 +37,8 @@ def job(number):
 
 
 celery_job = app.task(job, name="job")
+dramatiq.set_broker(RedisBroker(url=URL))
+dramatiq_job = dramatiq.actor(job)
 
 
 async def arq_job(_, number):
@@ -50,6 +54,7 @@ WORKERS = {
     "celery": ("celery", "--app", "job_queues.app", "worker", "--concurrency", "2"),
     "rq": ("rq.cli", "worker", "--url", URL),
     "arq": ("arq", "job_queues.ArqWorker"),
+    "dramatiq": ("dramatiq", "job_queues", "--processes", "1", "--threads", "2"),
 }
 
 
@@ -59,7 +64,7 @@ async def enqueuer():
         return lambda number: pool.enqueue_job("arq_job", number)
     if NAME == "rq":
         return lambda number: asyncio.to_thread(rq.Queue(connection=client).enqueue, "job_queues.job", number)
-    return lambda number: asyncio.to_thread(celery_job.delay, number)
+    return lambda number: asyncio.to_thread(celery_job.delay if NAME == "celery" else dramatiq_job.send, number)
 
 
 async def main(worker):

@@ -7,6 +7,7 @@ that it finds in each place, and makes its own checks.
 import asyncio
 import json
 import os
+import shutil
 import signal
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -15,8 +16,17 @@ from tests.kit.cluster import die_with_parent, until
 
 HERE = Path(__file__).parent
 CLIENTS = HERE.parents[1] / ".venv-clients"
+NODE, QUEUES_PYTHON, ASYNQ = CLIENTS / "programs", CLIENTS / "queues/bin/python", CLIENTS / "asynq"
 PATIENCE_S = 150
 WRITES = 8  # of each program, between two events
+
+
+def node_script(name):
+    """The command that runs it. Node.js looks for modules beside the file, so all scripts are copied there."""
+    for script in HERE.glob("node/*.mjs"):
+        # Another process of this run may be reading it.
+        Path(shutil.copy(script, NODE / f"{script.name}.{os.getpid()}")).replace(NODE / script.name)
+    return "node", NODE / name
 
 
 class Scenario:

@@ -4,7 +4,6 @@ Their scenarios (scenario.py) share a cluster. Each must make progress while a n
 """
 
 import asyncio
-import shutil
 from contextlib import AsyncExitStack
 
 import pytest
@@ -15,17 +14,16 @@ from benchmarks.harness import PEERS
 from tests.kit.cluster import running
 from tests.kit.haproxy import HAPROXY, haproxy
 from tests.kit.plugin import variation
-from tests.programs.scenario import CLIENTS, HERE, PATIENCE_S, started
+from tests.programs.scenario import CLIENTS, HERE, NODE, PATIENCE_S, node_script, started
 
-NODE = CLIENTS / "programs"
-COMMANDS = {
-    "channels_redis": (CLIENTS / "bin/python", HERE / "channel_layer.py"),
-    "centrifugo": ("node", NODE / "centrifugo.mjs"),
-    "colyseus": ("node", NODE / "colyseus.mjs"),
-    "moleculer": ("node", NODE / "moleculer.mjs"),
-    "assistant-stream": ("node", NODE / "assistant_stream.mjs"),
-    "bull": ("node", NODE / "bull.mjs"),
-    "bullmq": ("node", NODE / "bull.mjs"),
+SCRIPTS = {
+    "channels_redis": "channel_layer.py",
+    "centrifugo": "centrifugo.mjs",
+    "colyseus": "colyseus.mjs",
+    "moleculer": "moleculer.mjs",
+    "assistant-stream": "assistant_stream.mjs",
+    "bull": "bull.mjs",
+    "bullmq": "bull.mjs",
 }
 CHANNELS = {
     "without_namespace": {"history_size": 10_000, "history_ttl": "1h", "force_recovery": True, "presence": True}
@@ -35,6 +33,10 @@ pytestmark = [
     pytest.mark.needs("node", NODE / "node_modules", PEERS / "centrifugo", HAPROXY),
     pytest.mark.timeout(600),
 ]
+
+
+def command_of(script):
+    return (CLIENTS / "bin/python", HERE / script) if script.endswith(".py") else node_script(script)
 
 
 async def kill_each(nodes, scenarios):
@@ -61,8 +63,6 @@ async def kill_each(nodes, scenarios):
 async def scenarios(request, tmp_path_factory):
     """The proxy leads to a follower, whose clients see the leader die first, and then their own node."""
     (route, shards), path = request.param, tmp_path_factory.mktemp("programs")
-    for script in HERE.glob("node/*.mjs"):
-        shutil.copy(script, NODE)  # Node.js looks for modules beside the file
     async with running(path, shards=shards, config="") as cluster, AsyncExitStack() as stack:
         leader = await cluster.busiest_leader()
         followers = [node for node in cluster.nodes if node is not leader]
@@ -77,8 +77,8 @@ async def scenarios(request, tmp_path_factory):
                 address = f"redis+cluster://{nodes}"  # only then has Centrifugo hash tags
         given["centrifugo"] = [stack.enter_context(peers.centrifugo(address, CHANNELS)).pages for _ in range(2)]
         by_name = {
-            name: await stack.enter_async_context(started(command, name, given, path))
-            for name, command in COMMANDS.items()
+            name: await stack.enter_async_context(started(command_of(script), name, given, path))
+            for name, script in SCRIPTS.items()
         }
         await kill_each([leader, *followers], by_name.values())
         await cluster.wait_ready(PATIENCE_S)
@@ -87,7 +87,7 @@ async def scenarios(request, tmp_path_factory):
     return by_name
 
 
-@pytest.mark.parametrize("name", COMMANDS)
+@pytest.mark.parametrize("name", SCRIPTS)
 def test_nothing_acknowledged_is_lost(scenarios, name):
     scenario = scenarios[name]
     assert scenario.process.returncode == 0, scenario.output.read_text()[-6000:]
