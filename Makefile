@@ -17,7 +17,7 @@ PYTEST := $(BIN)/python -m pytest
 # built with profile-guided optimisation, which pyenv and others leave out; a publish then takes 1.3 times as long.
 SYSTEM_PYTHON := /usr/bin/python3
 PYTHON ?= $(or $(shell $(SYSTEM_PYTHON) tools/usable_python.py 2>/dev/null),python3)
-NATIVE := native/Cargo.toml native/Cargo.lock $(wildcard native/src/*.rs native/src/*/*.rs) $(wildcard native/.cargo/config.toml)
+NATIVE := native/Cargo.toml native/Cargo.lock $(wildcard native/build.rs native/lua/* native/src/*.rs native/src/*/*.rs) $(wildcard native/.cargo/config.toml)
 
 .PHONY: setup clients servers peers suites failover run bytecode test test-full test-variations test-all check wheel bench upgrade lowest sim storm full-size soak storage malformed autobahn fuzz lock clean
 .DEFAULT_GOAL := setup

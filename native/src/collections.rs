@@ -8,7 +8,7 @@ pub mod deque;
 mod indexed;
 mod packed;
 mod ranked;
-mod reclaim;
+pub mod reclaim;
 pub mod table;
 
 use std::hash::Hasher;

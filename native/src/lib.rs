@@ -4,6 +4,7 @@
 //! messages of a channel are in channel.rs, and the entries that a consumer group has handed out in pending.rs.
 //! Hashes, sets, sorted sets and lists are in collections.rs, and history on disk in history.rs. What all client
 //! connections share is in connections.rs, and HTTP and WebSocket in web.rs. Patterns are matched in glob.rs.
+//! Scripts run in lua.rs.
 //!
 //! The contract. All objects belong to one thread; calls are short and keep the GIL, except those that may block
 //! (`Log.open`, `sync`, `close`). A driver's duties, in order, for each `Raft`:
@@ -53,6 +54,7 @@ mod glob;
 mod history;
 mod ids;
 mod log;
+mod lua;
 mod payloads;
 mod pending;
 mod raft;
@@ -133,5 +135,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(history::rows::catalog_partition, module)?)?;
     connections::register(module)?;
     web::register(module)?;
+    lua::register(module)?;
     history::register(module)
 }

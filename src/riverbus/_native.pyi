@@ -8,6 +8,7 @@ from riverbus._native_channels import *  # noqa: F403
 from riverbus._native_channels import Channel, ChannelStore, Excerpt, _Open
 from riverbus._native_connections import *  # noqa: F403
 from riverbus._native_history import *  # noqa: F403
+from riverbus._native_lua import *  # noqa: F403
 from riverbus._native_sockets import *  # noqa: F403
 from riverbus._native_web import *  # noqa: F403
 from riverbus.commands import Command, Publish, Trim, XAdd

@@ -12,7 +12,6 @@ from hashlib import sha1
 import pytest
 
 from riverbus.conformance.redis.server import Wire
-from riverbus.limits import SCRIPT_CPU_S
 from tests.kit.cluster import Cluster
 
 # One in a line. Each gets the key `{s}k`, which is "v", the key `{s}n`, and the arguments 1 and b.
@@ -306,7 +305,7 @@ def test_harmful_scripts_end_and_leave_nothing(cluster: Cluster, wire: Wire, har
     other = Wire(cluster.nodes[1].resp_port)
     wire.send([[b"EVAL", f"redis.call('set', KEYS[1], 1) {HARMFUL[harm]}".encode(), b"1", b"harm"]])
     longest = 0.0
-    end = time.monotonic() + SCRIPT_CPU_S / 2
+    end = time.monotonic() + 0.25
     while (before := time.monotonic()) < end:
         assert other.ask(b"PING") == ("+", b"PONG")
         longest = max(longest, time.monotonic() - before)
@@ -316,7 +315,7 @@ def test_harmful_scripts_end_and_leave_nothing(cluster: Cluster, wire: Wire, har
     assert wire.ask(b"EVAL", b"return 5", b"0") == (":", b"5")
     other.close()
     if is_long:
-        assert longest < SCRIPT_CPU_S / 2
+        assert longest < 0.125
 
 
 @pytest.mark.parametrize("harm", ENDLESS)

@@ -23,6 +23,7 @@ from riverbus.core.loop.disk_jobs import Storage
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.ports.interfaces import Links, Snapshots
+from riverbus.core.sessions.lua import Codec, LuaInterpreter
 from riverbus.messages.peer import PeerMessage
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
@@ -34,10 +35,10 @@ from riverbus.runtime.disk.identity import Identity, open_identity, open_log
 from riverbus.runtime.disk.snapshots import SnapshotStore
 from riverbus.runtime.disk.storage import DiskStorage, room_of
 from riverbus.runtime.process import Turning
-from riverbus.runtime.scripts.interpreter import ScriptProcess, is_available
 from riverbus.runtime.security.accounts import Accounts
 from riverbus.runtime.turn import Histogram
-from riverbus.wire.redis.encoders import Resp2Encoder, Resp3Encoder
+from riverbus.wire.redis.encoders import ENCODERS, Resp2Encoder, Resp3Encoder
+from riverbus.wire.redis.table import command_in_script, command_to_check
 
 _POLL_S = 1.0
 _SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
@@ -129,10 +130,9 @@ class Driver(Turning):
         self._running = engine, self.clients
         self._opened.push_async_callback(self._close_clients, self.clients)
         self._configure_clients(engine, self.clients)
-        if is_available():
-            scripts = ScriptProcess(self.loop, self.take_while_running)
-            engine.registry.script_scheduler.interpreter = scripts
-            self._opened.push_async_callback(scripts.close)
+        registry, codec = engine.registry, Codec(command_in_script, command_to_check, ENCODERS)
+        lua = LuaInterpreter(registry.queue, registry.spawn, codec, random.getrandbits(64))
+        registry.script_scheduler.interpreter = lua
         if self.data is not None:
             self.loop.add_reader(log.fileno(), self._on_log)
         self._begin_turn()  # the engine has to know the time before its first input

@@ -29,6 +29,7 @@ from riverbus.sim.cluster import SimCluster
 from riverbus.sim.history_checker import inspected
 from riverbus.sim.node import SimNode
 from riverbus.sim.reconnecting import Asking, Reconnecting, result_of
+from riverbus.sim.scripts import script_calling
 from riverbus.wire.redis.table import command_of
 
 _PAUSE_S = (0.001, 0.3)
@@ -96,7 +97,7 @@ class _Client(Asking):
         """Several lines are a transaction. With `EVAL` in front, they are a script."""
         requests = [_words(line, key) for line in lines]
         if lines[0] == "EVAL":
-            requests = [[b"EVAL", b"\n".join(map(b" ".join, requests[1:])), b"1", key.encode()]]
+            requests = [[b"EVAL", script_calling(requests[1:]), b"1", key.encode()]]
         elif len(lines) > 1:
             requests = [[b"MULTI"], *requests, [b"EXEC"]]
         access = Access(key, action, elements, self.world.clock.now)

@@ -24,6 +24,7 @@ from riverbus.core.model.levels import CLUSTER_COUNTS, MEMBERSHIP, OURS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import AppliedEntry
+from riverbus.core.sessions.lua import Codec, LuaInterpreter
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.limits import COMMIT_WAIT_S, TICK_S
@@ -34,10 +35,13 @@ from riverbus.sim.disk import Disk, founders
 from riverbus.sim.history_checker import HistoryChecker, inspected
 from riverbus.sim.network import Network, SimLinks
 from riverbus.sim.observer import LogState, Observer
-from riverbus.sim.ports import OpenAccess, SimInterpreter, SimSnapshots, SimStorage
+from riverbus.sim.ports import OpenAccess, SimSnapshots, SimStorage
 from riverbus.sim.process import SimProcess
+from riverbus.sim.scripts import Delayed
 from riverbus.sim.swarm import Swarm
+from riverbus.wire.redis.encoders import ENCODERS
 from riverbus.wire.redis.protocol import parse_forwarded
+from riverbus.wire.redis.table import command_in_script, command_to_check
 
 _TURNS_PER_WALK = 1500  # the state machine checks all of itself that often: it costs what is retained
 
@@ -142,7 +146,9 @@ class SimNode(SimProcess):
             batch = self.disk.durable_batch
             self._observer.on_recovered(self.id, shard.number, batch, log_state(shard.replica, batch))
         self._observer.members.on_started(self.id, self.disk.identity.incarnation)
-        engine.registry.script_scheduler.interpreter = SimInterpreter(partial(self._defer_script, engine))
+        registry, codec = engine.registry, Codec(command_in_script, command_to_check, ENCODERS)
+        lua = LuaInterpreter(registry.queue, registry.spawn, codec, self.id)
+        registry.script_scheduler.interpreter = Delayed(lua, partial(self._defer_script, engine))
         engine.deadline.wait_s = swarm.wait_s
         if swarm.gateways:
             engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)

@@ -1,4 +1,4 @@
-"""The ports of a simulated engine: the jobs of history and the snapshots on its disk, its scripts, and its users.
+"""The ports of a simulated engine: the jobs of history and the snapshots on its disk, and its users.
 
 Each lane runs one job at a time. A job waits for the disk, runs, and is reported a little later. So a power loss may
 leave trees that nothing names, and a full or failing disk may take a flush's first tree and refuse its second.
@@ -17,10 +17,8 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus._native import Export, HistoryDamaged, Import, Job, Tree
 from riverbus.core.loop.disk_jobs import Lane, Storage
-from riverbus.core.ports.interfaces import Caller, Script
 from riverbus.core.state.snapshot.trees import archive_of, trees_in
-from riverbus.messages import ErrorReply, Reply
-from riverbus.wire.redis.table import ROWS, command_in_script
+from riverbus.wire.redis.table import ROWS
 from riverbus.wire.redis.users import categories_of
 
 if TYPE_CHECKING:
@@ -180,30 +178,6 @@ class SimSnapshots:
             if held:
                 node.clock.after(_TREES_KEPT_S, held.clear)
         return None
-
-
-class SimInterpreter:
-    """An `Interpreter` without Lua, which needs a process of its own: a script is a list of commands, one a line.
-
-    A script returns its last reply. An error ends it, as with `redis.call`. `defer` delays each step, so that scripts
-    interleave with each other and with the log.
-    """
-
-    def __init__(self, defer: Callable[[Callable[[], None]], object] = lambda step: step()) -> None:
-        self._defer = defer
-
-    def run(self, script: Script, caller: Caller) -> None:
-        self._answer(script, caller, iter(script.text.splitlines() if script.call else ()), None)
-
-    def _answer(self, script: Script, caller: Caller, lines: Iterator[bytes], reply: Reply) -> None:
-        if isinstance(reply, ErrorReply) or (line := next(lines, None)) is None:
-            self._defer(partial(caller.ended, reply))
-        else:
-            command = command_in_script(line.split(), script.is_read_only)
-            self._defer(partial(caller.call, command, partial(self._answer, script, caller, lines)))
-
-    def stop(self) -> bool:
-        return False
 
 
 class OpenAccess:

@@ -17,11 +17,12 @@ from riverbus.core.model.levels import ALL_OR_NOTHING
 from riverbus.sim.checkers import Audit, Result, Violation
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
+from riverbus.sim.scripts import script_calling
 
 _PAUSE_S = (0.0, 0.2)
 _LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
 _KEPT_MAX = 100  # operations whose keys are not deleted yet
-_COUNT = b"XADD {busy}log MAXLEN 5 * f 1\nINCR {busy}count"
+_COUNT = script_calling([b"XADD {busy}log MAXLEN 5 * f 1".split(), b"INCR {busy}count".split()])
 CONTENDERS = ((b"EVAL", _COUNT, b"2", b"{busy}log", b"{busy}count"), (b"EVAL", _COUNT, b"0"), (b"INCR", b"{busy}count"))
 
 
@@ -61,7 +62,7 @@ class Transactor(Asking):
         self._keys = first, second, third = [f"{{{self.name}:{self._count}}}{at}".encode() for at in range(3)]
         value = b"v" * self.random.randint(1, self._value_bytes_max)
         writes = [(b"INCR", first), (b"SET", second, value), (b"XADD", third, b"*", b"f", b"1")]
-        script = (b"EVAL", b"\n".join(map(b" ".join, writes)), b"3", *self._keys)
+        script = (b"EVAL", script_calling(writes), b"3", *self._keys)
         forms: list[list[tuple[bytes, ...]]] = [
             [(b"MULTI",), *writes, (b"EXEC",)],
             [script],

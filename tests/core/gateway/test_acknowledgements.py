@@ -7,8 +7,8 @@ import pytest
 
 from riverbus.core.pusher.publishing import NewEvent, publish, publish_one
 from riverbus.messages.pusher import ClientEvent
-from riverbus.sim.ports import SimInterpreter
 from tests.core.gateway.one_server import Server
+from tests.core.line_scripts import LineInterpreter
 from tests.core.pusher.browser import APP, Browser
 
 
@@ -39,7 +39,7 @@ KINDS = {
 @pytest.mark.parametrize("kind", KINDS)
 def test_two_messages_are_two_acknowledgements(kind, where):
     server = Server()
-    server.registry.script_scheduler.interpreter = SimInterpreter()
+    server.registry.script_scheduler.interpreter = LineInterpreter()
     place = server if where == "node" else getattr(server, where)
     KINDS[kind](place, server.engine.pusher if where == "node" else place.pusher)
     server.settle()

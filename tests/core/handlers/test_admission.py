@@ -6,9 +6,9 @@ from riverbus import limits
 from riverbus.commands import Eval
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import DiskFull
-from riverbus.sim.ports import SimInterpreter
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeNode, ask, error_text, words_of
+from tests.core.line_scripts import LineInterpreter
 
 LARGE = "x" * 2000
 ABORTED = "EXECABORT Transaction discarded because of: "
@@ -17,7 +17,7 @@ ABORTED = "EXECABORT Transaction discarded because of: "
 def connect(*lines, shards=1, memory=20_000):
     """With two shards, `a` and `c` are in one, and `b`, `d` and `f` in the other."""
     node = FakeNode(Rules((ChannelRule("small", payload=4),), shard_bytes_max=memory), shards)
-    node.registry.script_scheduler.interpreter = SimInterpreter()
+    node.registry.script_scheduler.interpreter = LineInterpreter()
     client = node.connect()
     for line in lines:
         assert not isinstance(ask(client, line), Exception)
@@ -270,7 +270,7 @@ def test_a_later_shard_that_fills_up_meanwhile_takes_its_part(commands):
 
 def test_below_level_6_a_script_writes_nothing_new():
     node = FakeNode(level=5)
-    node.registry.script_scheduler.interpreter = SimInterpreter()
+    node.registry.script_scheduler.interpreter = LineInterpreter()
     node.connect().send(eval_of("XADD b * f 1"))
     node.release_reads()
     [[noun]] = [write.commands for write in node.queues[0]]

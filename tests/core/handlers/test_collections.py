@@ -9,7 +9,6 @@ from riverbus.commands import HSet, SAdd
 from riverbus.core.model.levels import COLLECTIONS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.refusals import TRANSACTION_TOO_LONG
 from riverbus.core.state.restore import Restore
-from riverbus.sim.ports import SimInterpreter
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import (
     assert_refused_whole,
@@ -21,6 +20,7 @@ from tests.core.handlers.test_admission import (
     nouns,
     script,
 )
+from tests.core.line_scripts import LineInterpreter
 from tests.core.state.shard import FOREVER
 
 ROOMY = 2**30
@@ -117,7 +117,7 @@ def test_a_limit_refuses_the_whole_transaction(run, limit, line, monkeypatch):
 @pytest.mark.parametrize("shards", [1, 2])
 def test_a_lower_level_takes_no_part_of_a_transaction(run, shards):
     node = FakeNode(shards=shards, level=COLLECTIONS - 1)
-    node.registry.script_scheduler.interpreter = SimInterpreter()
+    node.registry.script_scheduler.interpreter = LineInterpreter()
     client = node.connect()
     assert UPGRADE_IS_UNDER_WAY in error_text(ask(client, "SADD b x"))
     assert UPGRADE_IS_UNDER_WAY in error_text(run(client, "SET a 1", "HSET b f v"))

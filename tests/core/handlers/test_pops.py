@@ -8,9 +8,9 @@ from riverbus import limits
 from riverbus.commands import ListPush
 from riverbus.core.model.counters import POP_UNDELIVERED
 from riverbus.messages import NotAccepted, OutcomeUnknown
-from riverbus.sim.ports import SimInterpreter
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_blocking import in_one_turn, send
+from tests.core.line_scripts import LineInterpreter
 from tests.core.shapes import SHARDED, SHIPPED
 
 # A pop, the write that feeds it, and its reply.
@@ -64,7 +64,7 @@ def test_a_waiter_writes_nothing_until_there_is_an_element(node, client, pop, pu
 def test_nothing_blocks_in_a_transaction_or_script(node, client, pop, push, reply):
     send(client, "MULTI", pop, push, pop, "DEL q", "EXEC")
     assert client.do()[-1][:3] == [None, 2, reply]
-    node.registry.script_scheduler.interpreter = SimInterpreter()
+    node.registry.script_scheduler.interpreter = LineInterpreter()
     script = f"EVAL {pop.replace(' ', '_')} 0"
     assert [ask(client, line) for line in (script, push, script)] == [None, 2, reply]
 

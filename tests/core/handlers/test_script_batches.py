@@ -12,10 +12,10 @@ import pytest
 from riverbus.commands import Eval, GetString
 from riverbus.core.handlers.scripting.batches import ScriptBatch
 from riverbus.messages import NotAccepted, Reply
-from riverbus.sim.ports import SimInterpreter
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
 from tests.core.handlers.test_admission import LARGE, connect, eval_of, fill, nouns, overtaken
 from tests.core.handlers.test_scripts import call, with_scripts
+from tests.core.line_scripts import LineInterpreter
 from tests.core.seeds import seeds
 
 
@@ -142,7 +142,7 @@ def test_no_script_notices_that_publishes_come_last(seed):
 def test_a_batch_outlives_the_connection_of_its_first_script(steps_before):
     gone, steps = connect(), []
     node, client = gone.node, gone.node.connect()
-    node.registry.script_scheduler.interpreter = SimInterpreter(steps.append)
+    node.registry.script_scheduler.interpreter = LineInterpreter(steps.append)
     gone.session.handle([eval_of("INCR a", "DBSIZE", "INCR a")])
     client.send(eval_of("INCR b", "GET a"))
     for number in range(20):
@@ -186,7 +186,7 @@ def test_any_interleaving_of_a_pipeline_has_the_results_of_its_order(seed, shard
         declared = dice.choice([(), (keys[0].encode(), b"s" + keys[0].encode())])
         scripts.append(Eval("\n".join(lines).encode(), declared, ()))
     serial, client = (connect(shards=shards, memory=10**9) for _ in range(2))
-    client.node.registry.script_scheduler.interpreter = SimInterpreter(steps.append)
+    client.node.registry.script_scheduler.interpreter = LineInterpreter(steps.append)
     client.send(*scripts)
     client.node.settle()
     while steps:

@@ -450,4 +450,4 @@ def test_a_pause_of_writes_holds_scripts(node: FakeNode, client: FakeClient) -> 
 
 
 def test_without_an_interpreter_the_reason_is_told(client: FakeClient) -> None:
-    assert "lupa" in error_text(client.do(call("add", b"n")))
+    assert "runs no scripts" in error_text(client.do(call("add", b"n")))

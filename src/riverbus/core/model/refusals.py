@@ -36,6 +36,14 @@ CROSS_SHARD = ErrorReply(
     "CROSSSLOT Keys in request don't hash to the same slot, or to slots of one shard: give them a common {hash tag}"
 )
 
+SCRIPT_KILLED = ErrorReply("ERR Script killed by user with SCRIPT KILL. Nothing of it was carried out")
+SCRIPT_TOO_SLOW = ErrorReply(
+    f"ERR the script was ended: it took more than about {limits.SCRIPT_TIME_US // 10**6} s. Nothing of it was carried out"
+)
+SCRIPT_NO_MEMORY = ErrorReply(
+    f"ERR the script was ended: it took too much memory (the limit is {limits.SCRIPT_MEMORY_BYTES >> 20} MiB). "
+    "Nothing of it was carried out"
+)
 NO_SCRIPT = ErrorReply("NOSCRIPT No matching script. Please use EVAL.")
 NO_SCRIPT_RUNS = ErrorReply("NOTBUSY No scripts in execution right now.")
 NOT_IN_SCRIPT = ErrorReply("ERR This Redis command is not allowed from script")
@@ -49,7 +57,7 @@ SCRIPT_TOO_LONG = ErrorReply(
 SCRIPT_TOO_LARGE = ErrorReply(
     f"ERR the commands of a script can have {limits.SCRIPT_COMMANDS_BYTES_MAX >> 20} MiB together"
 )
-NO_INTERPRETER = ErrorReply("ERR this node can't run scripts: they need the Python package lupa")
+NO_INTERPRETER = ErrorReply("ERR this server runs no scripts")
 
 MULTI_NESTED = ErrorReply("ERR MULTI calls can not be nested")
 WATCH_IN_MULTI = ErrorReply("ERR WATCH inside MULTI is not allowed")

@@ -292,7 +292,7 @@ class Caller(Protocol):
 
 
 class Interpreter(Protocol):
-    """What the engine needs to run Lua. runtime/scripts/ implements it, and sim/ports.py imitates it.
+    """What the engine needs to run Lua. core/sessions/lua.py implements it.
 
     It runs scripts concurrently where they can do no harm, and aborts those that take too long.
     """

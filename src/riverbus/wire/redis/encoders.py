@@ -48,3 +48,6 @@ class Resp3Encoder(Resp2Encoder):
     """RESP3: https://github.com/redis/redis-specifications/blob/master/protocol/RESP3.md"""
 
     key = "resp3"
+
+
+ENCODERS = Resp2Encoder().encode, Resp3Encoder().encode  # for the replies that scripts get

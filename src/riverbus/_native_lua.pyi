@@ -1,0 +1,45 @@
+"""Lua (native/src/lua.rs). `_native.pyi` exports these names."""
+
+from collections.abc import Callable
+from typing import Literal, Self, TypeAlias, final
+
+from riverbus.messages import Reply
+
+__all__ = ["LuaMachine"]
+
+# Why a machine has stopped, and what must follow. A list alone is a command that the script calls: `answer` follows.
+_Kind: TypeAlias = Literal[
+    "checks",  # the command that `redis.acl_check_cmd` asks about: `answer`, with 1, 0 or an error
+    "returned",  # the encoded reply: `start`, for the next script
+    "failed",  # the text of the error: likewise
+    "paused",  # it has used up a slice: `resume`
+    "grows",  # its memory is about to pass `small_bytes`: `resume`
+    "no memory",  # nothing: the machine is of no more use
+    "too large",  # likewise; a command has more than `command_bytes`
+]
+_Event: TypeAlias = list[bytes] | tuple[_Kind, list[bytes]]
+
+@final
+class LuaMachine:
+    """A Lua state, which runs one script at a time. To abort the script, drop it. Calls out of order raise RuntimeError."""
+
+    def __new__(cls, limits: object) -> Self:
+        """`limits` is `_Limits` of core/sessions/lua.py. Raises OSError if there is no memory for its stack."""
+    @property
+    def cost_us(self) -> int:
+        """The estimated time of the last call. It is the same in every run of a program."""
+    @property
+    def memory_bytes(self) -> int: ...
+    def start(
+        self,
+        text: bytes,
+        digest: bytes,
+        keys: tuple[bytes, ...] | None,
+        arguments: tuple[bytes, ...],
+        protocol: int,
+        seed: int,
+    ) -> _Event:
+        """Without keys, the text is only compiled. It is cached under its digest, unless that is empty."""
+    def answer(self, reply: Reply, encoders: tuple[Callable[[Reply], bytes], Callable[[Reply], bytes]]) -> _Event:
+        """The encoders are those of RESP2 and RESP3."""
+    def resume(self) -> _Event: ...

@@ -1,1 +1,0 @@
-"""Scripts in Lua run in a process of their own."""
