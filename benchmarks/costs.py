@@ -28,7 +28,7 @@ class CpuSeconds(NamedTuple):
 
 
 def cpu_seconds() -> CpuSeconds:
-    """Of this process's descendants, which include script sandboxes. Use differences while the servers run."""
+    """Of this process's descendants. Use differences while the servers run."""
     tick = 1 / os.sysconf("SC_CLK_TCK")
     children = defaultdict(list)
     for pid in filter(str.isdigit, (entry.name for entry in Path("/proc").iterdir())):

@@ -21,7 +21,10 @@ _Event: TypeAlias = list[bytes] | tuple[_Kind, list[bytes]]
 
 @final
 class LuaMachine:
-    """A Lua state, which runs one script at a time. To abort the script, drop it. Calls out of order raise RuntimeError."""
+    """A Lua state, which runs one script at a time. To abort the script, drop it.
+
+    A call that does not fit the last event raises RuntimeError.
+    """
 
     def __new__(cls, limits: object) -> Self:
         """`limits` is `_Limits` of core/sessions/lua.py. Raises OSError if there is no memory for its stack."""

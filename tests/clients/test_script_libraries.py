@@ -12,6 +12,7 @@ from tests.core.lua import Lua
 
 NUMBERS = "0 1 2 3 -1 7 8 31 32 33 127 128 255 256 -129 65536 0.5 -1.5 0.1 1e14 1e15 2^31 -2^31 2^32+5 2^53 1e300 '12'"
 EXTREMES = "0/0 1/0 -1/0 2^63 -2^63 2^64 2^31-1 -2^31-1 1e-320 nil true {} cjson.null error ''"
+BITWISE = ["band", "bor", "bxor", "lshift", "rshift", "arshift", "rol", "ror"]
 SHOW = """local function show(...)
   local shown = {select('#', ...)}
   for i = 1, select('#', ...) do
@@ -61,7 +62,7 @@ class Calls:
         return self._joined([b" ", *b"b B h H l L T i I i1 i3 I5 i8 f d x s c c0 c3 < > ! !2 !4 !3 i33 q".split()], 5)
 
     def bit(self):
-        name = self.dice.choice(["tobit", "bnot", "bswap", "band", "bor", "bxor", "lshift", "rshift", "arshift", "rol", "ror", "tohex"])
+        name = self.dice.choice([*BITWISE, "tobit", "bnot", "bswap", "tohex"])
         count = [self._small()] if name == "tohex" else [self._number() for _ in range(self.dice.randrange(3))]
         return f"bit.{name}", self._number(), *count
 

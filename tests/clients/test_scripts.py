@@ -176,6 +176,22 @@ return {cmsgpack.unpack_limit(cmsgpack.pack(1, 2, 3), 2, 0)}
 return cmsgpack.unpack('\146\1')
 return cmsgpack.unpack('\193')
 return {cmsgpack.unpack('')}
+return select('#', pcall(function() end))
+return setmetatable({1}, {__index = function() return 'made' end})
+return cjson.encode(setmetatable({[3] = 1}, {__index = function() return 'made' end}))
+string.len = nil
+rawset(_G, 'x', 1)
+setmetatable(_G, nil)
+return {redis.pcall('set', KEYS[2], 2^53 + 2).ok, redis.call('getdel', KEYS[2])}
+return {2^63, -2^63, 0/0}
+return {verbatim_string = {format = 'md', string = 'a'}}
+return {ok = 'a\r\nb'}
+return redis.error_reply('')
+return redis.status_reply(1)
+redis.setresp(4)
+redis.log(9, 'said')
+redis.sha1hex()
+local t = {} for i = 1, 9 do t[('k'):rep(40) .. i] = i end return cjson.encode(t)
 """
 SHEBANGS = [
     f"#!{line}\nlocal said = redis.call('{command}', KEYS[1]{more}) return said"
@@ -186,13 +202,6 @@ SHEBANGS = [
 OTHER_WORDS = {
     "return redis.call('nosuch', 'a')",
     "return redis.pcall('nosuch', 'a')",
-    "return bit.band('x', 1)",
-    "return struct.unpack('i', 'ab')",
-    "return struct.pack('i', 'x')",
-    "return struct.pack('q', 1)",
-    "return cmsgpack.pack()",
-    r"return cmsgpack.unpack('\146\1')",
-    r"return cmsgpack.unpack('\193')",
 }
 
 
@@ -300,19 +309,24 @@ HARMFUL = ENDLESS | {
 
 @pytest.mark.parametrize("harm", HARMFUL)
 @pytest.mark.full
-def test_harmful_scripts_end_and_leave_nothing(cluster: Cluster, wire: Wire, harm: str, is_long) -> None:
-    """The long form also bounds another client's wait, so it needs a quiet machine."""
-    other = Wire(cluster.nodes[1].resp_port)
+def test_harmful_scripts_end_and_leave_nothing(cluster: Cluster, harm: str, is_long) -> None:
+    """The long form waits for the limit on time. It also bounds another client's wait, so it needs a quiet machine."""
+    wire, other = (Wire(cluster.nodes[1].resp_port, timeout_s=120) for _ in range(2))
+    wire.ask(b"DEL", b"harm")
     wire.send([[b"EVAL", f"redis.call('set', KEYS[1], 1) {HARMFUL[harm]}".encode(), b"1", b"harm"]])
     longest = 0.0
     end = time.monotonic() + 0.25
     while (before := time.monotonic()) < end:
         assert other.ask(b"PING") == ("+", b"PONG")
         longest = max(longest, time.monotonic() - before)
+    if harm in ENDLESS and not is_long:
+        assert other.ask(b"SCRIPT", b"KILL") == ("+", b"OK")
     kind, text = wire.read()
     assert kind == "-", text
+    assert b"Nothing of it was carried out" in text
     assert wire.ask(b"EXISTS", b"harm") == (":", b"0"), "nothing of it was carried out"
     assert wire.ask(b"EVAL", b"return 5", b"0") == (":", b"5")
+    wire.close()
     other.close()
     if is_long:
         assert longest < 0.125
@@ -323,7 +337,6 @@ def test_other_clients_are_answered_while_a_script_runs(cluster: Cluster, wire: 
     """SCRIPT KILL finds the script still running after the PINGs. If it has ended by itself, the test tries again."""
     with closing(Wire(cluster.nodes[1].resp_port)) as other:
         for _ in range(50):
-            assert wire.ask(b"EVAL", b"return 5", b"0") == (":", b"5")  # the interpreter has started
             wire.send([[b"EVAL", ENDLESS[harm].encode(), b"1", b"harm"]])
             for _ in range(10):
                 assert other.ask(b"PING") == ("+", b"PONG")

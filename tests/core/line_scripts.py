@@ -6,6 +6,9 @@ from riverbus.core.sessions.lua import LuaInterpreter
 from riverbus.sim.scripts import Delayed, script_calling
 from tests.core.lua import CODEC
 
+# A line passes through Lua as one word, because it may have more than `unpack` takes.
+_CODEC = CODEC._replace(command_in_script=lambda words, *rest: CODEC.command_in_script(words[0].split(), *rest))
+
 
 class LineInterpreter:
     """Runs a text with a command in each line, in Lua and without pauses. Implements `Interpreter`.
@@ -16,11 +19,11 @@ class LineInterpreter:
     def __init__(self, defer=lambda step: step()):
         queue = RunQueue()
         queue.left = 2**62
-        self._lua = Delayed(LuaInterpreter(queue, queue.add, CODEC, 0), defer)
+        self._lua = Delayed(LuaInterpreter(queue, queue.add, _CODEC, 0), defer)
         self.stop = self._lua.stop
 
     def run(self, script, caller):
-        text = script_calling(line.split() for line in script.text.splitlines())
+        text = script_calling([line] for line in script.text.splitlines())
         self._lua.run(Script(text, b"", script.call, is_read_only=script.is_read_only), _LastReply(caller))
 
 

@@ -58,7 +58,7 @@ def test_the_licenses_name_each_crate_in_the_wheel_that_asks_for_it() -> None:
     covered = ("Apache-2.0", "Unlicense", "0BSD", "BSL-1.0")  # by the first sentences of the file
     asking = {line.split()[0] for line in crates if " AND ISC" in line or not any(name in line for name in covered)}
     text = (ROOT / "native" / "LICENSES.txt").read_text()
-    assert {line.split()[0] for line in text.splitlines() if "   Copyright (c) " in line} == asking
+    assert {line.split()[0] for line in text.splitlines() if "   Copyright (c) " in line} == asking | {"Lua"}
 
 
 def wheel() -> Path:

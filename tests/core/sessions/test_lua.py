@@ -161,7 +161,7 @@ def test_a_script_leaves_no_settings_in_its_machine(lua):
     ("text", "error"),
     [
         ("\n\nerror('no')", "ERR user_script:3: no script: , on @user_script:3."),
-        ("#!lua\nreturn redis.call()", "ERR Please specify at least one argument for this redis lib call script: , on @user_script:2."),
+        ("#!lua\nreturn redis.sha1hex()", "ERR wrong number of arguments script: , on @user_script:2."),
         ("error({})", "ERR unknown error script: , on @user_script:1."),
         ("error(nil)", "ERR nil script: , on @user_script:1."),
         ("error(setmetatable({err = true}, {__tostring = error}))", "ERR C stack overflow"),

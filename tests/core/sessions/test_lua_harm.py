@@ -4,7 +4,7 @@ import pytest
 
 from riverbus import limits
 from riverbus.commands import GetString
-from riverbus.core.model.refusals import SCRIPT_NO_MEMORY, SCRIPT_TOO_LARGE, SCRIPT_TOO_SLOW
+from riverbus.core.model.refusals import SCRIPT_NO_MEMORY, SCRIPT_RESULT_TOO_LARGE, SCRIPT_TOO_LARGE, SCRIPT_TOO_SLOW
 from tests.core.lua import CODEC, GET, Lua
 
 LONG = "local s = ('1'):rep(2^20) "
@@ -31,7 +31,7 @@ SLOW = {
     "concat": LIST + "for _ = 1, 1e3 do table.concat(t) end",
     "unpack": LIST + "for _ = 1, 1e5 do unpack(t, 1, 7000) end",
     "next in an emptied table": LIST + "for i = 1, #t do t[i] = nil end for _ = 1, 1e5 do next(t) end",
-    "numbers with one hash": "local t = {} for i = 1, 1e5 do t[struct.unpack('d', struct.pack('ii', -i, 2^30 + i))] = 1 end",
+    "equal hashes": "local t = {} for i = 1, 1e5 do t[struct.unpack('d', struct.pack('ii', -i, 2^30 + i))] = 1 end",
     "joining long strings": LONG + "for i = 1, 1e4 do local _ = s .. i end",
     "comparing long strings": LONG + "local u = s .. 'x' for _ = 1, 1e5 do local _ = s < u end",
     "long numerals": "local s = ('1'):rep(6e4) for _ = 1, 1e5 do local _ = s + 1 end",
@@ -60,7 +60,7 @@ DEEP = {
     "calls": ("local function f() return 1 + f() end f()", "stack overflow"),
     "gsub": ("local function f() ('a'):gsub('a', f) end f()", "C stack overflow"),
     "coroutines": ("local function f() coroutine.wrap(f)() end f()", "C stack overflow"),
-    "metamethods": ("local t = setmetatable({}, {__index = function(t) return t.a end}) return t.a", "C stack overflow"),
+    "__index": ("local t = setmetatable({}, {__index = function(t) return t.a end}) return t.a", "C stack overflow"),
     "the parser": ("return " + "(" * 10_000, "too many syntax levels"),
     "a pattern": ("('a'):rep(1e6):find(('a?'):rep(1e6))", "pattern too complex"),
     "a pattern within gsub": (
@@ -133,6 +133,12 @@ def test_garbage_is_collected_before_the_limit(lua, monkeypatch):
 def test_a_command_is_measured_before_it_is_copied(lua):
     caller = lua.run(LONG + "local t = {} for i = 1, 7000 do t[i] = s end redis.pcall('rpush', 'k', unpack(t))")
     assert (caller.result, caller.commands) == (SCRIPT_TOO_LARGE.text, [])
+
+
+def test_a_script_whose_result_no_client_could_get_is_aborted(lua, monkeypatch):
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 2**20)
+    caller = lua.run(LONG + "return s")
+    assert (caller.result, caller.is_aborted) == (SCRIPT_RESULT_TOO_LARGE.text, True)
 
 
 def test_long_strings_that_differ_in_few_bytes_do_not_collide(lua, monkeypatch):

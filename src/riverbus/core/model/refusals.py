@@ -38,11 +38,15 @@ CROSS_SHARD = ErrorReply(
 
 SCRIPT_KILLED = ErrorReply("ERR Script killed by user with SCRIPT KILL. Nothing of it was carried out")
 SCRIPT_TOO_SLOW = ErrorReply(
-    f"ERR the script was ended: it took more than about {limits.SCRIPT_TIME_US // 10**6} s. Nothing of it was carried out"
+    f"ERR the script was ended: it took more than about {limits.SCRIPT_TIME_US // 10**6} s. "
+    "Nothing of it was carried out"
 )
 SCRIPT_NO_MEMORY = ErrorReply(
     f"ERR the script was ended: it took too much memory (the limit is {limits.SCRIPT_MEMORY_BYTES >> 20} MiB). "
     "Nothing of it was carried out"
+)
+SCRIPT_RESULT_TOO_LARGE = ErrorReply(
+    f"ERR the result of a script can have {limits.OUTBOX_REPLIES_BYTES_MAX >> 20} MiB. Nothing of it was carried out"
 )
 NO_SCRIPT = ErrorReply("NOSCRIPT No matching script. Please use EVAL.")
 NO_SCRIPT_RUNS = ErrorReply("NOTBUSY No scripts in execution right now.")

@@ -1,10 +1,10 @@
 """Runs scripts in Lua, within the node's turns. native/src/lua.rs has the language and its libraries.
 
 A script runs at once while the turn has budget left, and otherwise goes on in the run queue. Its time is counted in
-steps, not read from a clock. It has a machine to itself until it ends, so one that waits or runs long holds up no other.
+steps, not read from a clock. It has a machine to itself until it ends, so a slow one holds up no other.
 Only memory is shared: of the scripts that need much of it, one runs at a time.
 
-A machine keeps the scripts that it has compiled. It is used again, unless it has become large or its script was aborted.
+A machine keeps the scripts that it has compiled. It is reused, unless it has become large or its script was aborted.
 """
 
 from __future__ import annotations
@@ -19,7 +19,13 @@ from riverbus._native import LuaMachine
 from riverbus.commands import Command
 from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import NOTHING, Task
-from riverbus.core.model.refusals import SCRIPT_KILLED, SCRIPT_NO_MEMORY, SCRIPT_TOO_LARGE, SCRIPT_TOO_SLOW
+from riverbus.core.model.refusals import (
+    SCRIPT_KILLED,
+    SCRIPT_NO_MEMORY,
+    SCRIPT_RESULT_TOO_LARGE,
+    SCRIPT_TOO_LARGE,
+    SCRIPT_TOO_SLOW,
+)
 from riverbus.core.ports.interfaces import Caller, Script
 from riverbus.messages import Encoded, ErrorReply, Reply
 
@@ -168,7 +174,9 @@ class _Run:
 
     def _on_event(self, kind: str, words: list[bytes]) -> bool:
         """Returns whether the script goes on now."""
-        if kind in ("returned", "failed"):
+        if kind == "returned" and len(words[0]) > limits.OUTBOX_REPLIES_BYTES_MAX:
+            self.abort(SCRIPT_RESULT_TOO_LARGE)
+        elif kind in ("returned", "failed"):
             machine, self._machine = self._machine, None
             self._interpreter.release(self, machine)
             [data] = words
