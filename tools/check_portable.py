@@ -22,8 +22,11 @@ _NAME = re.compile(
 )
 _PATH = re.compile(r"/(proc|sys|dev/shm|dev/fd)(/|$)")
 _RUST = re.compile(
-    r'\blibc\b(?!::(E[A-Z]+|O_NOFOLLOW)\b)(::\w+)?|\bos::linux\b|\btarget_(os|vendor)\b|extern "C"|"/(proc|sys)\b'
+    r"\blibc\b(?!::(E[A-Z]+|O_NOFOLLOW|malloc|realloc|free)\b)(::\w+)?|\bos::linux\b|\btarget_(os|vendor)\b"
+    r'|extern "C"(?! fn)|"/(proc|sys)\b'
 )
+# The crate compiles Lua itself, so a block that declares only Lua's names is the same everywhere.
+_LUA_BLOCK = re.compile(r'extern "C"(?= \{(\s*(pub )?(\$\()?(fn|static mut) (lua|\$function)[^;]*;)+(\)\*)?\s*\})')
 
 
 def check(root: Path, package: list[Module]) -> Iterator[str]:
@@ -48,6 +51,6 @@ def python(module: Module) -> Iterator[str]:
 
 
 def rust(path: Path, text: str) -> Iterator[str]:
-    for number, line in enumerate(text.splitlines(), start=1):
+    for number, line in enumerate(_LUA_BLOCK.sub("", text).splitlines(), start=1):
         if path != RUST_HOME and (match := _RUST.search(line.partition("//")[0])):
             yield f"{path}:{number}: {match[0]} is not portable: it belongs in {RUST_HOME}"

@@ -22,3 +22,11 @@ def test_python(text):
 def test_rust(text):
     assert len(list(check_portable.rust(Path("native/src/log.rs"), text))) == 1
     assert not list(check_portable.rust(check_portable.RUST_HOME, text))
+
+
+def test_a_block_may_declare_only_the_names_of_lua():
+    def problems(declarations):
+        return list(check_portable.rust(Path("native/src/lua.rs"), f'extern "C" {{\n{declarations}}}'))
+
+    assert not problems("fn lua_gettop(lua: Lua);\n")
+    assert problems("fn lua_gettop(lua: Lua);\nfn fallocate();\n")

@@ -15,7 +15,7 @@ use pyo3::types::PyBytes;
 use super::buffer::Buffer;
 use super::heap::Heap;
 
-/// Only pages that are used take memory. Beyond `RECURSION_BYTES`, there may be Lua's 225 nested C calls of 9 KiB each.
+/// Only the used part takes memory. Beyond `RECURSION_BYTES`, there may be Lua's 225 nested C calls of 9 KiB each.
 pub const STACK_BYTES: usize = 5 << 20;
 /// For patterns, replies, JSON and MessagePack.
 const RECURSION_BYTES: usize = 2 << 20;

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from random import Random
 from typing import NamedTuple
 
 from riverbus import limits
@@ -53,7 +52,7 @@ class LuaInterpreter:
         self.queue = queue
         self.spawn = spawn
         self.codec = codec
-        self.random = Random(seed)
+        self._seed = seed
         self._idle: list[LuaMachine] = []
         self._running: dict[_Run, None] = {}
         self._queued: deque[tuple[Script, Caller]] = deque()  # until fewer are running
@@ -85,6 +84,11 @@ class LuaInterpreter:
         return run
 
     # --- for its runs -------------------------------------------------------------------------------------------------
+
+    def next_seed(self) -> int:
+        """48 bits from Knuth's MMIX generator."""
+        self._seed = (self._seed * 6364136223846793005 + 1442695040888963407) % 2**64
+        return self._seed >> 16
 
     def may_grow(self, run: _Run) -> bool:
         """If not, the run's task is spawned when it may."""
@@ -143,7 +147,7 @@ class _Run:
             elif self.spent_us:
                 event = machine.resume()
             else:
-                call, seed = script.call, self._interpreter.random.getrandbits(48)
+                call, seed = script.call, self._interpreter.next_seed()
                 keys, arguments = (None, ()) if call is None else (tuple(call.keys), tuple(call.arguments))
                 event = machine.start(script.text, script.digest, keys, arguments, script.protocol, seed)
             cost_us = machine.cost_us + limits.SCRIPT_CALL_US
