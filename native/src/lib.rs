@@ -62,6 +62,7 @@ mod resp;
 mod runs;
 mod sizes;
 mod sockets;
+mod strings;
 mod system;
 mod tally;
 mod values;
@@ -109,6 +110,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
     module.add_function(wrap_pyfunction!(batch::apply_batch, module)?)?;
     sockets::register(module)?;
+    strings::register(module)?;
     module.add_function(wrap_pyfunction!(sizes::size_of, module)?)?;
     module.add_function(wrap_pyfunction!(resp::doubles::format_double, module)?)?;
     module.add_function(wrap_pyfunction!(removal::remove_file, module)?)?;

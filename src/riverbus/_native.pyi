@@ -9,6 +9,7 @@ from riverbus._native_channels import Channel, ChannelStore, Excerpt, _Open
 from riverbus._native_connections import *  # noqa: F403
 from riverbus._native_history import *  # noqa: F403
 from riverbus._native_sockets import *  # noqa: F403
+from riverbus._native_strings import *  # noqa: F403
 from riverbus._native_web import *  # noqa: F403
 from riverbus.commands import Command, Publish, Trim, XAdd
 from riverbus.core.state.keys.keyspace import Keyspace

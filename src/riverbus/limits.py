@@ -152,6 +152,14 @@ READ_ELEMENTS_PER_WRITE = 32  # the same for reading consecutive elements
 CHUNK_ELEMENTS = 512  # one step of a long read, or one record of a snapshot
 ELEMENT_CHUNK_BYTES = 256 * KIB  # such a chunk, or a page of a scan, ends with the element that reaches this size
 
+# --- set algebra, bitmaps and HyperLogLogs. A write is applied in one step. To change its limits needs a level --------
+SOURCE_KEYS_MAX = 4096  # keys that one command combines: PFMERGE takes 20 us for each
+COMBINED_ELEMENTS_MAX = 128 * 1024  # members that ZUNIONSTORE and its like read or look up: some 300 ms
+COMBINED_BYTES_MAX = 32 * MIB  # the bytes of those members, which are hashed and copied
+COMBINED_MEMORY_MAX = 128 * MIB  # a result that a read has to hold: about a million members
+BITOP_BYTES_MAX = 256 * MIB  # all sources of one BITOP: some 100 ms
+BIT_FIELDS_MAX = 4096  # subcommands of one BITFIELD: each may copy a piece of its string, in some 15 us
+
 # --- entries, snapshots and the log -----------------------------------------------------------------------------------
 ENTRY_BYTES_TARGET = 256 * KIB  # a turn's batch is cut here: apply time of one entry stays near a millisecond
 OPERATION_BYTES_MAX = 18 * MIB  # one operation of the log: the longest command, with a prefix for each of its keys
@@ -451,6 +459,7 @@ assert WEB_SILENT_S + WEB_POLL_S < PROXY_PATIENCE_S  # a client may have been ch
 assert EVENTS_PER_REQUEST_MAX * 6 * WEB_EVENT_BYTES_MAX < API_BODY_BYTES_MAX  # JSON may write a byte as 6
 assert COMMAND_BYTES_MAX + COMMAND_ARGS_MAX * STORED_PREFIX_BYTES < OPERATION_BYTES_MAX < PEER_FRAME_BYTES_MAX - MIB
 assert MESSAGE_BYTES_MAX < SCRIPT_COMMANDS_BYTES_MAX < OPERATION_BYTES_MAX - WATCHED_BYTES_MAX - WATCHED_MAX * 64
+assert COMBINED_BYTES_MAX + COMBINED_ELEMENTS_MAX * 256 < COMBINED_MEMORY_MAX
 assert CHANNEL_BYTES_MAX + STORED_PREFIX_BYTES < 2**16, "the log and snapshots have 16 bits for the length of a name"
 assert PUBLISH_RUN_BYTES_MAX <= ENTRY_BYTES_TARGET <= RAFT_MESSAGE_BYTES_MAX <= RAFT_UNCOMMITTED_BYTES_MAX
 assert ENTRY_BYTES_TARGET < RAFT_COMMITTED_BYTES_PER_READY

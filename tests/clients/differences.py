@@ -18,7 +18,7 @@ _AUTO_ID = re.compile(rb"^(1[6-9]\d{11})-(\d+)$")
 _NUMBER = re.compile(rb"-?\d+(\.\d+)?(e[+-]\d+)?")
 _NEWER_FIELDS = {b"inactive", b"active-time"}  # Redis 7.2's, which the server beside it (7.0) doesn't have
 _TIMES = {b"idle", b"seen-time"}
-_UNORDERED = {b"KEYS", b"PUBSUB", b"SMEMBERS", b"HKEYS", b"HVALS"}
+_UNORDERED = {b"KEYS", b"PUBSUB", b"SMEMBERS", b"HKEYS", b"HVALS", b"SUNION", b"SINTER", b"SDIFF"}
 _RANDOM = {b"SPOP", b"SRANDMEMBER", b"HRANDFIELD", b"ZRANDMEMBER"}
 
 
@@ -59,6 +59,8 @@ def normal(words: Words, tree: Tree, names: Names) -> Tree:
         tree = tree[0], sorted(tree[1], key=repr)
     if name == b"HGETALL" and tree[0] in "*%":
         return tree[0], sorted(zip(tree[1][::2], tree[1][1::2], strict=True))
+    if name == b"GET" and tree[0] == "$" and tree[1] and tree[1].startswith(b"HYLL"):
+        return "$", tree[1][:8] + tree[1][16:]  # only Redis' PFCOUNT keeps the count in the header
     if name in _RANDOM:
         return _picks(words, tree)
     return _named(tree, names)
@@ -148,6 +150,8 @@ _FORM_ERRORS = (
     b"ERR Invalid",
     b"ERR invalid",
     b"ERR COUNT must",
+    b"ERR LIMIT can't",
+    b"ERR weight value",
     b"ERR Unrecognized XCLAIM option",
     b"ERR wrong number of arguments",
     b"ERR unknown subcommand",
@@ -163,6 +167,7 @@ def _form_first(words: Words, ours: Tree, theirs: Tree) -> bool:
     )
     is_of_nothing = theirs in ((":", b"0"), ("$", None), ("_", b""), ("*", None))
     is_of_nothing |= words[0] in (b"HSCAN", b"SSCAN", b"ZSCAN") and theirs == ("*", [])
+    is_of_nothing |= words[0] == b"BITPOS" and theirs == (":", b"-1")
     return is_about_data or is_of_nothing
 
 

@@ -6,10 +6,12 @@ have a key of their own with equal scores, because Redis does not define them ot
 
 from __future__ import annotations
 
+import re
+
 from tests.clients.random_commands import GENERIC, KEYS, SCANS, Generator, Words
 
 HASH, SET, SORTED_SET, LIST, OTHER_LIST = KEYS[:5]
-SAME_SCORES, POPPED = b"{k}lex", b"{k}popped"
+SAME_SCORES, POPPED, OTHER_SET, COMBINED = b"{k}lex", b"{k}popped", b"{k}set", b"{k}combined"
 I64_MAX, I64_MIN = b"9223372036854775807", b"-9223372036854775808"
 ELEMENTS = [b"a", b"b", b"c", b"d", b"ab", b"", b"1", b"-7", b"007", b"\xff\x00\r\n", b"long" * 30]
 SCORES = b"0 1 1 2 3 -1 2.5 0.1 -1e3 1700000000.1234567 1e-7 1e19 inf +inf -inf 4611686018427387904".split()
@@ -50,6 +52,8 @@ class CollectionGenerator(Generator):
             return
         if name.endswith((b"MPOP", b"MOVE", b"POPLPUSH")):
             words.append(self.pick(*_WORDS))
+        elif re.search(rb"UNION|INTER|DIFF|STORE", name):
+            words += self.maybe(name.startswith(b"Z") or name == b"SINTERCARD", self.pick(*_WORDS))
         elif self.is_7_2 or name not in (b"ZRANK", b"ZREVRANK"):
             at = self._random.randint(2, len(words))
             words[at : at + self._random.randrange(2)] = self.maybe(0.7, self.pick(*_WORDS))
@@ -203,6 +207,32 @@ def _several_keys(g: CollectionGenerator) -> Words:
     )
 
 
+def _algebra(g: CollectionGenerator) -> Words:
+    """Sums have few operands, because Redis does not define their order among sources of equal length."""
+    sets = [g.pick(SET, SET, OTHER_SET, OTHER_SET, *KEYS[:6]) for _ in range(g.pick(1, 2, 2, 3))]
+    keys = [g.pick(SORTED_SET, SORTED_SET, SAME_SCORES, SET, OTHER_SET, COMBINED) for _ in range(g.pick(1, 2, 2))]
+    operation, counted = g.pick(b"UNION", b"INTER", b"DIFF"), [b"%d" % len(keys), *keys]
+    chance = 0.03 if operation == b"DIFF" else 0.4
+    scoring = g.maybe(chance, b"WEIGHTS", *[g.score() for _ in keys])
+    scoring += g.maybe(chance, b"AGGREGATE", g.pick(b"SUM", b"min", b"MAX"))
+    limit, ends = g.maybe(0.5, b"LIMIT", g.count()), g.score_range()
+    selection = g.one(
+        [SORTED_SET, g.index(), g.index(), *g.maybe(0.3, b"REV")],
+        [SORTED_SET, *g.one([*ends], [*ends[::-1], b"REV"]), b"BYSCORE", *g.limit()],
+        [SAME_SCORES, *g.member_range(), b"BYLEX", *g.limit()],
+    )
+    return g.one(
+        [b"SADD", OTHER_SET, *g.elements()],
+        [b"S" + operation, *sets],
+        [b"S%sSTORE" % operation, g.pick(OTHER_SET, COMBINED, SET, LIST), *sets],
+        g.one([b"SINTERCARD", b"%d" % len(sets), *sets, *limit], [b"ZINTERCARD", *counted, *limit]),
+        [b"Z" + operation, *counted, *scoring, *g.maybe(0.7, b"WITHSCORES")],
+        [b"Z%sSTORE" % operation, g.pick(COMBINED, COMBINED, SORTED_SET), *counted, *scoring],
+        [b"ZRANGESTORE", COMBINED, *selection],
+        g.one([b"ZRANGE", COMBINED, b"0", b"-1", b"WITHSCORES"], [b"EXPIRE", COMBINED, b"9999"], [b"TTL", COMBINED]),
+    )
+
+
 def _wrong_types(g: CollectionGenerator) -> Words:
     """Commands of streams. DEL frees the keys that another type has taken."""
     return [g.pick(b"XLEN", b"TYPE", b"DEL", b"DEL"), g.key()]
@@ -216,5 +246,6 @@ _MAKERS = {
     _ranges_by_member: 6,
     _lists: 22,
     _several_keys: 6,
+    _algebra: 20,
     _wrong_types: 3,
 }

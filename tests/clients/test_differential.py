@@ -18,6 +18,7 @@ import pytest
 
 from riverbus.conformance.redis.server import Tree, Wire
 from tests.clients.differences import Names, normal, reason, show
+from tests.clients.random_bitmaps import BitmapGenerator
 from tests.clients.random_collections import CollectionGenerator
 from tests.clients.random_commands import SCANS, Generator, Words
 from tests.kit.cluster import running
@@ -189,7 +190,9 @@ def _word(word: bytes) -> str:
 )
 @pytest.mark.parametrize("shards", [variation(1), 4])
 @pytest.mark.parametrize("protocol", [2, 3])
-@pytest.mark.parametrize("generator", [Generator, CollectionGenerator], ids=["streams", "collections"])
+@pytest.mark.parametrize(
+    "generator", [Generator, CollectionGenerator, BitmapGenerator], ids=["streams", "collections", "bitmaps"]
+)
 async def test_random_commands_get_the_same_replies(tmp_path: Path, generator, protocol, shards, is_long) -> None:
     """With RESP2 the keyspace events are compared as well."""
     commands, nodes = (50_000, 3) if is_long else (3_000, 1)

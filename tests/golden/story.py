@@ -150,6 +150,7 @@ from riverbus.wire.peers.frame_types import (
     Refused,
     Waits,
 )
+from tests.golden.bits_and_algebra import BITS_AND_ALGEBRA_ENTRIES
 from tests.golden.level_8 import COLLECTION_ENTRIES
 from tests.golden.level_9 import disk_entries
 from tests.golden.level_10 import ENTRIES_OF_10
@@ -352,6 +353,7 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     Transaction((), (XRead((b"acked",), ("+",), None, None),)),
     *disk_entries(Messages),
     *ENTRIES_OF_10,
+    *BITS_AND_ALGEBRA_ENTRIES,
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 

@@ -13,6 +13,8 @@ _GROUPS = {
     "server": "Server",
     "generic": "Keys",
     "string": "Strings",
+    "bitmap": "Bitmaps",
+    "hyperloglog": "HyperLogLogs",
     "hash": "Hashes",
     "set": "Sets",
     "sorted-set": "Sorted sets",
@@ -29,9 +31,8 @@ _HEAD = """# Redis commands
 Riverbus answers these commands as Redis 7.2 does, in RESP2 and RESP3, with its error texts. If the column "since" names
 a newer version, it is as in that one. See also the [differences from Redis](differences-from-redis.md).
 
-Other commands do not exist: `ERR unknown command`. There is no set algebra, and there are no bitmaps,
-HyperLogLogs, geo indexes or functions. [The tests of Redis clients](#tests-of-redis-clients) show what that means for
-libraries.
+Other commands do not exist: `ERR unknown command`. There are no geo indexes, functions or TTLs of hash fields.
+[The tests of Redis clients](#tests-of-redis-clients) show what that means for libraries.
 """
 _SUITES = """
 ## Tests of Redis clients

@@ -7,6 +7,8 @@ The log stores a write command as the msgpack array of its fields. So these fiel
 ids), their order never changes, and a new one is added at the end, with a default.
 """
 
+from riverbus.commands.algebra import *
+from riverbus.commands.bitmaps import *
 from riverbus.commands.channels import *
 from riverbus.commands.connection import *
 from riverbus.commands.databases import *

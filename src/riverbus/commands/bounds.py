@@ -11,6 +11,7 @@ from riverbus.limits import (
     MESSAGE_BYTES_MAX,
     PATTERN_BYTES_MAX,
     REPEATED_PICKS_MAX,
+    SOURCE_KEYS_MAX,
     STORED_PREFIX_BYTES,
 )
 
@@ -27,23 +28,35 @@ Value = Annotated[bytes, Meta(max_length=MESSAGE_BYTES_MAX)]
 Payloads = Annotated[list[Value], NOT_EMPTY]
 Elements = Annotated[tuple[Value, ...], NOT_EMPTY]
 Picks = Annotated[int, Meta(ge=-REPEATED_PICKS_MAX, le=I64_MAX)]  # how many random elements; negative: with repeats
+Sources = Annotated[tuple[Name, ...], Meta(min_length=1, max_length=SOURCE_KEYS_MAX)]
+Stored = Annotated[tuple[Name, ...], Meta(min_length=2, max_length=1 + SOURCE_KEYS_MAX)]  # a destination, and sources
 Word = Annotated[str, Meta(max_length=64)]
 
 if TYPE_CHECKING:  # parsers build these from a client's text
+    Aggregate = str
+    BitOperation = str
     Condition = str
     Durability = str
     End = str
+    FieldVerb = str
     NackMode = str
     ObjectFact = str
+    Overflow = str
     References = str
     ReplyStyle = str
+    SetOperation = str
     Space = str
 else:
+    Aggregate = Literal["sum", "min", "max"]
+    BitOperation = Literal["and", "or", "xor", "not"]
     Condition = Literal["", "nx", "xx", "gt", "lt", "xxgt", "xxlt"]
     Durability = Literal["quorum", "memory", "none"]
     End = Literal["left", "right", "min", "max"]
+    FieldVerb = Literal["get", "set", "incrby"]
     NackMode = Literal["silent", "fail", "fatal"]
     ObjectFact = Literal["encoding", "refcount", "idletime", "freq"]
+    Overflow = Literal["wrap", "sat", "fail"]
     References = Literal["keepref", "delref", "acked"]
     ReplyStyle = Literal["receivers", "id"]
+    SetOperation = Literal["union", "inter", "diff"]
     Space = Literal["channel", "pattern", "shard"]

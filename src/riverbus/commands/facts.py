@@ -25,6 +25,7 @@ ShardOf: TypeAlias = Callable[[bytes], int]
 
 EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specifications; EXISTS: any grant of the key will do
 AT_HOME, COLLECTIONS, STREAMS_APART, ON_DISK = 3, 8, 8, 9  # the levels that have added commands (core/model/levels.py)
+BITS_AND_ALGEBRA = 10
 
 
 class Order(IntEnum):
@@ -59,6 +60,7 @@ class Facts:
     is_plain: bool | Callable[[Any], bool] = False  # see `is_plain`
     frees_space: bool = False  # it removes data, so a leader with a full disk accepts it
     has_limit: bool = False  # stored data may take it over a limit of its own, which refuses its whole transaction
+    is_expanding: bool = False  # it may add far more than its arguments hold, so its transaction is rehearsed
     needs_no_auth: bool = False
     is_for_subscribers: bool = False  # may be sent by a RESP2 connection that has subscriptions
     is_immediate: bool = False  # is not queued by MULTI
@@ -105,6 +107,14 @@ def command(
 def moved(it: Any) -> Subjects:
     """`subjects` for a command that takes something from `key` and puts it into `new_key`."""
     return Subjects(((it.key, READ | WRITE), (it.new_key, WRITE)))
+
+
+def stored(it: Any) -> Subjects:
+    """`subjects` for a command that reads all but the first of its `keys`, and stores its result in the first."""
+    return Subjects(tuple([(key, READ if at else WRITE) for at, key in enumerate(it.keys)]))
+
+
+storing = partial(command, order=Order.WRITE, level=BITS_AND_ALGEBRA, one_shard=True, is_expanding=True)
 
 
 def nothing(_: Any) -> Subjects:

@@ -7,18 +7,14 @@ ACL rules that name them are accepted and have no effect, so that a user's rules
 import re
 
 _BY_FEATURE = {
-    "set algebra": """sdiff sdiffstore sinter sintercard sinterstore sunion sunionstore zdiff zdiffstore zinter
-        zintercard zinterstore zunion zunionstore""",
     "geo indexes": """geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro
         geosearch geosearchstore""",
-    "bitmaps": "bitcount bitfield bitfield_ro bitop bitpos getbit setbit",
-    "HyperLogLog": "pfadd pfcount pfdebug pfmerge pfselftest",
     "TTLs of hash fields": """hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl
         hsetex httl""",
-    "copying keys": "copy dump migrate restore restore-asking zrangestore",
+    "copying keys": "copy dump migrate restore restore-asking",
     "functions": "fcall fcall_ro",
-    "this command": """bgrewriteaof bgsave debug failover hgetdel lcs lolwut psync replconf replicaof save setrange
-        shutdown slaveof sort sort_ro substr sync waitaof""",
+    "this command": """bgrewriteaof bgsave debug failover hgetdel lcs lolwut pfdebug pfselftest psync replconf
+        replicaof save shutdown slaveof sort sort_ro substr sync waitaof""",
 }
 _SUBCOMMANDS = """
 cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|delslots

@@ -1,7 +1,7 @@
 """Simulated clients of hashes, sets, sorted sets and lists. Each element is added only once.
 
 Producers fill one large collection of each type, and three queues that blocked consumers keep nearly empty. They also
-make keys that expire or are renamed, which only count when the replicas are compared.
+make keys that expire, are renamed or are combined, which only count when the replicas are compared.
 
 C24: a read has every acknowledged element that nobody has taken, and none that was refused or taken before.
 C25: no element is taken twice, or moved twice.
@@ -64,6 +64,13 @@ QUEUES = {
 }
 _CHECKED = LARGE | QUEUES
 _BRIEF = {f"{{{key}}}brief{suffix}": kind for key, kind in LARGE.items() for suffix in ("", "-renamed")}
+_DERIVED = (  # commands that may follow an addition to a brief set or sorted set. $n is a number
+    "RENAME $k $k-renamed",
+    "ZUNIONSTORE $k-all 2 $k $k-renamed WEIGHTS $n 1",
+    "ZDIFFSTORE $k-all 2 $k-all $k",
+    "BITFIELD $k-bits INCRBY u16 #$n 1",
+    "PFADD $k-count $n",
+)
 
 
 def _filled(template: str, element: bytes) -> str:
@@ -149,7 +156,9 @@ class Producer(_Client):
     def _add_brief(self) -> None:
         key = self.random.choice([*_BRIEF][::2])
         line, elements = self._addition(_BRIEF[key], self.random.choice((1, 1, 5, _BULK)))
-        then = self.random.choice((f"PEXPIRE $k {self.random.randint(1, 20_000)}", "RENAME $k $k-renamed"))
+        number = self.random.randint(1, 20_000)
+        derived = _DERIVED[number % len(_DERIVED)] if _BRIEF[key] in (_SET, _SORTED) else "RENAME $k $k-renamed"
+        then = self.random.choice((f"PEXPIRE $k {number}", derived.replace("$n", str(number))))
         self._ask(key, "add", [line, then], elements)
 
     def _take(self) -> None:

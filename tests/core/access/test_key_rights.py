@@ -25,7 +25,9 @@ _OTHER_WRITES = """
     XNACK s g FAIL IDS 1 1-0; XCLAIM s g d 0 1-0; XAUTOCLAIM s g d 0 0; DEL own s; UNLINK s; RENAME s own; RENAME own s;
     RENAMENX s own; MOVE s 1; EXPIRE s 9; PEXPIRE s 9; EXPIREAT s 9; PEXPIREAT s 9; PERSIST s; SET n 2; SETEX n 9 2;
     PSETEX n 9 2; SETNX new 2; GETSET n 2; MSET own 2 n 2; MSETNX new 2; INCR n; INCRBY n 2; DECR n; DECRBY n 2;
-    INCRBYFLOAT n 2; APPEND n 2; GETDEL n; GETEX n EX 9
+    INCRBYFLOAT n 2; APPEND n 2; GETDEL n; GETEX n EX 9; SETRANGE n 0 2; SETBIT n 0 1; BITFIELD n SET u8 0 1;
+    BITOP NOT n own; PFADD n e; PFMERGE n own; SUNIONSTORE n own; SINTERSTORE n own; SDIFFSTORE n own;
+    ZUNIONSTORE n 1 own; ZINTERSTORE n 1 own; ZDIFFSTORE n 1 own; ZRANGESTORE n own 0 1
 """
 WRITES = [*PUBLISHES, *map(str.strip, _OTHER_WRITES.split(";"))]
 # As in Redis, the right to these commands is enough, and XREADGROUP needs only read access.

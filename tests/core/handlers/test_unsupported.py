@@ -9,10 +9,8 @@ from tests.core.handlers.test_admission import connect, nouns, script
 @pytest.mark.parametrize(
     ("line", "feature"),
     [
-        ("ZUNIONSTORE a 1 b", "set algebra"),
         ("geoadd a 1 1 m", "geo indexes"),
-        ("SETBIT a 1 1", "bitmaps"),
-        ("PFADD a m", "HyperLogLog"),
+        ("COPY a b", "copying keys"),
         ("HEXPIRE a 1 FIELDS 1 f", "TTLs of hash fields"),
         ("SORT a", "this command"),
     ],

@@ -95,7 +95,7 @@ KEY_PROBES = (
     ("SETEX", "a", "1", "1"),
 )
 KEY_RULES = ("~*", "~a", "~b", "~c*", "%R~a", "%W~a", "%RW~b", "%R~*", "%Q~a", "%~a", "allkeys", "resetkeys")
-ABSENT_HERE = ("pfadd", "script", "script|debug")
+ABSENT_HERE = ("geoadd", "script", "script|debug")
 CHANNEL_RULES = ("&*", "&a", "&c*", "&c1", "allchannels", "resetchannels")
 PASSWORDS = (">x", ">y", "<x", "<z", "nopass", "resetpass", "#" + "a" * 64, "!" + "a" * 64, "#abc")
 GRANTS = st.one_of(

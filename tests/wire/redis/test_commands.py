@@ -15,6 +15,7 @@ from riverbus.limits import (
     PUBLISH_RUN_MESSAGES_MAX,
 )
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, ErrorReply, Kind, MessageId, Status, Verbatim
+from riverbus.wire.redis.bitmaps import BITMAPS
 from riverbus.wire.redis.groups import GROUPS
 from riverbus.wire.redis.keys import KEYS, STRINGS
 from riverbus.wire.redis.protocol import RedisProtocol
@@ -190,7 +191,7 @@ def test_the_cases_above_cover_the_table() -> None:
         names = [sub.name for sub in row.subcommands.values() if not sub.name.endswith("|help")] or [row.name]
         if row.name in ("acl", "bus.rule") or row in (*STREAMS, *GROUPS, *KEYS, *STRINGS):
             continue  # tests/core/handlers/test_users.py, tests/core/handlers/test_rules.py, test_keyspace.py
-        if row.group in ("hash", "set", "sorted-set", "list"):
+        if row.group in ("hash", "set", "sorted-set", "list") or row in BITMAPS:
             continue  # compared with redis-server in tests/clients/test_differential.py
         for name in names:
             assert row.name == "command" or any(line.startswith(name) for line in tested), name
@@ -208,8 +209,8 @@ def test_the_cases_above_cover_the_table() -> None:
         ("CLIENT SETINFO lib-ver 'a b'", "ERR lib-ver cannot contain spaces, newlines or special characters."),
         ("XREAD STREAMS a b 0",
          "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified."),
-        ("SUNION a b",
-         "ERR unknown command 'SUNION', with args beginning with: 'a' 'b' (Riverbus does not support set algebra)"),
+        ("GEOPOS a b",
+         "ERR unknown command 'GEOPOS', with args beginning with: 'a' 'b' (Riverbus does not support geo indexes)"),
         ("PUBLISH __riverbus__:gap x", "ERR channels that begin with __riverbus__: are the bus's own"),
         ("BUS.SUBSCRIBE c FROM 5", "ERR syntax error"),
         ("BUS.SUBSCRIBE c SINCE", "ERR syntax error"),
@@ -222,9 +223,9 @@ def test_errors_that_are_ours_or_newer(line: str, text: str) -> None:
 
 
 def test_a_script_is_told_which_command_is_unknown() -> None:
-    text = "ERR Unknown Redis command called from script: 'pfadd', with args beginning with: 'k' 'a' 'b'"
-    text += " (Riverbus does not support HyperLogLog)"
-    assert command_in_script([b"pfadd", b"k", b"a", b"b"], False) == Answered(ErrorReply(text))
+    text = "ERR Unknown Redis command called from script: 'geopos', with args beginning with: 'k' 'a' 'b'"
+    text += " (Riverbus does not support geo indexes)"
+    assert command_in_script([b"geopos", b"k", b"a", b"b"], False) == Answered(ErrorReply(text))
 
 
 def test_what_is_too_large_is_refused_alone() -> None:

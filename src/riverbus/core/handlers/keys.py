@@ -173,6 +173,14 @@ class KeyRead(Read):
 # --- of several -------------------------------------------------------------------------------------------------------
 
 
+def read_together(session: Session, command: commands.Combine | commands.CombineCount | commands.PfCount) -> Reply:
+    """Carries out a read whose keys must be of one shard."""
+    if is_across_shards(session, command):
+        return CROSS_SHARD
+    shard = session.backend.shard_of(command.keys[0])
+    return read_shards(session, (shard,), partial(session.backend.query, shard, LongRead(command)))
+
+
 def mget(session: Session, command: commands.MGet) -> Reply:
     backend, parts = session.backend, by_shard(session, command)
 

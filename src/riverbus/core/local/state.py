@@ -10,7 +10,7 @@ from typing import Any
 from zlib import crc32
 
 from riverbus._native import node_entries
-from riverbus.commands import OTHERS
+from riverbus.commands import OTHERS, keys_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.slots import PARTITIONS
@@ -202,7 +202,8 @@ def _long_read(machine: StateMachine, query: queries.LongRead, now_ms: int) -> o
     command: Any = query.command
     reply = machine.query_in_steps(command, now_ms)
     if type(reply) is GeneratorType and machine.keyspace.store.absent:
-        machine.keyspace.find(command.key)  # here a miss can be retried, which it can't in the task's first step
+        for name in keys_of(command):
+            machine.keyspace.find(name)  # here a miss can be retried, which it can't in the task's first step
     return reply
 
 

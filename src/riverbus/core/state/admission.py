@@ -37,6 +37,8 @@ LIMIT_ERRORS = (
     replies.TOO_MANY_CONSUMERS,
     replies.TOO_MANY_ELEMENTS,
     replies.POP_TOO_LARGE,
+    replies.STORE_TOO_LARGE,
+    replies.BITOP_TOO_LARGE,
 )
 ANY_RESULT = 0  # in place of a digest: any result but an error will do
 
@@ -49,6 +51,7 @@ _IDLE_FIELDS: dict[type, str] = {
     commands.XReadGroup: "claim_ms",
 }
 _LIMITED = frozenset(kind for kind, facts in FACTS.items() if facts.has_limit)
+_EXPANDING = frozenset(kind for kind, facts in FACTS.items() if facts.is_expanding)
 
 
 def execute_whole(space: Keyspace, command: Transaction) -> Outcome:
@@ -162,6 +165,8 @@ def digest_of(outcome: Outcome) -> int:
 
 def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
     if transaction.expected or space.store.stored_bytes >= space.store.stored_max > 0:
+        return True
+    if not _EXPANDING.isdisjoint(map(type, transaction.commands)):
         return True
     store, converted = space.store, set[bytes]()  # names whose channel may become a stream
     if store.level < STAMPS:

@@ -19,7 +19,8 @@ from riverbus.commands import Publish, Transaction, types_taken_by
 from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import cluster, legacy, pubsub, scanning, sweeping
-from riverbus.core.state.collections import common, hashes, lists, pops, sets, sorted_sets
+from riverbus.core.state.collections import algebra, common, hashes, lists, pops, sets, sorted_sets
+from riverbus.core.state.keys import bitmaps, hyperloglogs
 from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, AnyCommand
@@ -28,8 +29,9 @@ from riverbus.core.state.streams import append, deliveries, done, groups, inspec
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, groups, inspection, stream, trimming)
-_COLLECTIONS = (common, hashes, lists, pops, sets, sorted_sets)
-_MODULES = (*_STREAMS, *_COLLECTIONS, cluster, key_commands, legacy, pubsub, scanning, sweeping)
+_COLLECTIONS = (algebra, common, hashes, lists, pops, sets, sorted_sets)
+_STRINGS = (bitmaps, hyperloglogs)
+_MODULES = (*_STREAMS, *_COLLECTIONS, *_STRINGS, cluster, key_commands, legacy, pubsub, scanning, sweeping)
 _ITEM_BYTES = 8  # about the framing of a string in a reply
 
 Write = Callable[[Keyspace, Any], Outcome]

@@ -140,9 +140,16 @@ def _check_put_back(command: commands.PutBack) -> None:
         raise ValueError("a member has no score")
 
 
+def _check_weights(command: commands.Combine | commands.CombineStore) -> None:
+    if len(command.weights) not in (0, len(command.keys) - isinstance(command, commands.CombineStore)):
+        raise ValueError("a source has no weight")
+
+
 _CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
     commands.HSet: _check_pairs,
     commands.ZAdd: _check_scores,
+    commands.Combine: _check_weights,
+    commands.CombineStore: _check_weights,
     commands.PutBack: _check_put_back,
     commands.XAdd: check_xadd,
     commands.XAddCapped: lambda it: most_fields(it.bodies),

@@ -52,6 +52,12 @@ TOO_MANY_ELEMENTS = ErrorReply(f"ERR too many elements in one key: the limit is 
 POP_TOO_LARGE = ErrorReply(
     f"ERR the count is too large: the limit is {limits.POPPED_ELEMENTS_MAX} elements or {limits.POPPED_BYTES_MAX} bytes"
 )
+STORE_TOO_LARGE = ErrorReply(
+    f"ERR the sources are too large to store their result: the limit is {limits.COMBINED_ELEMENTS_MAX} members "
+    f"or {limits.COMBINED_BYTES_MAX} bytes"
+)
+RESULT_TOO_LARGE = ErrorReply(f"ERR the result is too large: the limit is {limits.COMBINED_MEMORY_MAX} bytes of memory")
+BITOP_TOO_LARGE = ErrorReply(f"ERR the sources are too large: the limit is {limits.BITOP_BYTES_MAX} bytes in all")
 NO_FREQUENCY = ErrorReply(
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "
     "between policies at runtime LRU and LFU data will take some time to adjust."

@@ -109,7 +109,7 @@ SETS: list[CommandRow] = [
          tips="nondeterministic_output"),
     _set(Arguments(commands.SMove, checked_channel, writable_key, checked_body), "fast", "1.0.0", "O(log N)",
          "Move a member to a set of the same shard.", "<source> <destination> <member>", key_flags="RW access delete",
-         layout="key key value", destination_flags="RW insert"),
+         layout="key key value", later_key_flags="RW insert"),
     _set(commands.SMembers, "", "1.0.0", "O(N)", "All members of a set.", key_flags="RO access",
          tips="nondeterministic_output_order"),
     _set(commands.SCard, "fast", "1.0.0", "O(1)", "The number of members.", key_flags="RO"),

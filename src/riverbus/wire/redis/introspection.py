@@ -119,7 +119,7 @@ def parse_getkeys(rows: Rows, args: list[bytes]) -> Answered:
 
 def parse_getkeysandflags(rows: Rows, args: list[bytes]) -> Answered:
     row, keys = _keys_asked(rows, args[2:])
-    first, others = _statuses(row.key_flags), _statuses(row.destination_flags or row.key_flags)
+    first, others = _statuses(row.key_flags), _statuses(row.later_key_flags or row.key_flags)
     return Answered([[key, others if at else first] for at, key in enumerate(keys)], "command|getkeysandflags")
 
 
@@ -167,10 +167,10 @@ def _statuses(names: tuple[str, ...]) -> frozenset[Status]:
 
 def _key_specifications(row: CommandRow) -> Members:
     first, last, step = row.keys
-    if row.destination_flags:
-        source = replace(row, keys=(first, first, 1), destination_flags=())
-        destination = replace(source, keys=(last, last, 1), key_flags=row.destination_flags)
-        return Members((*_key_specifications(source).items, *_key_specifications(destination).items))
+    if row.later_key_flags:
+        head = replace(row, keys=(first, first, 1), key_count_at=0, later_key_flags=())
+        rest = replace(row, keys=(first + 1, last, 1), key_flags=row.later_key_flags, later_key_flags=())
+        return Members((*_key_specifications(head).items, *_key_specifications(rest).items))
     kind = "range"
     if row.key_keyword:
         search = {"type": "keyword", "spec": {"keyword": row.key_keyword, "startfrom": row.key_keyword_from}}

@@ -14,7 +14,14 @@ import re
 from riverbus._native import Ids
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.commands.databases import OTHERS
-from riverbus.limits import CHANNEL_BYTES_MAX, DATABASES, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX, PATTERN_WILDCARDS_MAX
+from riverbus.limits import (
+    CHANNEL_BYTES_MAX,
+    DATABASES,
+    MESSAGE_BYTES_MAX,
+    PATTERN_BYTES_MAX,
+    PATTERN_WILDCARDS_MAX,
+    SOURCE_KEYS_MAX,
+)
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
 
 SYNTAX_ERROR = "ERR syntax error"
@@ -149,6 +156,13 @@ def writable_key(name: bytes) -> bytes:
     if name.startswith(RESERVED_PREFIX):
         raise CommandError(f"ERR channels that begin with {RESERVED_PREFIX.decode()} are the bus's own")
     return checked_channel(name)
+
+
+def source_keys(names: list[bytes]) -> tuple[bytes, ...]:
+    """The keys that a command combines. Raises CommandError."""
+    if len(names) > SOURCE_KEYS_MAX:
+        raise LimitError(f"ERR {len(names)} source keys, the limit is {SOURCE_KEYS_MAX}")
+    return tuple(map(checked_channel, names))
 
 
 def checked_body(body: bytes) -> bytes:

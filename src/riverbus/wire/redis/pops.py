@@ -53,7 +53,7 @@ def parse_move(args: list[bytes]) -> ListMove:
 
 _list = partial(row, group="list", categories="list", key_flags="RW access delete")
 _sorted = partial(row, group="sorted-set", categories="sortedset", key_flags="RW access delete")
-_move = partial(_list, destination_flags="RW insert", layout="key key")
+_move = partial(_list, later_key_flags="RW insert", layout="key key")
 _KEYS = "O(N) over the keys"
 _KEYS_AND_ELEMENTS = "O(N) over the keys and the elements returned"
 _BLOCKING = "<key> [<key> ...] <timeout>"

@@ -73,10 +73,10 @@ class CommandRow:
     categories: tuple[str, ...] = ()  # its ACL categories, besides those that follow from the flags
     keys: tuple[int, int, int] = (0, 0, 0)
     key_flags: tuple[str, ...] = ()  # how the keys are used; "not_key": they only choose the shard, as channels do
-    destination_flags: tuple[str, ...] = ()  # the same for the second key, if the first is a source
+    later_key_flags: tuple[str, ...] = ()  # the same for the keys behind the first, if they are used otherwise
     key_keyword: str = ""  # keys are the first half of what follows this argument (XREAD's STREAMS)
     key_keyword_from: int = 1  # where the search for it begins
-    key_count_at: int = 0  # the keys follow their number, which stands here (EVAL)
+    key_count_at: int = 0  # the keys follow their number, which stands here (EVAL); `keys` may give one before it
     layout: str | None = None  # None: the command is never cached
     tips: tuple[str, ...] = ()
     subcommands: dict[bytes, CommandRow] = field(default_factory=dict)  # by lower-case last part of their names
@@ -110,7 +110,8 @@ class CommandRow:
             rest = args[words.index(keyword, start) + 1 :] if keyword in words[start:] else []
             return rest[: len(rest) // 2]
         if at := self.key_count_at:
-            return args[at + 1 : at + 1 + int(args[at])] if args[at].isdigit() else []
+            counted = args[at + 1 : at + 1 + int(args[at])] if args[at].isdigit() else []
+            return [args[self.keys[0]], *counted] if counted and self.keys[0] else counted
         first, last, step = self.keys
         if not first or "not_key" in self.key_flags:
             return []
@@ -136,7 +137,7 @@ def row(
     The arity follows from `usage`, unless that has alternatives of several words. With `key_flags`, the type's keys are
     the first arguments, unless `keys`, `key_keyword` or `key_count_at` says otherwise.
     """
-    for words in ("categories", "key_flags", "destination_flags", "tips"):
+    for words in ("categories", "key_flags", "later_key_flags", "tips"):
         given[words] = tuple(given.get(words, "").split())
     if isinstance(parser, type):
         parser, usage, layout = _of_fields(parser, name, may_create="denyoom" in flags)

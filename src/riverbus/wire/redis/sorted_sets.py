@@ -50,10 +50,10 @@ def read_double(text: bytes, error: str) -> tuple[float, bool]:
     return number, (number == 0 or isinf(number)) and bool(digits.strip(b"0."))
 
 
-def _score(text: bytes) -> float:
-    score, is_out_of_range = read_double(text, _NOT_A_FLOAT)
+def read_score(text: bytes, error: str = _NOT_A_FLOAT) -> float:
+    score, is_out_of_range = read_double(text, error)
     if is_out_of_range:
-        raise CommandError(_NOT_A_FLOAT)
+        raise CommandError(error)
     return score
 
 
@@ -78,7 +78,8 @@ def _by_member(text: bytes, is_high: bool) -> RangeEnd:
 _ORDERS = {"byscore": _by_score, "bylex": _by_member}
 _RANGE_OPTIONS = Option("LIMIT <offset> <count>", read=lambda values: [*map(integer, values)]), Option("WITHSCORES")
 _RANGE = Options(*_RANGE_OPTIONS)
-_ZRANGE = Options(Option("BYSCORE|BYLEX", "by", is_once=True), Option("REV", is_once=True), *_RANGE_OPTIONS)
+_ORDER_OPTIONS = Option("BYSCORE|BYLEX", "by", is_once=True), Option("REV", is_once=True)
+_ZRANGE, _ZRANGESTORE = Options(*_ORDER_OPTIONS, *_RANGE_OPTIONS), Options(*_ORDER_OPTIONS, _RANGE_OPTIONS[0])
 
 # --- commands ---------------------------------------------------------------------------------------------------------
 
@@ -99,7 +100,7 @@ def parse_zadd(args: list[bytes]) -> commands.ZAdd:
         raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
     if flags & ZADD_INCR and len(members) > 1:
         raise CommandError("ERR INCR option supports a single increment-element pair")
-    scored = tuple(zip(map(_score, scores), map(checked_body, members), strict=True))
+    scored = tuple(zip(map(read_score, scores), map(checked_body, members), strict=True))
     return commands.ZAdd(writable_key(args[1]), scored, flags, name)
 
 
@@ -109,9 +110,9 @@ def _range_of(kind: Callable[..., Command], by: ParseEnd, name: str) -> Argument
 
 
 def _parse_range(by: ParseEnd, args: list[bytes]) -> commands.ZRange:
-    """key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]. Only ZRANGE has the first three."""
+    """key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]. The older forms have no BY or REV."""
     name = args[0].lower().decode()
-    given = (_ZRANGE if name == "zrange" else _RANGE).read(args, 4)
+    given = {"zrange": _ZRANGE, "zrangestore": _ZRANGESTORE}.get(name, _RANGE).read(args, 4)
     by = _ORDERS[given["by"]] if "by" in given else by
     is_reversed, with_scores = name.startswith("zrev") or "rev" in given, "withscores" in given
     offset, limit = given.get("limit", (0, -1))
@@ -126,6 +127,12 @@ def _parse_range(by: ParseEnd, args: list[bytes]) -> commands.ZRange:
         ends = by(low, False), by(high, True)
     offset = 0 if by is _by_rank else offset
     return commands.ZRange(checked_channel(args[1]), *ends, is_reversed, with_scores, offset, limit, name)
+
+
+def parse_zrangestore(args: list[bytes]) -> commands.ZRangeStore:
+    """ZRANGESTORE destination, and the arguments of ZRANGE"""
+    it = _parse_range(_by_rank, [args[0], *args[2:]])
+    return commands.ZRangeStore((writable_key(args[1]), it.key), it.low, it.high, it.is_reversed, it.offset, it.limit)
 
 
 def parse_zrank(args: list[bytes]) -> commands.ZRank:
@@ -200,6 +207,9 @@ SORTED_SETS: list[CommandRow] = [
             ("zrevrangebylex", _by_member, "2.8.9", "ZRANGE with BYLEX REV.", f"<max> <min> {_LIMIT}"),
         )
     ],
+    _zset(parse_zrangestore, "denyoom", "6.2.0", _LOG_EACH, "Store the result of ZRANGE in a key of the same shard.",
+          f"<destination> <source> <start> <stop> {_ZRANGESTORE.usage}", keys=(1, 2, 1), key_flags="OW update",
+          later_key_flags="RO access"),
     _zset(parse_zrandmember, "", "6.2.0", _LOG_EACH, "Random members.", "<key> [<count> [WITHSCORES]]",
           tips="nondeterministic_output"),
     _zset(parse_scan_of(commands.ZScan), "", "2.8.0", "O(log N) for each call",

@@ -16,6 +16,8 @@ from riverbus.commands.unsupported import FEATURES
 from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis import introspection
+from riverbus.wire.redis.algebra import ALGEBRA
+from riverbus.wire.redis.bitmaps import BITMAPS
 from riverbus.wire.redis.channels import CHANNELS
 from riverbus.wire.redis.collections import HASHES, SETS
 from riverbus.wire.redis.connection import CONNECTION
@@ -137,9 +139,11 @@ _TABLE: list[CommandRow] = [
     *GROUPS,
     *KEYS,
     *STRINGS,
+    *BITMAPS,
     *HASHES,
     *SETS,
     *SORTED_SETS,
+    *ALGEBRA,
     *LISTS,
     *POPS,
     *TRANSACTIONS,

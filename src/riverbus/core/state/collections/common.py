@@ -18,6 +18,7 @@ from riverbus.core.loop.steps import LazyArray, Wrap, costing, streamed
 from riverbus.core.model.glob import Glob
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
+from riverbus.core.state.keys.commands import delete_if_there
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.key import (
     COLLECTION_COST,
@@ -27,6 +28,7 @@ from riverbus.core.state.keys.key import (
     ListKey,
     SetKey,
     SortedSetKey,
+    StreamKey,
 )
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.limits import CHUNK_ELEMENTS, ELEMENT_CHUNK_BYTES, SCAN_KEYS_MAX, SCAN_MATCH_US_MAX
@@ -112,6 +114,26 @@ def changed(space: Keyspace, key: CollectionKey, event: str) -> None:
     if not items:
         space.remove(key)
         space.event("g", "del", key.name)
+
+
+def store(space: Keyspace, name: bytes, kind: type[CollectionKey], items: Items, event: str) -> Reply:
+    """Replaces a key of any type, and its expiry, by these items. Returns their number. Without any, the key goes."""
+    if not items:
+        delete_if_there(space, name)
+        return 0
+    old = space.take(name)
+    growth = COLLECTION_COST + len(name) + items.memory - (0 if old is None or type(old) is StreamKey else old.memory)
+    if growth > 0 and not space.admits(growth):
+        return replies.OUT_OF_MEMORY
+    key = kind(name, space.store.epoch, space.index, items)
+    if old is None:
+        space.add(key)
+    else:
+        space.remove(old)
+        space.adopt(key)
+    space.changes.append(("", CREATED, name))
+    changed(space, key, event)
+    return len(items)
 
 
 # --- commands ---------------------------------------------------------------------------------------------------------

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import isnan
+from typing import TypeAlias
 
 from riverbus import commands, limits
 from riverbus._native import Table, format_double
@@ -14,6 +15,8 @@ from riverbus.core.state.keys.key import SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import NULL_ARRAY, Couples, ErrorReply, Reply
 
+Selection: TypeAlias = commands.ZRange | commands.ZRangeStore
+
 _NOT_A_NUMBER = ErrorReply("ERR resulting score is not a number (NaN)")
 
 
@@ -24,9 +27,7 @@ def _rank_at(scores: Table[float], end: commands.RangeEnd, length: int) -> int:
     return scores.rank_of_name(at, is_after) if isinstance(at, bytes) else scores.rank_of_score(at, is_after)
 
 
-def _ranks(
-    scores: Table[float], command: commands.ZRange | commands.ZCount | commands.ZRemRange, coming: int = 0
-) -> range:
+def _ranks(scores: Table[float], command: Selection | commands.ZCount | commands.ZRemRange, coming: int = 0) -> range:
     """The ranks between the command's ends. For an estimate, `coming` members count towards the length."""
     length = len(scores) + coming
     start = _rank_at(scores, command.low, length)
@@ -131,22 +132,29 @@ def zcount(space: Keyspace, command: commands.ZCount, now_ms: int) -> Reply:
     return scores if isinstance(scores, ErrorReply) else len(_ranks(scores, command))
 
 
-def _limited(command: commands.ZRange, count: int) -> int:
+def _limited(command: Selection, count: int) -> int:
     """How many of so many members LIMIT leaves."""
     count = count - command.offset if 0 <= command.offset <= count else 0
     return count if command.limit < 0 else min(count, command.limit)
 
 
+def selected(scores: Table[float], command: Selection) -> range:
+    """The ranks between the command's ends that its LIMIT leaves, in ascending order."""
+    ranks = _ranks(scores, command)
+    if not (count := _limited(command, len(ranks))):
+        return range(0)
+    start = ranks.stop - command.offset - count if command.is_reversed else ranks.start + command.offset
+    return range(start, start + count)
+
+
 def zrange(space: Keyspace, command: commands.ZRange, now_ms: int) -> Reply:
     if isinstance(scores := common.table_of(space, command.key, SortedSetKey, now_ms), ErrorReply):
         return scores
-    ranks = _ranks(scores, command)
-    if not (count := _limited(command, len(ranks))):
+    if not (ranks := selected(scores, command)):
         return []
-    start = ranks.stop - command.offset - count if command.is_reversed else ranks.start + command.offset
     if command.with_scores:
-        return common.listing(scores, Table.pairs, start, start + count, Couples, command.is_reversed)
-    return common.listing(scores, Table.names, start, start + count, None, command.is_reversed)
+        return common.listing(scores, Table.pairs, ranks.start, ranks.stop, Couples, command.is_reversed)
+    return common.listing(scores, Table.names, ranks.start, ranks.stop, None, command.is_reversed)
 
 
 def zscan(space: Keyspace, command: commands.ZScan, now_ms: int) -> Reply:
@@ -174,11 +182,16 @@ def _expected(estimate: Estimate, name: bytes) -> tuple[Table[float], int]:
     return key.items if isinstance(key, SortedSetKey) else common.EMPTY[SortedSetKey], expected.coming.entries
 
 
+def expected_count(estimate: Estimate, name: bytes, command: Selection) -> int:
+    """How many members it may select."""
+    scores, coming = _expected(estimate, name)
+    count = len(_ranks(scores, command, coming)) + (0 if isinstance(command.low.at, int) else coming)
+    return _limited(command, count)
+
+
 @WORK.register
 def _range_work(estimate: Estimate, command: commands.ZRange) -> int:
-    scores, coming = _expected(estimate, command.key)
-    count = len(_ranks(scores, command, coming)) + (0 if isinstance(command.low.at, int) else coming)
-    return common.read_work(estimate, command.key, _limited(command, count))
+    return common.read_work(estimate, command.key, expected_count(estimate, command.key, command))
 
 
 @WORK.register

@@ -109,6 +109,12 @@ def _delete(space: Keyspace, key: Key) -> None:
     space.event("g", "del", key.name)
 
 
+def delete_if_there(space: Keyspace, name: bytes) -> None:
+    """For a command that stores an empty result."""
+    if (key := space.take(name)) is not None:
+        _delete(space, key)
+
+
 def del_(space: Keyspace, command: commands.Del) -> Reply:
     space.work += len(command.keys)
     count = 0
@@ -368,12 +374,17 @@ def increase_float(space: Keyspace, command: commands.IncreaseFloat) -> Reply:
     return value if space.put_string(command.key, key, value, "incrbyfloat") else replies.OUT_OF_MEMORY
 
 
+def is_too_long(space: Keyspace, size: int) -> bool:
+    """Is it more than a string may grow to?"""
+    return size > MESSAGE_BYTES_MAX
+
+
 def append(space: Keyspace, command: commands.Append) -> Reply:
     key = space.take(command.key)
     if key is not None and not isinstance(key, StringKey):
         return replies.WRONG_TYPE
     size = len(command.value) + (0 if key is None else key.size)
-    if size > MESSAGE_BYTES_MAX:
+    if is_too_long(space, size):
         return replies.TOO_LONG
     if key is None:
         return size if space.put_string(command.key, None, command.value, "append") else replies.OUT_OF_MEMORY
@@ -388,7 +399,9 @@ def append(space: Keyspace, command: commands.Append) -> Reply:
 
 @GROWTH.register
 def _value_growth(estimate: Estimate, command: commands.Append | commands.SetString) -> None:
-    estimate.forecasts[command.key].size += len(command.value)
+    coming = estimate.forecasts[command.key]
+    coming.size += len(command.value)
+    coming.overwrites = 0
 
 
 # --- numbers that are stored as text, in strings and in the fields of hashes ------------------------------------------

@@ -57,6 +57,7 @@ class Forecast(msgspec.Struct, gc=False):
     widest: int = 0  # the names and values of one entry
     groups: int = 0  # created or set back
     pending: int = 0
+    overwrites: int = 0  # of parts of a string, which is in small pieces after the first
 
     def merge(self, other: Forecast) -> None:
         for field in self.__struct_fields__[1:]:

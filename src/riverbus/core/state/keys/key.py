@@ -31,9 +31,16 @@ NOBODY = 2**32 - 1  # the consumer's number of an entry that XNACK gave back
 DELIVERIES_MAX = 2**63 - 1  # more are not counted
 
 
+def _pieces_of(data: bytes) -> tuple[bytes, ...]:
+    return tuple([data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES)])
+
+
 @final
 class StringKey(msgspec.Struct, gc=False):
-    """Its value is `first`, and then the pieces of `appended`. So APPEND copies one small piece at most."""
+    """Its value is `first`, and then the pieces of `appended`. So a write copies only the pieces that it changes.
+
+    All of `appended` but the last have PIECE_BYTES. If there are any, `first` has at least as many.
+    """
 
     type_name: ClassVar[str] = "string"
 
@@ -55,7 +62,7 @@ class StringKey(msgspec.Struct, gc=False):
 
     @property
     def size(self) -> int:
-        return len(self.first) + sum(map(len, self.appended)) if self.appended else len(self.first)
+        return len(self.first) + (PIECE_BYTES * (len(rest) - 1) + len(rest[-1]) if (rest := self.appended) else 0)
 
     @property
     def memory(self) -> int:
@@ -66,20 +73,31 @@ class StringKey(msgspec.Struct, gc=False):
         found = self.first[start:stop]
         if not self.appended:
             return found
-        parts, at = [found], len(self.first)
-        for piece in self.appended:
-            if start - len(piece) < at < stop:
-                parts.append(piece[max(0, start - at) : stop - at])
-            at += len(piece)
+        parts, start, stop = [found], max(0, start - len(self.first)), min(stop, self.size) - len(self.first)
+        for at in range(start - start % PIECE_BYTES, stop, PIECE_BYTES):
+            parts.append(self.appended[at // PIECE_BYTES][max(0, start - at) : stop - at])
         return b"".join(parts)
 
     def append(self, more: bytes) -> None:
-        if self.appended and len(self.appended[-1]) < PIECE_BYTES:
-            self.appended = (*self.appended[:-1], self.appended[-1] + more)
+        if self.appended:
+            self.appended = self.appended[:-1] + _pieces_of(self.appended[-1] + more)
         elif len(self.first) < PIECE_BYTES:
             self.first += more
         else:
-            self.appended += (more,)
+            self.appended = _pieces_of(more)
+
+    def overwrite(self, start: int, data: bytes) -> None:
+        """Replaces bytes that the string has. If they are in a long `first`, the whole string is cut into pieces."""
+        is_cut = len(self.first) <= max(start, PIECE_BYTES)
+        pieces = [self.first, *self.appended] if is_cut else [*_pieces_of(self.value)]
+        index, at = (0, start) if start < len(pieces[0]) else divmod(start - len(pieces[0]) + PIECE_BYTES, PIECE_BYTES)
+        rest = memoryview(data)
+        while rest:
+            piece = memoryview(pieces[index])
+            count = min(len(rest), len(piece) - at)
+            pieces[index] = b"".join((piece[:at], rest[:count], piece[at + count :]))
+            index, at, rest = index + 1, 0, rest[count:]
+        self.first, self.appended = pieces[0], tuple(pieces[1:])
 
     def frozen(self) -> StringKey:
         return copy(self)

@@ -1,0 +1,263 @@
+"""Unions, intersections and differences of sets and sorted sets, and ZRANGESTORE. They answer as Redis 7.2 does.
+
+A result is computed in chunks, from frozen copies of its sources. A read lets other work run between the chunks. A
+write can't, so it is refused if it would visit too many members. That follows from the sources' sizes, before any work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, repeat
+from math import isnan
+from operator import attrgetter
+from typing import Any, NamedTuple, TypeAlias
+
+from riverbus import limits
+from riverbus._native import Table
+from riverbus.commands import Combine, CombineCount, CombineStore, ZRangeStore, name_of
+from riverbus.core.loop.steps import LazyArray, Steps, Task, streamed, whole
+from riverbus.core.state import replies
+from riverbus.core.state.collections import common, sorted_sets
+from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
+from riverbus.core.state.keys.key import Key, SetKey, SortedSetKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import Couples, ErrorReply, Members, Reply
+
+Combination: TypeAlias = Combine | CombineCount | CombineStore
+Aggregate: TypeAlias = Callable[[float, float], float]
+Chunk: TypeAlias = dict[bytes, Any]  # members, with their values in the source that they were read from
+Chunks: TypeAlias = Iterator[Chunk | int]  # a number is the cost of a step between two chunks
+
+_VISITS_PER_WRITE = 2
+_HASHED_BYTES_PER_US = 512
+_AGGREGATES: dict[str, Aggregate] = {"sum": float.__add__, "min": min, "max": max}
+
+
+class _Source(NamedTuple):
+    items: Table[Any]
+    has_scores: bool
+    weight: float
+
+    def weighted(self, values: Iterable[Any]) -> list[float]:
+        """The scores that these values of `items` stand for. Zero times infinity is not a number."""
+        return [self.weight * value for value in values] if self.has_scores else [self.weight for _ in values]
+
+
+class _Extent(NamedTuple):
+    """A number of members, and their bytes."""
+
+    length: int
+    size: int
+
+    @property
+    def is_too_large(self) -> bool:
+        return self.length > limits.COMBINED_ELEMENTS_MAX or self.size > limits.COMBINED_BYTES_MAX
+
+    def work(self, unit_bytes: int = limits.COPIED_BYTES_OF_WRITE) -> int:
+        return self.length // _VISITS_PER_WRITE + self.size // unit_bytes
+
+
+def _sources_of(command: Combination, keys: list[Key | None]) -> list[_Source] | ErrorReply:
+    """The first source leads an intersection or a difference. As in Redis, scores are added from the smallest on."""
+    kinds = (SetKey, SortedSetKey) if command.is_sorted else (SetKey,)
+    sources = []
+    for key, weight in zip(keys, getattr(command, "weights", ()) or repeat(1.0), strict=False):
+        if key is None:
+            sources.append(_Source(common.EMPTY[SetKey], False, weight))
+        elif isinstance(key, kinds):
+            sources.append(_Source(key.items.frozen(), isinstance(key, SortedSetKey), weight))
+        else:
+            return replies.WRONG_TYPE
+    return sources if command.operation == "diff" else sorted(sources, key=lambda source: len(source.items))
+
+
+def _leading(operation: str, extents: Sequence[_Extent]) -> _Extent:
+    """The members that may be in the result."""
+    if operation == "union":
+        return _Extent(*map(sum, zip(*extents, strict=True)))
+    return extents[0] if operation == "diff" else min(extents, key=attrgetter("length"))
+
+
+def _visited(operation: str, extents: Sequence[_Extent]) -> _Extent:
+    """A source that is smaller than the leading members is read. In any other, these members are looked up."""
+    leading = _leading(operation, extents)
+    return _leading("union", [each if each.length < leading.length else leading for each in extents])
+
+
+# --- computing --------------------------------------------------------------------------------------------------------
+
+
+def _cost_us(chunk: Chunk) -> int:
+    return 1 + len(chunk) + sum(map(len, chunk)) // _HASHED_BYTES_PER_US
+
+
+def _filtered(items: Table[Any], others: Sequence[Table[Any]] = (), is_member: bool = True) -> Chunks:
+    """The members that all of the others have, or that none of them has."""
+    for chunk in map(dict, common.chunks_of(items, Table.pairs, 0, len(items))):
+        yield _cost_us(chunk)
+        for other in others:
+            yield _cost_us(chunk)
+            if not (chunk := {name: value for name, value in chunk.items() if (name in other) is is_member}):
+                break
+        else:
+            yield chunk
+
+
+def _members(operation: str, sources: Sequence[_Source]) -> Chunks:
+    """Of an intersection or a difference. Small sources of a difference become one, so that each is only read once."""
+    first, *others = [source.items for source in sources]
+    if operation == "diff":
+        small = SetKey.new_items("hashtable")
+        for chunk in chain.from_iterable(_filtered(other, [first]) for other in others if len(other) < len(first)):
+            if not isinstance(chunk, int):
+                small.add(tuple(chunk))
+            yield chunk if isinstance(chunk, int) else _cost_us(chunk)
+        others = [other for other in others if len(other) >= len(first)] + [small] * bool(small)
+    yield from _filtered(first, others, operation == "inter")
+
+
+def _combined(command: Combine | CombineStore, sources: list[_Source]) -> Task[Table[Any] | ErrorReply]:
+    result: Table[Any] = (SortedSetKey if command.is_sorted else SetKey).new_items()
+    if command.operation == "union":
+        parts = [(_filtered(source.items), [source]) for source in sources]
+    else:
+        parts = [(_members(command.operation, sources), sources if command.operation == "inter" else sources[:1])]
+    for chunks, scoring in parts:
+        for chunk in chunks:
+            if isinstance(chunk, int):
+                yield chunk
+                continue
+            if command.is_sorted:
+                yield from _add_scored(result, chunk, scoring, _AGGREGATES[command.aggregate])
+            else:
+                result.add(tuple(chunk))
+            if result.memory > limits.COMBINED_MEMORY_MAX:
+                return replies.RESULT_TOO_LARGE
+            yield 2 * _cost_us(chunk)
+    return result
+
+
+def _add_scored(result: Table[float], chunk: Chunk, sources: Sequence[_Source], aggregate: Aggregate) -> Task[None]:
+    """The chunk is from the first source, and all others have its members too."""
+    scores = _stored_as(sources[0].weighted(chunk.values()))
+    for source in sources[1:]:
+        scores = _stored_as(map(aggregate, scores, source.weighted(map(source.items.get, chunk))))
+        yield _cost_us(chunk)
+    for name, score in zip(chunk, scores, strict=True):
+        if (old := result.set(name, score)) is not None:
+            result.set(name, *_stored_as([aggregate(old, score)]))
+
+
+def _stored_as(scores: Iterable[float]) -> list[float]:
+    """A score that is not a number becomes 0, and so does -0."""
+    return [0.0 if isnan(score) else score + 0.0 for score in scores]
+
+
+# --- commands ---------------------------------------------------------------------------------------------------------
+
+
+def combine(space: Keyspace, command: Combine, now_ms: int) -> Reply:
+    """SINTER and SDIFF send their members as they find them. The others need the whole result first."""
+    if isinstance(sources := _sources_of(command, [space.see(name, now_ms) for name in command.keys]), ErrorReply):
+        return sources
+    if not command.is_sorted and command.operation != "union":
+        chunks = _members(command.operation, sources)
+        return streamed(LazyArray((chunk if isinstance(chunk, int) else [*chunk] for chunk in chunks), Members))
+
+    def task() -> Steps:
+        if isinstance(result := (yield from _combined(command, sources)), ErrorReply):
+            return result
+        if command.with_scores:
+            return LazyArray(common.chunks_of(result, Table.pairs, 0, len(result)), Couples)
+        return LazyArray(common.chunks_of(result, Table.names, 0, len(result)), None if command.is_sorted else Members)
+
+    return task()
+
+
+def combine_count(space: Keyspace, command: CombineCount, now_ms: int) -> Reply:
+    if isinstance(sources := _sources_of(command, [space.see(name, now_ms) for name in command.keys]), ErrorReply):
+        return sources
+
+    def task() -> Steps:
+        count = 0
+        for chunk in _members("inter", sources):
+            if isinstance(chunk, int):
+                yield chunk
+            elif (count := count + len(chunk)) >= command.limit > 0:
+                return command.limit
+        return count
+
+    return task()
+
+
+def combine_store(space: Keyspace, command: CombineStore) -> Reply:
+    name, *names = command.keys
+    if isinstance(sources := _sources_of(command, [space.take(each) for each in names]), ErrorReply):
+        return sources
+    visited = _visited(command.operation, [_Extent(len(source.items), source.items.size) for source in sources])
+    if visited.is_too_large:
+        return replies.STORE_TOO_LARGE
+    space.work += len(names) + visited.work()
+    result = whole(_combined(command, sources))
+    assert not isinstance(result, ErrorReply), "limits.py lets a read hold more than a write can make"
+    return common.store(space, name, SortedSetKey if command.is_sorted else SetKey, result, name_of(command))
+
+
+def zrangestore(space: Keyspace, command: ZRangeStore) -> Reply:
+    name, source = command.keys
+    if (key := space.take(source)) is not None and not isinstance(key, SortedSetKey):
+        return replies.WRONG_TYPE
+    scores = common.EMPTY[SortedSetKey] if key is None else key.items
+    ranks, result = sorted_sets.selected(scores, command), SortedSetKey.new_items()
+    stop = min(ranks.stop, ranks.start + limits.COMBINED_ELEMENTS_MAX + 1)
+    if (visited := _Extent(*scores.measure(ranks.start, stop, limits.COMBINED_BYTES_MAX + 1))).is_too_large:
+        return replies.STORE_TOO_LARGE
+    space.work += visited.work()
+    for flat in common.chunks_of(scores, Table.flat, ranks.start, ranks.stop):
+        result.update(tuple(flat))
+    return common.store(space, name, SortedSetKey, result, "zrangestore")
+
+
+# --- estimates --------------------------------------------------------------------------------------------------------
+
+
+def _expected(estimate: Estimate, name: bytes) -> _Extent:
+    key = estimate.expect(name)
+    return _Extent(key.elements + key.coming.entries, (key.size if key.elements else 0) + key.coming.size)
+
+
+def _expected_range(estimate: Estimate, command: ZRangeStore) -> _Extent:
+    length, size = _expected(estimate, command.keys[1])
+    count = min(length, sorted_sets.expected_count(estimate, command.keys[1], command))
+    return _Extent(count, size * count // max(1, length))
+
+
+def _clipped(extent: _Extent) -> _Extent:
+    """A write does no more than its limits allow."""
+    return _Extent(min(extent.length, limits.COMBINED_ELEMENTS_MAX), min(extent.size, limits.COMBINED_BYTES_MAX))
+
+
+@WORK.register
+def _read_work(estimate: Estimate, command: Combine | CombineCount) -> int:
+    return _visited(command.operation, [_expected(estimate, name) for name in command.keys]).work(estimate.unit_bytes)
+
+
+@WORK.register
+def _store_work(estimate: Estimate, command: CombineStore | ZRangeStore) -> int:
+    if isinstance(command, ZRangeStore):
+        visited = _expected_range(estimate, command)
+    else:
+        visited = _visited(command.operation, [_expected(estimate, name) for name in command.keys[1:]])
+    return _clipped(visited).work(estimate.unit_bytes)
+
+
+@GROWTH.register
+def _store_growth(estimate: Estimate, command: CombineStore | ZRangeStore) -> None:
+    """The result replaces the key, so only what it may have more than the key counts."""
+    if isinstance(command, ZRangeStore):
+        length, size = _clipped(_expected_range(estimate, command))
+    else:
+        length, size = _clipped(_leading(command.operation, [_expected(estimate, name) for name in command.keys[1:]]))
+    old, coming = _expected(estimate, command.keys[0]), estimate.forecasts[command.keys[0]]
+    coming.entries += max(0, length - old.length)
+    coming.size += max(0, size - old.size)

@@ -1,0 +1,256 @@
+"""Commands on parts of a string: SETRANGE, and those on bits. They answer as Redis 7.2 does.
+
+A write changes the pieces that it touches (key.py). A read of a long range goes through a frozen copy in steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from riverbus import limits
+from riverbus._native import combine_bits, count_bits, find_bit
+from riverbus.commands import BitAccess, BitCount, BitOp, BitPos, GetBits, SetBits, SetRange
+from riverbus.core.loop.steps import Steps, whole
+from riverbus.core.state import replies
+from riverbus.core.state.keys.commands import delete_if_there, is_too_long
+from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
+from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, PIECE_BYTES, StringKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import ErrorReply, Reply
+
+_STEP_BYTES = 4 * PIECE_BYTES  # of a long read
+_SCANNED_BYTES_PER_US = 1024
+_NO_STRING = StringKey(b"", 0, 0, b"")
+
+# --- writes -----------------------------------------------------------------------------------------------------------
+
+
+def _grown(space: Keyspace, name: bytes, size: int) -> tuple[StringKey, bool] | ErrorReply:
+    """The string, with zeros added up to this size, and whether it has grown. A missing key is created."""
+    key = space.take(name)
+    if key is not None and not isinstance(key, StringKey):
+        return replies.WRONG_TYPE
+    if key is not None and size <= key.size:
+        return key, False
+    if is_too_long(space, size):
+        return replies.TOO_LONG
+    growth = size if key is None else size - key.size
+    if not space.admits(growth + (KEY_COST + len(name) if key is None else 0)):
+        return replies.OUT_OF_MEMORY
+    space.work += growth // limits.COPIED_BYTES_OF_WRITE
+    if key is None:
+        return space.new_string(name, bytes(size)), True
+    space.changed(key)
+    space.store.charge_keys(growth)
+    key.append(bytes(growth))
+    return key, True
+
+
+def _overwrite(space: Keyspace, key: StringKey, start: int, data: bytes) -> None:
+    space.changed(key)
+    key.overwrite(start, data)
+
+
+def setrange(space: Keyspace, command: SetRange) -> Reply:
+    name, offset, value = command
+    if not value:
+        old = space.take(name) or _NO_STRING
+        return old.size if isinstance(old, StringKey) else replies.WRONG_TYPE
+    if isinstance(grown := _grown(space, name, offset + len(value)), ErrorReply):
+        return grown
+    key, _ = grown
+    _overwrite(space, key, offset, value)
+    space.event("$", "setrange", name)
+    return key.size
+
+
+def set_bits(space: Keyspace, command: SetBits) -> Reply:
+    """The string grows first, even for a subcommand that fails."""
+    if isinstance(grown := _grown(space, command.key, _reach(command)), ErrorReply):
+        return grown
+    key, has_grown = grown
+    space.work += len(command.accesses)
+    found: list[Reply] = []
+    is_changed = False
+    for access in command.accesses:
+        old = _field(key, access)
+        if access.verb == "get":
+            found.append(old)
+        elif (new := _fitted(access, old)) is None:
+            found.append(None)
+        else:
+            found.append(old if access.verb == "set" else new)
+            is_changed |= has_grown or new != old
+            if new != old:
+                start, stop, shift = _span(access)
+                word = int.from_bytes(key.part(start, stop)) ^ (old ^ new) % (1 << access.width) << shift
+                _overwrite(space, key, start, word.to_bytes(stop - start))
+    if is_changed:
+        space.event("$", "setbit", command.key)
+    return found[0] if command.command == "setbit" else found
+
+
+def bitop(space: Keyspace, command: BitOp) -> Reply:
+    name, *names = command.keys
+    keys = [space.take(each) or _NO_STRING for each in names]
+    sources = [key for key in keys if isinstance(key, StringKey)]
+    if len(sources) < len(keys):
+        return replies.WRONG_TYPE
+    if (size := sum(source.size for source in sources)) > limits.BITOP_BYTES_MAX:
+        return replies.BITOP_TOO_LARGE
+    space.work += len(names) + size // limits.COPIED_BYTES_OF_WRITE
+    if not (value := combine_bits(command.operation, [source.value for source in sources])):
+        delete_if_there(space, name)
+    elif (key := space.put_string(name, space.take(name), value, "set")) is None:
+        return replies.OUT_OF_MEMORY
+    elif key.expire_ms != NO_EXPIRY:
+        space.set_expiry(key, NO_EXPIRY)
+    return len(value)
+
+
+# --- integers in a string ---------------------------------------------------------------------------------------------
+
+
+def _span(access: BitAccess) -> tuple[int, int, int]:
+    """The range of bytes that holds the field, and how many bits of the last one follow it."""
+    end = access.offset + access.width
+    return access.offset // 8, (end + 7) // 8, -end % 8
+
+
+def _reach(command: SetBits | SetRange) -> int:
+    """The size that the string needs."""
+    if isinstance(command, SetRange):
+        return command.offset + len(command.value) if command.value else 0
+    return max((_span(access)[1] for access in command.accesses if access.verb != "get"), default=0)
+
+
+def _lowest(access: BitAccess) -> int:
+    return -(1 << access.width - 1) if access.is_signed else 0
+
+
+def _wrapped(access: BitAccess, number: int) -> int:
+    lowest = _lowest(access)
+    return lowest + (number - lowest) % (1 << access.width)
+
+
+def _field(key: StringKey, access: BitAccess) -> int:
+    start, stop, shift = _span(access)
+    return _wrapped(access, int.from_bytes(key.part(start, stop).ljust(stop - start, b"\0")) >> shift)
+
+
+def _fitted(access: BitAccess, old: int) -> int | None:
+    """The field's next value, or None if it fails. To Redis, a negative value of an unsigned SET is very large."""
+    number = old + access.value if access.verb == "incrby" else access.value
+    if access.verb == "set" and not access.is_signed:
+        number %= 2**64
+    if (wrapped := _wrapped(access, number)) == number or access.overflow == "wrap":
+        return wrapped
+    if access.overflow == "fail":
+        return None
+    return _lowest(access) + (0 if number < wrapped else (1 << access.width) - 1)
+
+
+# --- reads ------------------------------------------------------------------------------------------------------------
+
+
+def get_bits(space: Keyspace, command: GetBits, now_ms: int) -> Reply:
+    if not isinstance(key := space.see(command.key, now_ms) or _NO_STRING, StringKey):
+        return replies.WRONG_TYPE
+    found: list[Reply] = [_field(key, access) for access in command.accesses]
+    return found[0] if found and command.command == "getbit" else found
+
+
+def bitcount(space: Keyspace, command: BitCount, now_ms: int) -> Reply:
+    if not isinstance(key := space.see(command.key, now_ms) or _NO_STRING, StringKey):
+        return replies.WRONG_TYPE
+    if command.end < command.start < 0:
+        return 0
+    frozen, bits = key.frozen(), _bits_of(command, key.size)
+
+    def task() -> Steps:
+        count = 0
+        for at, part in _parts(frozen, bits):
+            count += count_bits(part, max(0, bits.start - at), bits.stop - at)
+            yield len(part) // _SCANNED_BYTES_PER_US
+        return count
+
+    return task() if len(bits) > 8 * PIECE_BYTES else whole(task())
+
+
+def bitpos(space: Keyspace, command: BitPos, now_ms: int) -> Reply:
+    if not isinstance(key := space.see(command.key, now_ms), StringKey):
+        return -command.bit if key is None else replies.WRONG_TYPE
+    frozen, bits = key.frozen(), _bits_of(command, key.size)
+
+    def task() -> Steps:
+        for at, part in _parts(frozen, bits):
+            if (found := find_bit(part, command.bit, max(0, bits.start - at), bits.stop - at)) is not None:
+                return at + found
+            yield len(part) // _SCANNED_BYTES_PER_US
+        return bits.stop if bits and not command.bit and command.end is None else -1
+
+    return task() if len(bits) > 8 * PIECE_BYTES else whole(task())
+
+
+def _bits_of(command: BitCount | BitPos, size: int) -> range:
+    """The positions that it examines in a string of this size."""
+    unit = 1 if command.in_bits else 8
+    length, ends = 8 * size // unit, (command.start, -1 if command.end is None else command.end)
+    start, end = (max(0, at + length) if at < 0 else at for at in ends)
+    return range(unit * min(start, length), unit * min(end + 1, length))
+
+
+def _parts(key: StringKey, bits: range) -> Iterator[tuple[int, bytes]]:
+    """The bytes that hold these bits. Each part comes with the position of its first bit."""
+    stop = (bits.stop + 7) // 8
+    for at in range(bits.start // 8, stop, _STEP_BYTES) if bits else ():
+        yield 8 * at, key.part(at, min(at + _STEP_BYTES, stop))
+
+
+# --- estimates --------------------------------------------------------------------------------------------------------
+
+
+def _expected_size(estimate: Estimate, name: bytes) -> int:
+    key = estimate.expect(name)
+    return key.coming.size + (0 if key.elements or (key.channel is not None and key.channel.is_explicit) else key.size)
+
+
+def _fitting_reach(estimate: Estimate, command: SetBits | SetRange) -> int:
+    """A write that is refused for its size adds nothing."""
+    return 0 if is_too_long(estimate.keyspace_of(command.key), reach := _reach(command)) else reach
+
+
+@GROWTH.register
+def _overwrite_growth(estimate: Estimate, command: SetBits | SetRange) -> None:
+    growth = _fitting_reach(estimate, command) - _expected_size(estimate, command.key)
+    coming = estimate.forecasts[command.key]
+    coming.size += max(0, growth)
+    coming.overwrites += 1
+
+
+@WORK.register
+def _overwrite_work(estimate: Estimate, command: SetBits | SetRange) -> int:
+    """Each change copies a piece. The first one cuts the string into pieces, which copies all of it."""
+    size, reach = _expected_size(estimate, command.key), _fitting_reach(estimate, command)
+    coming, key = estimate.forecasts[command.key], estimate.keyspace_of(command.key).find(command.key)
+    is_cut = coming.overwrites or (isinstance(key, StringKey) and len(key.first) <= PIECE_BYTES and not coming.size)
+    changes = 1 if isinstance(command, SetRange) else len(command.accesses)
+    copied = (0 if is_cut else size) + 2 * max(0, reach - size) + changes * min(max(size, reach), PIECE_BYTES)
+    return changes - 1 + copied // estimate.unit_bytes
+
+
+@WORK.register
+def _scan_work(estimate: Estimate, command: BitCount | BitPos) -> int:
+    return len(_bits_of(command, _expected_size(estimate, command.key))) // 8 // estimate.unit_bytes
+
+
+@GROWTH.register
+def _bitop_growth(estimate: Estimate, command: BitOp) -> None:
+    coming = estimate.forecasts[command.keys[0]]
+    coming.size, coming.overwrites = max(_expected_size(estimate, name) for name in command.keys), 0
+
+
+@WORK.register
+def _bitop_work(estimate: Estimate, command: BitOp) -> int:
+    size = sum(_expected_size(estimate, name) for name in command.keys[1:])
+    return min(size, limits.BITOP_BYTES_MAX) // estimate.unit_bytes
