@@ -37,10 +37,10 @@ class BitmapGenerator(CollectionGenerator):
 
     def access(self, verbs: Words) -> Words:
         verb, kind = self.pick(*verbs), self.pick(*b"u1 u3 u8 u13 u63 i1 i5 i8 i32 i63 i64".split())
-        place = self.offset() if self.chance(0.7) else b"#%d" % self._random.randrange(9)
+        start = self.offset() if self.chance(0.7) else b"#%d" % self._random.randrange(9)
         value = self.pick(*b"0 1 -1 7 -8 127 128 -129 255 256 4611686018427387904 -4611686018427387905".split())
         overflow = self.maybe(0.4, b"OVERFLOW", self.pick(b"WRAP", b"sat", b"FAIL"))
-        return [*overflow, verb, kind, place, *self.maybe(verb != b"GET", value)]
+        return [*overflow, verb, kind, start, *self.maybe(verb != b"GET", value)]
 
     def accesses(self, *verbs: bytes) -> Words:
         return [word for _ in range(self._random.randrange(4)) for word in self.access([*verbs])]

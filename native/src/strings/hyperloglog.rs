@@ -54,7 +54,7 @@ fn hash(element: &[u8]) -> u64 {
 }
 
 /// The element's register, and the least value that it has afterwards.
-fn place(element: &[u8]) -> (usize, u8) {
+fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = hash(element);
     (hash as usize % REGISTERS, (hash >> INDEX_BITS | 1 << RANK_BITS).trailing_zeros() as u8 + 1)
 }
@@ -182,8 +182,8 @@ pub fn hll_is_valid(value: &[u8]) -> bool {
 
 #[pyfunction]
 pub fn hll_add<'py>(value: Option<&[u8]>, elements: &Bound<'py, PyTuple>) -> PyResult<Option<Bound<'py, PyBytes>>> {
-    let places = elements.iter_borrowed().map(|element| Ok(place(element.extract()?)));
-    let (places, old) = (places.collect::<PyResult<Vec<_>>>()?, value.unwrap_or(EMPTY));
+    let ranks = elements.iter_borrowed().map(|element| Ok(register_of(element.extract()?)));
+    let (ranks, old) = (ranks.collect::<PyResult<Vec<_>>>()?, value.unwrap_or(EMPTY));
     let mut is_changed = value.is_none();
     let mut raise = |register: &mut u8, rank: u8| {
         is_changed |= rank > *register;
@@ -192,7 +192,7 @@ pub fn hll_add<'py>(value: Option<&[u8]>, elements: &Bound<'py, PyTuple>) -> PyR
     let new = if hll_is_valid(old) && old[ENCODING_AT] == DENSE {
         let mut new = old.to_vec();
         new[HEADER_BYTES - 1] |= STALE;
-        for (index, rank) in places {
+        for (index, rank) in ranks {
             let packed = &mut new[HEADER_BYTES..].as_chunks_mut().0[index / 4];
             let mut four = unpack(*packed);
             raise(&mut four[index % 4], rank);
@@ -201,7 +201,7 @@ pub fn hll_add<'py>(value: Option<&[u8]>, elements: &Bound<'py, PyTuple>) -> PyR
         is_changed.then_some(new)
     } else {
         let mut registers = registers_of(old)?;
-        places.into_iter().for_each(|(index, rank)| raise(&mut registers[index], rank));
+        ranks.into_iter().for_each(|(index, rank)| raise(&mut registers[index], rank));
         is_changed.then(|| encode(old, &registers, true))
     };
     Ok(new.map(|new| PyBytes::new(elements.py(), &new)))

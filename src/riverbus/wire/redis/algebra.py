@@ -81,15 +81,15 @@ _ALL = "O(N log N) over the members of all keys"
 _SMALLEST = "O(N log N) over the smallest key's members, for each key"
 
 
-def _rows(operation: str, noun: str, complexity: str, scoring: str, stored_since: str) -> list[CommandRow]:
+def _rows(operation: str, what: str, complexity: str, scoring: str, stored_since: str) -> list[CommandRow]:
     name = operation.upper()
     return [
-        _set(partial(parse_of_sets, operation), "", "1.0.0", complexity, f"The {noun} of sets of one shard.", _KEYS,
+        _set(partial(parse_of_sets, operation), "", "1.0.0", complexity, f"The {what} of sets of one shard.", _KEYS,
              name=f"s{operation}", tips="nondeterministic_output_order"),
         _set(partial(parse_store_of_sets, operation), "denyoom", "1.0.0", complexity, f"Store the result of S{name}.",
              f"<destination> {_KEYS}", name=f"s{operation}store", later_key_flags="RO access",
              key_flags="RW update" if operation == "inter" else "OW update"),
-        _zset(partial(parse_of_sorted, operation), "", "6.2.0", complexity, f"The {noun} of sorted sets of one shard.",
+        _zset(partial(parse_of_sorted, operation), "", "6.2.0", complexity, f"The {what} of sorted sets of one shard.",
               f"{_COUNTED}{scoring} [WITHSCORES]", name=f"z{operation}", key_count_at=1),
         _zset(partial(parse_store_of_sorted, operation), "denyoom", stored_since, complexity,
               f"Store the result of Z{name}.", f"<destination> {_COUNTED}{scoring}", name=f"z{operation}store",

@@ -47,12 +47,12 @@ def parse_getbit(args: list[bytes]) -> commands.GetBits:
     return commands.GetBits(checked_channel(args[1]), (BitAccess("get", _offset(args[2])),), "getbit")
 
 
-def _access(verb: str, overflow: str, kind: bytes, place: bytes, value: bytes = b"0") -> BitAccess:
+def _access(verb: str, overflow: str, kind: bytes, start: bytes, value: bytes = b"0") -> BitAccess:
     """An offset with `#` counts fields of this type, and not bits."""
     is_signed = kind.startswith(b"i")
     if not _TYPE.fullmatch(kind) or (width := int(kind[1:])) > 63 + is_signed:
         raise CommandError(_BAD_TYPE)
-    offset = _offset(place[1:], width) if place.startswith(b"#") else _offset(place)
+    offset = _offset(start[1:], width) if start.startswith(b"#") else _offset(start)
     return BitAccess(verb, offset, width, is_signed, integer(value), overflow)
 
 
