@@ -10,6 +10,7 @@ from riverbus._native_connections import *  # noqa: F403
 from riverbus._native_history import *  # noqa: F403
 from riverbus._native_lua import *  # noqa: F403
 from riverbus._native_sockets import *  # noqa: F403
+from riverbus._native_strings import *  # noqa: F403
 from riverbus._native_web import *  # noqa: F403
 from riverbus.commands import Command, Publish, Trim, XAdd
 from riverbus.core.state.keys.keyspace import Keyspace
