@@ -150,6 +150,7 @@ from riverbus.wire.peers.frame_types import (
     Refused,
     Waits,
 )
+from tests.golden.forwarded_scripts import ENTRIES_OF_FORWARDED_SCRIPTS, FRAMES_OF_FORWARDED_SCRIPTS
 from tests.golden.level_8 import COLLECTION_ENTRIES
 from tests.golden.level_9 import disk_entries
 from tests.golden.level_10 import ENTRIES_OF_10
@@ -352,6 +353,7 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     Transaction((), (XRead((b"acked",), ("+",), None, None),)),
     *disk_entries(Messages),
     *ENTRIES_OF_10,
+    *ENTRIES_OF_FORWARDED_SCRIPTS,
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 
@@ -392,4 +394,5 @@ FRAMES: tuple[Frame, ...] = (
     BulkTree(2**62 + 1, True, 3, 18, 70_000),
     CheckedForward(1, 5, 3 << 61 | 9, 100, b"batch"),
     StateCopy(1, 100),
+    *FRAMES_OF_FORWARDED_SCRIPTS,
 )

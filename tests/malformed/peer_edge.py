@@ -32,6 +32,8 @@ from riverbus.messages.peer import (
     Recalled,
     Received,
     Rejected,
+    ScriptOutcome,
+    ScriptRequest,
     SnapshotStatus,
     SubscriberCounts,
     WatchCounts,
@@ -264,6 +266,7 @@ MESSAGES: tuple[Frame, ...] = (
     JoinRequest("a:1", "", "0.1"), Known(to_bytes(founded(INCARNATIONS, {}))), Waits("no"),
     Ask(5, b"question"), Answer(5, b"answer" * 20), SnapshotStatus(2, True), Health(False), Ping(123456), Pong(5),
     Received(1, 7, 90), Held(1, 7, 80), Recall(3), Recalled(1, 7, 95),
+    ScriptRequest(1, 7, 12, 3, 2, b"request"), ScriptOutcome(1, 12, 3, b"\x90"),
     WatchCounts(2), SubscriberCounts(1, 5, 0, b"\x90"),
 )  # fmt: skip
 BULKS: tuple[Frame, ...] = (

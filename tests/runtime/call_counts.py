@@ -11,6 +11,7 @@ import asyncio
 import json
 import re
 import select
+import shlex
 import socket
 import statistics
 import sys
@@ -45,6 +46,19 @@ _MESSAGE = rf"\*3\r\n\$7\r\nmessage\r\n.*{_PAYLOAD}\r\n"
 _ENTRY = rf"\*1\r\n.*\r\n(\d+-\d+)\r\n.*{_PAYLOAD}\r\n"
 _ID = r"\$\d+\r\n\d+-\d+\r\n"
 _OK, _ONE = r"\+OK\r\n", r":1\r\n"
+_QUEUE_KEYS = "q:id q:meta q:wait q:active q:done q:events"
+_QUEUE_SCRIPT = """
+local id = redis.call('INCR', KEYS[1])
+redis.call('HSET', 'q:' .. id, 'name', ARGV[1], 'data', '{}')
+redis.call('HEXISTS', KEYS[2], 'paused')
+redis.call('LPUSH', KEYS[3], id)
+redis.call('RPOPLPUSH', KEYS[3], KEYS[4])
+redis.call('HGETALL', 'q:' .. id)
+redis.call('LREM', KEYS[4], -1, id)
+redis.call('ZADD', KEYS[5], id, id)
+redis.call('ZCARD', KEYS[5])
+return redis.call('XADD', KEYS[6], 'MAXLEN', '~', 10000, '*', 'event', 'completed', 'job', id)
+"""
 
 
 class Clients:
@@ -56,7 +70,7 @@ class Clients:
     def send(self, *commands: str, ids: Sequence[str] = ()) -> None:
         """With `ids`, each client's commands end with its id."""
         for number, each in enumerate(self.sockets):
-            lines = ([*loads.named(command, number).split(), *ids[number : number + 1]] for command in commands)
+            lines = ([*shlex.split(loads.named(command, number)), *ids[number : number + 1]] for command in commands)
             each.sendall(b"".join(encode_command(*map(str.encode, words)) for words in lines))
 
     async def expect(self, pattern: str) -> list[re.Match[str]]:
@@ -178,6 +192,20 @@ async def _groups(ports: Ports) -> Round:
     return consume
 
 
+async def _scripts(ports: Ports) -> Round:
+    readers, writers = await _subscribers(ports), await ports.connect(ports.resp)
+
+    async def publish() -> None:
+        await writers.ask(*loads.SCRIPTS.commands, _ID)
+        await readers.expect(_MESSAGE)
+
+    return publish
+
+
+async def _queue(ports: Ports) -> Round:
+    return partial((await ports.connect(ports.resp)).ask, f'EVAL "{_QUEUE_SCRIPT}" 6 {_QUEUE_KEYS} job', _ID)
+
+
 async def _events(ports: Ports) -> Round:
     backends = await ports.connect(ports.http)
 
@@ -273,6 +301,8 @@ COUNTS: dict[str, Callable[[], Awaitable[Counted]]] = {  # they need the loop of
     "SET": partial(_calls_a_message, _set),
     "GET": partial(_calls_a_message, _get),
     "groups": partial(_calls_a_message, _groups),
+    "scripts": partial(_calls_a_message, _scripts),
+    "a queue's script": partial(_calls_a_message, _queue),
     "POST /events": partial(_calls_a_message, _events),
     "lone PUBLISH": _lone_publish,
     "lone PUBLISH, files": _lone_publish_files,

@@ -23,7 +23,6 @@ class Caller:
     def __init__(self, process, text, *arguments):
         self.result = asyncio.get_running_loop().create_future()
         self.script = Script(text.encode(), b"", Eval(b"", (), arguments))
-        self._process = process
         process.run(self.script, self)
 
     def call(self, command, answer):
@@ -32,13 +31,8 @@ class Caller:
     def ended(self, reply):
         self.result.set_result(reply.text if isinstance(reply, ErrorReply) else reply.data.split()[-1].decode())
 
-    def stopped(self, error, is_suspect=False):
-        if error is None:
-            assert not self.script.is_exclusive
-            self.script.is_exclusive, self.script.is_suspect = True, is_suspect
-            self._process.run(self.script, self)
-        else:
-            self.ended(error)
+    def stopped(self, error):
+        self.ended(error)
 
 
 async def results(*callers):
@@ -63,15 +57,6 @@ async def test_concurrent_scripts_share_no_state(process):
     callers = [Caller(process, text, number) for number in numbers]
     assert await results(*callers) == one_by_one
     assert [result[:2] for result in one_by_one] == [2 * number.decode() for number in numbers]
-    assert not any(caller.script.is_exclusive for caller in callers)
-
-
-async def test_a_script_that_waits_for_a_reply_holds_up_no_other(process):
-    waiting, answers = Caller(process, f"return {GET}"), []
-    waiting.call = lambda command, answer: answers.append(answer)
-    assert await results(Caller(process, f"return {GET} .. {GET}")) == ["kk"]
-    answers[0](b"late")
-    assert await results(waiting) == ["late"]
 
 
 async def test_commands_where_lua_can_not_yield(process):
@@ -170,7 +155,6 @@ async def test_a_script_catches_no_memory_error_that_others_cause(process):
         local is_ok, large = pcall(function() return ARGV[1]{".. s" * 12} end) {GET} return tostring(is_ok)"""
     callers = [Caller(process, text, b"%d" % number) for number in range(7)]
     assert await results(*callers) == ["true"] * 7
-    assert any(caller.script.is_exclusive for caller in callers)
 
 
 @pytest.mark.full
@@ -179,10 +163,8 @@ async def test_a_kill_ends_the_runaway_script_and_spares_the_others(process, ste
     await results(Caller(process, "return 1"))
     descriptors = len(os.listdir("/dev/fd"))
     callers = [Caller(process, f"while true do {step} end"), Caller(process, f"return {GET}")]
-    callers[1].call = lambda command, answer: None
     await asyncio.sleep(0)
     assert process.stop()
-    del callers[1].call
     runaway, harmless = await results(*callers)
     assert "SCRIPT KILL" in runaway
     assert harmless == "k"

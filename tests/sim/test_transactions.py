@@ -17,6 +17,10 @@ def test_the_writes_that_are_found_must_match_the_reply(result, allowed):
     assert [found for found in range(4) if not any(check_transactions([Audit("t", result, 3, found)]))] == allowed
 
 
+def test_an_operation_must_not_take_effect_twice():
+    assert any(check_transactions([Audit("t", "info", 3, 3, times=2)]))
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_memory_runs_out_and_nothing_is_half_done(seed):

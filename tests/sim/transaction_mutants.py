@@ -1,7 +1,9 @@
-"""Seeded bugs that leave a transaction or a script half done."""
+"""Seeded bugs that leave a transaction or a script half done, or do it twice."""
 
 from unittest.mock import patch
 
+from riverbus.core.handlers.scripting import commits
+from riverbus.core.handlers.scripting.guests import Guests
 from riverbus.core.state import rehearsal
 from riverbus.core.state.execute import execute
 from riverbus.sim.swarm import Window
@@ -26,7 +28,23 @@ def stamps_lack_versions():
     return patch.object(rehearsal, "_pack", lambda version, *rest: pack(0, *rest))
 
 
+def repeated_request_is_new():
+    """A follower repeats its open requests after a lost link, and the leader runs them again."""
+    return patch.object(Guests, "_is_new", lambda *_: True)
+
+
+def effects_outlive_their_term():
+    """A former leader sends its guests' effects to the next one, which also gets their scripts anew."""
+    return patch.object(commits._Sharers, "refusal_of", lambda *_: None)
+
+
+def _forwarding(*fault_kinds):
+    return ROOMY | {"nodes": 3, "transactors": 12, "fault_kinds": fault_kinds, "fault_pace_s": 0.5, "gateways": 0}
+
+
 TRANSACTION_MUTANTS = {
+    "a forwarded script runs twice": Mutant(repeated_request_is_new, ("C23",), _forwarding("reset", "slow_disk")),
+    "a forwarded script runs in two terms": Mutant(effects_outlive_their_term, ("C23",), _forwarding("handover")),
     "stamps lack versions": Mutant(stamps_lack_versions, ("C23",), ROOMY | {"transactors": 6}),
     "admitted write by write": Mutant(admitted_write_by_write, ("C23",), SHORT),
     "a script checks only versions": Mutant(only_versions_are_checked, ("C23",), ROOMY),

@@ -1,9 +1,10 @@
-"""Scripts in Lua. A script itself is never in the log: only the commands that it has carried out are."""
+"""Scripts in Lua. A script itself is never in the log: only the commands that it has carried out, and its reply."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
+from riverbus.commands.bounds import U64
 from riverbus.commands.facts import READ, WRITE, Order, Subjects, command
 
 
@@ -28,6 +29,16 @@ class Eval(NamedTuple):
     @property
     def is_read_only(self) -> bool:
         return self.command.endswith("_ro")
+
+
+@command("", log=203, level=10, work=lambda _: 0, frees_space=True)
+class ScriptReplies(NamedTuple):
+    """Ends a transaction with the effects of scripts that other nodes have sent to the leader. It changes nothing.
+
+    Each of `replies` has the origin and the number of a request, and the encoded reply of each of its scripts.
+    """
+
+    replies: tuple[tuple[U64, U64, tuple[bytes, ...]], ...]
 
 
 @command("script|load", Order.ALONE)

@@ -35,6 +35,8 @@ from riverbus.core.consensus.tickets import RightsCheck, feed_of
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.feeds.feeds import Feeds
+from riverbus.core.handlers.scripting.forwarding import Forwarder
+from riverbus.core.handlers.scripting.guests import Guests
 from riverbus.core.handlers.table import BATCHED, HANDLERS
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
@@ -112,6 +114,9 @@ class Engine(CoreBase):
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.unready
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
+        self.forwarder = Forwarder(self.registry, self.shards, self.members, links, self.turns, settings.origin)
+        self.registry.script_scheduler.forwarder = self.forwarder
+        self.guests = Guests(self.registry, links)
         self.feeds = Feeds(self, self._reservations, touch)
         self.maintenance.gateway_origins = self.feeds.liveness.origins
         self._cache = self.maintenance.history.cache
@@ -153,6 +158,7 @@ class Engine(CoreBase):
         """Call it every TICK_S; and only once after a stall, however long that was."""
         now = self.timers.now
         self.turns.on_tick(self.flushed_batch, self.completed_batch)
+        self.forwarder.on_tick()
         self.clocks.on_tick()
         self.disk.on_tick(now, self.flushed_batch, self.completed_batch, self.log.stalled())
         self.maintenance.on_tick(self.regrouping.is_caught_up and not self.disk.is_hanging)
@@ -296,6 +302,8 @@ class Engine(CoreBase):
             self.mark(shard.number)
         if shard.route.on_entry(index, shard.replica.applied_term):
             self.mark(shard.number)
+        if self.forwarder.open[shard.number]:
+            self.forwarder.on_entry(shard.number, applied)
         if shard.barriers.known:
             shard.barriers.on_applied()
         if applied.has_new_rules:
@@ -357,6 +365,7 @@ class Engine(CoreBase):
         shard.keeper.on_installed(shard.install.index)
         self.maintenance.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
+        self.forwarder.on_snapshot(replica.shard)
         shard.barriers.on_applied()
         self.intake.users_changed = self.shards[USERS_SHARD].replica.applied_index
         self._read_membership()

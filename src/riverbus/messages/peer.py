@@ -57,6 +57,29 @@ class Rejected(NamedTuple):
     reason: str
 
 
+class ScriptRequest(NamedTuple):
+    """Scripts for the shard's leader in this term (core/handlers/scripting/forwarding.py).
+
+    `origin` and `number` are its ticket. The sender waits for no request of this shard with a number below `oldest`.
+    """
+
+    shard: int
+    term: int
+    origin: int
+    number: int
+    oldest: int
+    body: bytes
+
+
+class ScriptOutcome(NamedTuple):
+    """Answers a `ScriptRequest` that has had no effect, and never will."""
+
+    shard: int
+    origin: int
+    number: int
+    body: bytes
+
+
 class Ask(NamedTuple):
     """A question to another node about its sessions (PUBSUB NUMSUB, CHANNELS), answered once."""
 
@@ -175,6 +198,8 @@ PeerMessage: TypeAlias = (
     | CheckedForward
     | Proposed
     | Rejected
+    | ScriptRequest
+    | ScriptOutcome
     | Ask
     | Answer
     | SnapshotStatus

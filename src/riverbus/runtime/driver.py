@@ -118,6 +118,7 @@ class Driver(Turning):
         engine = self.engine = Engine(settings, log, links, snapshots, self.accounts, self.turn.touch)
         self._opened.callback(self._close_engine, log)
         encoders = Resp2Encoder(), Resp3Encoder()
+        engine.guests.start(encoders)
         self.clients = ClientServer(
             engine.registry,
             self.turn,

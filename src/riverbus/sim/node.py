@@ -146,6 +146,7 @@ class SimNode(SimProcess):
         engine.deadline.wait_s = swarm.wait_s
         if swarm.gateways:
             engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)
+        engine.guests.start((RESP2, RESP3))
         self.engine = engine
         if not engine.members.peers:
             self.while_running(self._campaign)

@@ -1,7 +1,8 @@
 """A simulated client of transactions, scripts and MSET, and the checker of what it finds.
 
-Each operation makes three new keys of one shard, and then the client counts them. The second one is large, so where
-memory is short, that is where it runs out. The third is mostly a stream, to whose name a rival publishes meanwhile.
+Each operation makes three new keys of one shard, and then the client counts them. The first counts how often it took
+effect. The second is large, so where memory is short, that is where it runs out. The third is mostly a stream, to whose
+name a rival publishes meanwhile.
 While they count, all clients also contend for one counter, by pipelines of scripts and plain writes.
 """
 
@@ -31,6 +32,7 @@ class Transactor(Asking):
         self._rival = Reconnecting(world, f"{name}-rival")
         self._value_bytes_max = _LARGE_BYTES if world.swarm.window.is_memory_short else 100
         self._count = 0
+        self._times = 1
         self._keys: list[bytes] = []  # of the operation that is not audited yet
         self._result: Result = "info"
         self._kept: deque[list[bytes]] = deque()
@@ -45,7 +47,7 @@ class Transactor(Asking):
         assert self.connection is not None
         assert self.connection.node.core is not None
         if self._keys:
-            self.ask(self._on_counted, (b"EXISTS", *self._keys))
+            self.ask(self._on_counted, (b"GET", self._keys[0]), (b"EXISTS", *self._keys), earlier=self._on_first_key)
             for words in self.random.choices(CONTENDERS, k=self.random.randrange(4)):
                 self.ask(self._on_ticket, words)
                 self._rival.maybe_send(*CONTENDERS[-1])
@@ -83,18 +85,25 @@ class Transactor(Asking):
         if isinstance(reply, int):
             self.world.audits.append(Audit(self.name, "ok", 1, 1, ticket=reply))
 
+    def _on_first_key(self, reply: object) -> None:
+        self._times = int(reply) if isinstance(reply, bytes) else 1
+
     def _on_counted(self, reply: object) -> None:
         if isinstance(reply, int):
-            self.world.audits.append(Audit(f"{self.name}:{self._count}", self._result, len(self._keys), reply))
+            self.world.audits.append(
+                Audit(f"{self.name}:{self._count}", self._result, len(self._keys), reply, times=self._times)
+            )
             if reply:
                 self._kept.append(self._keys)
             self._keys = []
 
 
 def check_transactions(audits: Iterable[Audit]) -> Iterator[Violation]:
-    """C23: a transaction or a script is isolated, takes effect as a whole or not at all, and its reply says which."""
+    """C23: a transaction or a script is isolated, takes effect once and whole or not at all, as its reply says."""
     holders: dict[int, str] = {}
-    for name, result, writes, found, ticket in audits:
+    for name, result, writes, found, ticket, times in audits:
+        if times != 1:
+            yield Violation("C23", name, f"it took effect {times} times")
         if ticket is not None:
             if ticket in holders:
                 yield Violation("C23", name, f"it counted {ticket}, and so did {holders[ticket]}")

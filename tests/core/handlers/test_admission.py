@@ -199,6 +199,7 @@ def overtaken(client, commands, line):
     node = client.node
     client.send(*commands)
     node.release_reads()
+    node.end_turn()
     assert any(node.queues)
     node.connect().send(*nouns(line))
     for queue in node.queues:
@@ -240,12 +241,14 @@ def test_a_conflict_in_a_later_shard_is_reported_and_the_script_is_completed():
     client = connect(shards=2)
     client.send(eval_of("XADD a * f 1", "XADD b * f 1"))
     client.node.release_reads()
+    client.node.end_turn()
     client.node.connect().send(*nouns("PUBLISH b news"))
     shard = client.node.shard_of(b"b")
     under_way = client.node.queues[shard].pop()
     client.node.commit()  # its keys are reserved, too late for the publish
     client.node.end_turn()
     client.node.release_reads()
+    client.node.end_turn()
     assert any(client.node.queues)
     client.node.queues[shard].insert(0, under_way)
     reply = client.do()
@@ -273,5 +276,6 @@ def test_below_level_6_a_script_writes_nothing_new():
     node.registry.script_scheduler.interpreter = SimInterpreter()
     node.connect().send(eval_of("XADD b * f 1"))
     node.release_reads()
+    node.end_turn()
     [[noun]] = [write.commands for write in node.queues[0]]
     assert (noun.expected, noun.ignores_memory) == ((), False)

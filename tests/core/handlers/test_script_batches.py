@@ -1,21 +1,26 @@
-"""Scripts that run concurrently and share commits behave as if they ran one after the other."""
+"""Scripts run one after the other and share commits, and none holds up those of other keys for long."""
 
 from __future__ import annotations
 
 import gc
 import random
 from collections.abc import Generator
+from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from riverbus import limits
 from riverbus.commands import Eval, GetString
+from riverbus.core.handlers.scripting.attempts import Attempt
 from riverbus.core.handlers.scripting.batches import ScriptBatch
+from riverbus.core.state import rehearsal
 from riverbus.messages import NotAccepted, Reply
 from riverbus.sim.ports import SimInterpreter
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
 from tests.core.handlers.test_admission import LARGE, connect, eval_of, fill, nouns, overtaken
-from tests.core.handlers.test_scripts import call, with_scripts
+from tests.core.handlers.test_scripts import add, call, with_scripts
 from tests.core.seeds import seeds
 
 
@@ -82,15 +87,6 @@ def test_a_script_may_use_any_number_of_groups():
     assert client.do(eval_of("XADD b 2 f 2", *reads, "XACK b 0 1 2 3")) == 2
 
 
-def test_a_suspect_of_script_kill_runs_again_as_one():
-    client, runs = connect(), []
-    client.node.registry.script_scheduler.interpreter.run = lambda *run: runs.append(run)
-    client.do(eval_of("PING"))
-    runs[0][1].stopped(None, True)
-    client.node.settle()
-    assert [script.is_suspect for script, _ in runs] == [False, True]
-
-
 def together(node, scripts, delay_s=0.0):
     """The replies to scripts that each come on their own connection."""
     clients = [node.connect() for _ in scripts]
@@ -101,6 +97,98 @@ def together(node, scripts, delay_s=0.0):
     node.advance(delay_s)
     node.settle()
     return [client.read()[0] for client in clients]
+
+
+def test_the_waiting_scripts_of_a_shard_are_one_entry_without_a_read_index():
+    node = connect(memory=10**9).node
+    node.engine.await_read_index = None
+    before, names = node.machines[0].applied_index, [b"%d" % number for number in range(100)]
+    assert together(node, [Eval(b"INCR %b" % name, (name,), ()) for name in names]) == [1] * 100
+    assert node.machines[0].applied_index == before + 1
+
+
+def test_pipelined_scripts_that_publish_to_one_of_their_keys_share_a_commit():
+    client = connect(memory=10**9)
+    before = client.node.machines[0].applied_index
+    assert client.do(*[eval_of("PUBLISH b 1", "INCR a")] * 50) == [*range(1, 51)]
+    assert client.node.machines[0].applied_index == before + 1
+
+
+@pytest.mark.parametrize("lines", [["GET a"], ["GET a", "XLEN a"], ["INCR a", "PUBLISH small 12345"]])
+def test_a_script_that_only_reads_or_fails_waits_for_a_read_index(lines):
+    client = connect("SET a 1")
+    client.send(eval_of(*lines))
+    client.node.end_turn()
+    assert (client.read(), client.node.queues) == ([], [[]])
+    client.node.settle()
+    assert len(client.read()) == 1
+
+
+def test_a_script_that_has_only_read_runs_again_if_the_read_index_brings_a_change():
+    client = connect("SET a 1")
+    client.node.connect().send(*nouns("SET a 2"))
+    client.send(eval_of("GET a"))
+    client.node.commit()
+    assert client.do() == b"2"
+
+
+def test_scripts_that_share_a_commit_are_judged_again_if_their_rights_change_before_it():
+    admin = connect("ACL SETUSER ann on nopass ~* +@all")
+    node, client = admin.node, admin.node.connect()
+    ask(client, "AUTH ann x")
+    admin.send(*nouns("ACL SETUSER ann -incr"))
+    client.send(eval_of("INCR a"), eval_of("INCR a"))
+    node.commit(most=1)
+    assert [error_text(reply)[:6] for reply in client.do()] == ["NOPERM"] * 2
+
+
+@pytest.mark.parametrize("at", range(3))
+def test_a_script_that_pauses_holds_up_other_keys_only_for_a_short_time(node, at):
+    def slow(keys, arguments):
+        for command in nouns("INCR e", "GET slow", "INCR e"):
+            reply = yield command
+        return reply
+
+    def call_later(caller, command, answer):
+        if command == GetString(b"slow") and is_paused:
+            paused.append(partial(real_call, caller, command, answer))
+        else:
+            real_call(caller, command, answer)
+
+    with_scripts(node, slow=slow, add=add)
+    real_call, paused, is_paused = Attempt.call, [], True
+    scripts = [call("add", b"a"), call("add", b"a")]
+    scripts.insert(at, call("slow", b"e"))
+    clients = [node.connect() for _ in range(4)]
+    with patch.object(Attempt, "call", call_later):
+        for client, script in zip(clients, scripts, strict=False):
+            client.session.handle([script])
+        node.settle()
+        clients[3].send(call("add", b"i"))
+        node.advance(limits.SCRIPT_PATIENCE_S)
+        node.settle()
+        slow_client = clients.pop(at)
+        assert [client.read() for client in (slow_client, *clients)] == [[], [1], [2], [1]]
+        is_paused = False
+        for step in paused:
+            step()
+        node.settle()
+    assert slow_client.read() == [2]
+
+
+def test_a_long_script_replays_only_a_few_writes_when_it_needs_more_of_a_stream(monkeypatch):
+    def count(write, *given):
+        rehearsed.append(given)
+        return write(*given)
+
+    client, rehearsed, steps = connect("XADD b * f 1", memory=10**9), [], []
+    monkeypatch.setattr(rehearsal, "WRITES", {kind: partial(count, it) for kind, it in rehearsal.WRITES.items()})
+    client.node.registry.script_scheduler.interpreter = SimInterpreter(steps.append)
+    client.send(eval_of(*["XADD b * f 1", "INCR a"] * 500, *[f"XACK b {group} 1" for group in range(8)], "XLEN b"))
+    while steps:
+        steps.pop()()
+    assert client.do() == 501
+    assert len(rehearsed) < 1100
 
 
 def test_scripts_that_add_and_publish_to_one_name_share_a_commit(node, client):

@@ -119,6 +119,7 @@ def test_a_script_whose_key_changes_runs_again(node: FakeNode, client: FakeClien
     other = node.connect()
     client.send(call("add", b"n"))
     node.release_reads()
+    node.end_turn()
     assert client.read() == [], "it waits for the log"
     other.send(SetString(b"n", b"10"))
     queue = node.queues[node.shard_of(b"n")]
@@ -147,6 +148,7 @@ def test_below_level_7_a_script_whose_key_never_rests_gives_up() -> None:
     shard, other = node.shard_of(b"n"), node.connect()
     for number in range(limits.SCRIPT_TRIES):
         node.release_reads()
+        node.end_turn()
         other.send(SetString(b"n", b"%d" % number))
         node.queues[shard].reverse()
         node.commit()
@@ -174,6 +176,7 @@ def test_a_script_sees_its_own_writes_and_nobody_does_before_it_ends(node: FakeN
     other = node.connect()
     client.send(call("script", b"ks", b"sk"))
     node.release_reads()
+    node.end_turn()
     assert seen == [b"new", 5000, 2]
     other.send(GetString(b"ks"))
     node.release_reads()

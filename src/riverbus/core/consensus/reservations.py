@@ -82,7 +82,7 @@ class Reservations:
         self._touch()
 
     def parks(self, write: Write) -> bool:
-        sender = None if write.client is None else write.client.id
+        sender = None if write.client is None else write.client.id or None  # 0 stands for several connections
         return self.delays(sender, write.commands, partial(self._submit, write))
 
     def delays(self, sender: Hashable | None, commands: Iterable[Command | Run], go_on: Callable[[], None]) -> bool:

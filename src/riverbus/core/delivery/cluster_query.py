@@ -79,6 +79,9 @@ class LearnScript(msgspec.Struct, tag=True, frozen=True):
 class ForgetScripts(msgspec.Struct, tag=True, frozen=True): ...
 
 
+class StopScripts(msgspec.Struct, tag=True, frozen=True): ...
+
+
 class About(msgspec.Struct, tag=True, frozen=True, rename={"report_name": "topic"}):
     """Asks a node for a report: see reports.py."""
 
@@ -104,7 +107,17 @@ class Counts(msgspec.Struct, frozen=True):
 
 
 Question: TypeAlias = (
-    Channels | Subscribed | Patterns | Numsub | Holds | Cleaned | ScriptsOf | LearnScript | ForgetScripts | About
+    Channels
+    | Subscribed
+    | Patterns
+    | Numsub
+    | Holds
+    | Cleaned
+    | ScriptsOf
+    | LearnScript
+    | ForgetScripts
+    | StopScripts
+    | About
 )
 AnswerT = TypeVar("AnswerT", Names, Counts, NameCounts, NodeReport)
 
@@ -139,6 +152,8 @@ def answer(registry: Delivery, question: Question) -> Task[Names | Counts | Name
             return (yield from subscribed(registry, pattern))
         case ScriptsOf(digests):
             return _bounded([script for digest in digests if (script := registry.scripts.get(digest)) is not None])
+        case StopScripts():
+            return Counts([int(registry.stop_scripts())])
         case LearnScript(script):
             registry.scripts.learn(script)
             return Counts([1])

@@ -48,6 +48,10 @@ class Delivery:
         self.fanout = Fanout(self.counters, self.blocked)
         self._is_turn_asked = False
 
+    def stop_scripts(self) -> bool:
+        """Aborts the scripts that run here. False if there are none."""
+        return False
+
     def spawn(self, task: Task[None]) -> None:
         """Adds a task to the run queue, and makes sure that a turn follows."""
         self.queue.add(task)

@@ -45,5 +45,15 @@ def flush(session: Session, _: ScriptFlush) -> Reply:
 
 
 def kill(session: Session, _: ScriptKill) -> Reply:
-    interpreter = session.registry.script_scheduler.interpreter
-    return OK if interpreter is not None and interpreter.stop() else NO_SCRIPT_RUNS
+    """A script that does not run here may run at its shard's leader."""
+    if session.registry.stop_scripts():
+        return OK
+    pending = expect(session)
+
+    def on_answers(answers: list[bytes]) -> None:
+        if not session.is_closed:
+            found = cluster_query.decode_answers(answers, cluster_query.Counts)
+            pending.resolve(OK if any(each.counts == [1] for each in found) else NO_SCRIPT_RUNS)
+
+    session.backend.ask_peers(cluster_query.encode(cluster_query.StopScripts()), on_answers)
+    return NOTHING

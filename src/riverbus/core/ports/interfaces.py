@@ -271,8 +271,6 @@ class Script(msgspec.Struct, gc=False):
     call: Eval | None  # None: it is only compiled
     protocol: int = 2  # the client's
     is_read_only: bool = False
-    is_exclusive: bool = False  # no other script may run meanwhile
-    is_suspect: bool = False  # SCRIPT KILL found it among others, and aborts it unless it now ends quickly
     calls: int = 0  # answered so far
 
 
@@ -287,8 +285,8 @@ class Caller(Protocol):
     def ended(self, reply: Reply) -> None:
         """What the script returned, or its error. What it did before an error counts, as in Redis."""
 
-    def stopped(self, error: ErrorReply | None, is_suspect: bool = False) -> None:
-        """The script was aborted, and must have no effect. Without an error it has to run again, exclusively."""
+    def stopped(self, error: ErrorReply) -> None:
+        """The script was aborted, and must have no effect."""
 
 
 class Interpreter(Protocol):

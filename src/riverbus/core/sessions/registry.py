@@ -96,7 +96,7 @@ class Registry(Delivery):
         self.durable = DurableNames(self)
         self.applied = Applied(self, self.durable, self.settings, self.users, self.on_user_changed)
         self.client_memory = ClientMemory()
-        self.script_scheduler = ScriptScheduler(self.spawn)
+        self.script_scheduler = ScriptScheduler(self.spawn, backend)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
         self.by_user: dict[str, list[Session]] = {}  # made on demand, and valid until a login or the turn's end
@@ -183,6 +183,9 @@ class Registry(Delivery):
                 batches[kind].append(kind(session, command, name, facts.keys_of(command)))
         for kind, batch in batches.items():
             kind.start_all(self, batch)
+
+    def stop_scripts(self) -> bool:
+        return self.script_scheduler.interpreter is not None and self.script_scheduler.interpreter.stop()
 
     def next_id(self) -> int:
         self._last_id += 1

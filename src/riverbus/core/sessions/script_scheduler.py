@@ -1,55 +1,58 @@
-"""Decides which of a node's scripts run together.
+"""Decides which of a node's scripts form a batch, and when it begins.
 
-Scripts that share a key or a connection form a batch: each sees the writes of those before it, and all commit as one
-transaction. Their keys and connections are locked until then, and later scripts wait in order. Batches run
-concurrently. The locks only avoid conflicts within this node; the log detects all others.
-
-Unrelated scripts of a shard are pooled into batches too, as that is cheaper. But one conflict repeats a whole batch. So
-the size of a pool grows by one with each success and halves with each setback, and a repeated script is not pooled.
+The waiting scripts of a lane, which is usually a shard, are one batch. The lane's next batch begins when this one has
+ended, or after SCRIPT_PATIENCE_S. A batch locks the keys and connections of its scripts, and later scripts that need
+one of them wait in order. The locks only avoid conflicts within this node; the log detects all others.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
+from itertools import count
 from typing import Any, Protocol
 
 from riverbus import limits
 from riverbus.core.loop.steps import Task
-from riverbus.core.ports.interfaces import Interpreter
+from riverbus.core.ports.interfaces import Clock, Interpreter
 
 
 class Schedulable(Protocol):
-    locks: tuple[bytes | int, ...]  # the id of its connection, and the keys that it is expected to use
-    shards: frozenset[int]
-    may_pool: bool
-    is_alone: bool  # it needs a batch of its own
+    locks: tuple[Hashable, ...]  # its connection, and the keys that it is expected to use
+    lane: Hashable | None  # None: it needs a batch of its own
 
-    def start_batch(self, jobs: list[Any]) -> None:
-        """Runs a batch that begins with this job. `ScriptScheduler.unlock` must follow."""
+    @property
+    def start_batch(self) -> Callable[[int, list[Any]], None]:
+        """Runs the batch with this number and these jobs. `ScriptScheduler.end` must follow."""
 
 
 class ScriptScheduler:
-    """The runtime provides `interpreter`. It is None where scripts can't run."""
+    """The runtime provides `interpreter`, which is None where scripts can't run. The engine provides `forwarder`."""
 
-    def __init__(self, spawn: Callable[[Task[None]], None]) -> None:
+    def __init__(self, spawn: Callable[[Task[None]], None], clock: Clock) -> None:
         self.interpreter: Interpreter | None = None
-        self._is_due = False
+        self.forwarder: Any = None  # opaque here: see core/handlers/scripting/forwarding.py
         self._spawn = spawn
-        self._pool_size = 1
+        self._clock = clock
+        self._is_due = self._has_timer = False
+        self._numbers = count(1)
         self._waiting: list[Schedulable] = []
-        self._locked: set[bytes | int] = set()
+        self._locked: dict[Hashable, int] = {}  # the batch that has each lock
+        self._locks: dict[int, list[Hashable]] = {}  # of each batch
+        self._busy: dict[Hashable, tuple[int, float]] = {}  # by lane: its batch, and when others stop waiting for it
 
     def add(self, job: Schedulable) -> None:
         self._waiting.append(job)
-        self._wake()
+        if not self._is_due and not (self._has_timer and job.lane in self._busy):
+            self._wake()
 
-    def unlock(self, jobs: Sequence[Schedulable], again: Sequence[Schedulable]) -> None:
-        """A batch has ended. Those of its jobs that run `again` come before all that wait."""
-        for job in jobs:
-            self._locked.difference_update(job.locks)
-        for job in again:
-            job.may_pool = False
-        self._pool_size = self._pool_size // 2 if again else min(self._pool_size + 1, limits.SCRIPT_BATCH_MAX)
+    def end(self, batch: int, again: Sequence[Schedulable], keep: Schedulable | None = None) -> None:
+        """Unlocks a batch, but for the job to `keep`. The jobs that run `again` come before all that wait."""
+        for lock in self._locks.pop(batch):
+            self._locked.pop(lock, None)
+        if keep is not None:
+            self._locks[batch] = list(keep.locks)
+            self._locked.update(dict.fromkeys(keep.locks, batch))
+        self._busy = {lane: busy for lane, busy in self._busy.items() if busy[0] != batch}
         self._waiting[:0] = again
         if self._waiting:
             self._wake()
@@ -59,38 +62,39 @@ class ScriptScheduler:
             self._is_due = True
             self._spawn(self._dispatch())
 
+    def _on_timer(self) -> None:
+        self._has_timer = False
+        if self._waiting:
+            self._wake()
+
     def _dispatch(self) -> Task[None]:
-        self._is_due = False
-        waiting, self._waiting = self._waiting, []
-        batches: list[list[Schedulable]] = []
-        forming: dict[bytes | int, int] = {}  # the batch that has each lock
-        blocked: set[bytes | int] = set()
-        pools: dict[frozenset[int], int] = {}
+        self._is_due, now = False, self._clock.time()
+        self._busy = {lane: busy for lane, busy in self._busy.items() if busy[1] > now}
+        batches = self._form_batches(now + limits.SCRIPT_PATIENCE_S)
+        if self._waiting and self._busy and not self._has_timer:
+            self._has_timer = True
+            self._clock.schedule(min([until for _, until in self._busy.values()]), self._on_timer)
+        for number, jobs in batches.items():
+            jobs[0].start_batch(number, jobs)
+            yield len(jobs)
+
+    def _form_batches(self, until: float) -> dict[int, list[Schedulable]]:
+        waiting, self._waiting, locked = self._waiting, [], self._locked
+        batches: dict[int, list[Schedulable]] = {}
+        blocked: set[Hashable] = set()  # the locks of jobs that go on waiting
         for job in waiting:
-            is_free = blocked.isdisjoint(job.locks) and self._locked.isdisjoint(job.locks)
-            if is_free:
-                at, *others = {forming[lock] for lock in job.locks if lock in forming} or (len(batches),)
-                is_free = not others
-            if is_free and at == len(batches) and job.may_pool:
-                if job.shards in pools and len(batches[pools[job.shards]]) < self._pool_size:
-                    at = pools[job.shards]
-                pools[job.shards] = at
-            if is_free and at == len(batches):
-                batches.append([job])
-            elif is_free and _may_join(batches[at], job):
-                batches[at].append(job)
-            else:
+            locks, (number, _) = job.locks, self._busy.get(job.lane, (0, 0.0))
+            is_open = not number or (number in batches and len(batches[number]) < limits.SCRIPT_BATCH_MAX)
+            if not (is_open and blocked.isdisjoint(locks) and {None, number}.issuperset(map(locked.get, locks))):
                 self._waiting.append(job)
-                blocked.update(job.locks)
+                blocked.update(locks)
                 continue
-            for lock in job.locks:
-                forming[lock] = at
-        self._locked.update(forming)
-        for batch in batches:
-            batch[0].start_batch(batch)
-            yield len(batch)
-
-
-def _may_join(batch: list[Schedulable], job: Schedulable) -> bool:
-    first = batch[0]
-    return len(batch) < limits.SCRIPT_BATCH_MAX and not (job.is_alone or first.is_alone) and job.shards == first.shards
+            if not number:
+                number = next(self._numbers)
+                batches[number], self._locks[number] = [], []
+                if job.lane is not None:
+                    self._busy[job.lane] = number, until
+            batches[number].append(job)
+            self._locks[number] += locks
+            locked.update(dict.fromkeys(locks, number))
+        return batches

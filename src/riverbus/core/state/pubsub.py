@@ -113,6 +113,11 @@ def dismiss(space: Keyspace, command: commands.Dismiss) -> Reply:
     return 1
 
 
+def pass_replies(space: Keyspace, command: commands.ScriptReplies) -> Reply:
+    """Changes nothing. Each node that applies this answers its own clients."""
+    return len(command.replies)
+
+
 def open_web_client(space: Keyspace, command: commands.WebClientOpen) -> Reply:
     return _charged(space, space.web_clients.open(command, space.time_ms, space.level >= DISTINCT_SOCKETS))
 

@@ -1,8 +1,8 @@
 """Executes the commands of scripts speculatively, to learn what they will answer once they are in the log.
 
 Reads go to the replica until a name is written, and then to its copy in an overlay. A copy of a stream has only the
-parts that commands have needed so far. A command that needs more replays the writes on larger copies. Stamps
-say whether the names have changed since. admission.py also rehearses transactions on an overlay.
+parts that commands have needed so far. A command that needs more replays that stream's few writes on a larger copy.
+Stamps say whether the names have changed since. admission.py also rehearses transactions on an overlay.
 """
 
 from __future__ import annotations
@@ -131,12 +131,13 @@ class Overlay(Keyspace):
         self.count = 0
         self._expiries = Expiries()
 
-    def borrow(self, name: bytes, real: Keyspace, parts: Parts = WHOLE) -> None:
-        """Copies a key with its channel, but of a stream only these parts."""
+    def borrow(self, name: bytes, real: Keyspace, parts: Parts = WHOLE) -> bool:
+        """Copies a key with its channel, but of a stream only these parts. False if some are left out."""
         store = self.store
         store.sources[name] = real.store
         key = real.find(name)
-        if isinstance(key, StreamKey) and not parts >= WHOLE:
+        is_whole = not isinstance(key, StreamKey) or parts >= WHOLE
+        if isinstance(key, StreamKey) and not is_whole:
             key = replace(key, groups={group: key.groups[group].frozen() for group in key.groups.keys() & parts})
         elif key is not None:
             key = key.frozen()
@@ -162,6 +163,14 @@ class Overlay(Keyspace):
         if key is not None:
             key.epoch = _EPOCH
             self.adopt(key)
+        return is_whole
+
+    def give_back(self, name: bytes) -> None:
+        """Forgets the copies of a name, so that it can be borrowed again."""
+        if (key := self.find(name)) is not None:
+            self.leave(key)
+        for log_name in (name, APART_PREFIX + name):
+            self.store.partitions[0].pop(log_name, None)
 
     def _reclaim(self, memory: int) -> bool:
         while memory > self.store.room:
@@ -220,7 +229,7 @@ def _stamp(store: Store, name: bytes, key: Key | None, version: int) -> bytes:
 # --- scripts ----------------------------------------------------------------------------------------------------------
 
 _KEY_ONLY: Parts = frozenset()
-_PARTS_MAX = 4  # beyond this, streams are copied whole, which bounds the replays
+_PARTS_MAX, _WRITES_MAX = 4, 64  # beyond these, a stream is copied whole, which bounds the replays
 
 
 def _parts_for(command: AnyCommand) -> Parts:
@@ -245,8 +254,9 @@ class Rehearsal:
         self.order_sensitive: set[bytes] = set()  # names with a command that does not commute with a PUBLISH
         self._keyspace_of = keyspace_of
         self._overlay: Overlay | None = None
-        self._parts = _KEY_ONLY
-        self._writes: list[tuple[AnyCommand, Sequence[bytes]]] = []
+        self._partial: dict[bytes, tuple[Parts, list[AnyCommand]]] = {}  # streams with their parts, and their writes
+        self._states: set[tuple[Keyspace, int]] = set()  # the shards that it has read, and at which entries
+        self._stamped_at: dict[bytes, tuple[Keyspace, int]] = {}
 
     def execute(self, command: AnyCommand, names: Sequence[bytes]) -> Outcome:
         """`names` are those that the command touches."""
@@ -257,31 +267,49 @@ class Rehearsal:
             self.order_sensitive.update(names)
         if write is None and len(names) == 1 and (overlay is None or names[0] not in overlay.store.sources):
             return query(self._use(names[0], parts), command, self.time_ms)
-        if not (parts <= self._parts or self._parts >= WHOLE):
-            self._parts |= parts if len(self._parts) < _PARTS_MAX else WHOLE
-            writes, self._writes, self._overlay = self._writes, [], None
-            for earlier in writes:
-                self.execute(*earlier)
-            overlay = self._overlay
+        if write is not None and len(names) > 1:
+            parts = WHOLE  # it could not be replayed for one of its names
         for name in names:
             if overlay is None or name not in overlay.store.sources:
-                real = self._use(name, self._parts)
-                if overlay is None:
-                    overlay = self._overlay = Overlay(real)
-                    overlay.time_ms = self.time_ms
-                overlay.borrow(name, real, self._parts)
+                overlay = self._borrow(name, parts, [])
+            elif name in self._partial:
+                had, writes = self._partial[name]
+                if len(writes) >= _WRITES_MAX or (not parts <= had and len(had) >= _PARTS_MAX):
+                    self._borrow(name, WHOLE, writes)
+                elif not parts <= had:
+                    self._borrow(name, had | parts, writes)
         assert overlay is not None
         if write is None:
             return query(overlay, command, self.time_ms)
-        self._writes.append((command, names))
+        if names[0] in self._partial:
+            self._partial[names[0]][1].append(command)
         outcome = write(overlay, command)
         if overlay.changes:  # such as the deletion of a stream
             overlay.changes.clear()
             self.order_sensitive.update(names)
         return outcome
 
+    def _borrow(self, name: bytes, parts: Parts, writes: list[AnyCommand]) -> Overlay:
+        """Copies a name, or replaces its partial copy, which has had these writes."""
+        real = self._use(name, parts)
+        if (overlay := self._overlay) is None:
+            overlay = self._overlay = Overlay(real)
+            overlay.time_ms = self.time_ms
+        if self._partial.pop(name, None) is not None:
+            overlay.give_back(name)
+        if not overlay.borrow(name, real, parts):
+            self._partial[name] = parts, writes
+        for command in writes:
+            WRITES[type(command)](overlay, command)
+        overlay.changes.clear()
+        return overlay
+
     def _use(self, name: bytes, parts: Parts) -> Keyspace:
         real, with_groups = self._keyspace_of(name), not parts <= ENTRIES
+        if self._stamped_at.get(name) == (state := (real, real.index)) and not with_groups:
+            return real
+        self._states.add(state)
+        self._stamped_at[name] = state
         stamp, before = stamp_of(real, name, self.time_ms), self.stamps.get(name)
         channel = real.store.log_of(name)
         is_newer = channel is not None and self.time_ms < channel.last_ms <= real.time_ms  # its ids could go back
@@ -290,6 +318,11 @@ class Rehearsal:
         elif with_groups or before is None:
             self.stamps[name] = stamp if with_groups else stamp[WITHOUT_GROUPS]
         return real
+
+    @property
+    def has_read_one_state(self) -> bool:
+        """All its reads were of one shard, which applied no entry between them."""
+        return len(self._states) <= 1
 
     def is_apart(self, name: bytes) -> bool:
         """True if no publish can change the stream of this name, as long as its stamp is current."""

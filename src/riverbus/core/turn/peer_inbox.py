@@ -20,6 +20,8 @@ from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import feed_of
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.feeds.feeds import Feeds
+from riverbus.core.handlers.scripting.forwarding import Forwarder
+from riverbus.core.handlers.scripting.guests import Guests
 from riverbus.core.model.membership import name_of
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.sessions.registry import Registry
@@ -44,6 +46,8 @@ class Receiving(Protocol):
     turns: ShardTurns
     disk: DiskWatch
     feeds: Feeds
+    forwarder: Forwarder
+    guests: Guests
     mark: Callable[[int], None]
     bad_messages: int
     last_bad_message: str | None
@@ -79,6 +83,7 @@ class PeerInbox:
         for shard in engine.shards:
             shard.memory_acks.on_link(peer)
         engine.turns.on_peer_up(peer)
+        engine.forwarder.on_peer_up(peer)
         engine.maintenance.on_peer_up(peer)
         engine.feeds.has_news = True
         engine.count_watcher.poll()
@@ -106,6 +111,11 @@ class PeerInbox:
                     self._shard(number).route.on_proposed(seq, index)
             case kinds.Rejected(number, seq, code, reason):
                 engine.on_rejected(self._shard(number).number, seq, code, reason)
+            case kinds.ScriptRequest(number):
+                engine.guests.on_request(peer, message, self._shard(number).replica)
+            case kinds.ScriptOutcome(number):
+                self._shard(number)  # it checks the number
+                engine.forwarder.on_outcome(message)
             case kinds.Ask(asked, question):
                 if asked == CLOCK_ASK:
                     engine.links.send(peer, kinds.Answer(asked, engine.clocks.answer(question)))

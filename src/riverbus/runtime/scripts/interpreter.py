@@ -1,8 +1,6 @@
 """Runs a node's scripts in another process (sandbox.py), which begins with the first script.
 
-Scripts run concurrently, and one frame in each direction carries the messages of all. A script that takes too much time
-or memory ends the process, so it cannot hold up the node. If several scripts were running, each runs again exclusively,
-and only the one that ends the process again fails.
+Scripts run one at a time. One that takes too much time or memory ends the process, so it cannot hold up the node.
 """
 
 from __future__ import annotations
@@ -30,7 +28,6 @@ from riverbus.limits import (
     SCRIPT_CPU_S,
     SCRIPT_MEMORY_BYTES,
     SCRIPT_SILENT_S,
-    SCRIPT_SUSPECT_CPU_S,
     SCRIPT_WORK_MAX,
 )
 from riverbus.messages import Encoded, ErrorReply, Reply
@@ -47,7 +44,6 @@ _SILENT = ErrorReply("ERR the script was ended: its interpreter did not go on. N
 _FAILED = ErrorReply("ERR the script was ended: it took too much memory. Nothing of it was carried out")
 _SLICE_S = 0.002  # the commands of scripts get so much of one turn
 _WAIT_MS, _WAIT_FOR_MAX = 1, 4  # so few scripts usually answer in less time than another turn would take
-_CONCURRENT_MAX = 256
 
 _Request = tuple[int, list[bytes]]  # a script's number, and a request as sandbox.lua describes it
 _decode = msgpack.Decoder(list[_Request]).decode
@@ -73,7 +69,6 @@ class ScriptProcess(asyncio.SubprocessProtocol):
         self._numbers = count()
         self._queued: deque[tuple[Script, Caller]] = deque()
         self._running: dict[int, tuple[Script, Caller]] = {}
-        self._is_exclusive = False  # the script that started last
         self._received = bytearray()
         self._requests: deque[_Request] = deque()
         self._outgoing: list[tuple[int, object, float]] = []
@@ -149,10 +144,8 @@ class ScriptProcess(asyncio.SubprocessProtocol):
         self._process, self._reason, self._unanswered = None, None, 0
         for buffer in (self._received, self._requests, self._outgoing):
             buffer.clear()
-        for script, caller in running.values():
-            is_guilty = script.is_exclusive or (len(running) == 1 and error is not _FAILED)  # garbage may be another's
-            reason = _KILLED if script.is_suspect and error is _TOO_LONG else error
-            self._take(caller.stopped, reason if is_guilty else None, error is _KILLED)
+        for _, caller in running.values():
+            self._take(caller.stopped, error)
         self._want_exchange()
 
     async def close(self) -> None:
@@ -202,16 +195,11 @@ class ScriptProcess(asyncio.SubprocessProtocol):
             self._starting = self._loop.create_task(self._start(), name="script interpreter")
 
     def _admit(self) -> None:
-        while self._queued and len(self._running) < _CONCURRENT_MAX:
-            script = self._queued[0][0]
-            if self._running and (script.is_exclusive or self._is_exclusive):
-                return
-            number, self._is_exclusive = next(self._numbers), script.is_exclusive
+        if self._queued and not self._running:
+            script, number = self._queued[0][0], next(self._numbers)
             self._running[number] = self._queued.popleft()
             inputs = () if script.call is None else (script.call.keys, script.call.arguments)
-            cpu_s = SCRIPT_SUSPECT_CPU_S if script.is_suspect else SCRIPT_CPU_S
-            message = script.text, script.digest, script.protocol, script.is_exclusive, inputs
-            self._outgoing.append((number, message, cpu_s))
+            self._outgoing.append((number, (script.text, script.digest, script.protocol, True, inputs), SCRIPT_CPU_S))
 
     def _send(self, pipe: asyncio.WriteTransport) -> None:
         if not self._outgoing or pipe.is_closing():
@@ -238,9 +226,7 @@ class ScriptProcess(asyncio.SubprocessProtocol):
                 self._answer(number, self._encoders[b"c"], reply)
             else:
                 del self._running[number]
-                if kind == b"x":
-                    caller.stopped(None)
-                elif words[0].startswith(b"-"):
+                if words[0].startswith(b"-"):
                     caller.ended(ErrorReply(words[0][1:-2].decode("utf-8", "surrogateescape")))
                 else:
                     caller.ended(Encoded(words[0]))
@@ -252,7 +238,7 @@ class ScriptProcess(asyncio.SubprocessProtocol):
         if number in self._running:
             script = self._running[number][0]
             script.calls += 1
-            is_granted = script.calls <= SCRIPT_WORK_MAX and not script.is_suspect
+            is_granted = script.calls <= SCRIPT_WORK_MAX
             granted_s = SCRIPT_CALL_CPU_S if is_granted else -SCRIPT_CALL_CPU_S  # so that endless commands end soon
             self._outgoing.append((number, reply if type(reply) is int else encode(reply), granted_s))
             if not self._is_exchange_due:

@@ -237,6 +237,8 @@ _LAYOUTS = (
     _Layout(36, control.Known, "*"),
     _Layout(37, control.Waits, "*", lambda tail: control.Waits(_text(tail)), _pack_reason),
     _Layout(44, messages.StateCopy, "HQ"),
+    _Layout(50, messages.ScriptRequest, "HQQQQ*"),
+    _Layout(51, messages.ScriptOutcome, "HQQ*"),
     _Layout(64, control.BulkRequest, "HQ"),
     _Layout(65, control.BulkOffer, "Q16s"),
     _Layout(66, control.BulkMissing, "*", lambda tail: control.BulkMissing(_text(tail)), _pack_reason),

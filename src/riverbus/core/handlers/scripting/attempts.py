@@ -1,4 +1,8 @@
-"""One run of a job: checks and rehearses each command that its scripts call, and collects their effects."""
+"""One run of a job: checks and rehearses each command that its scripts call, and collects their effects.
+
+An attempt may end before its script does: it is aborted, dropped, or sent back to its client's node. Then every further
+call gets an error, and the script's result is ignored.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +12,19 @@ from typing import TYPE_CHECKING, Any
 
 from riverbus import commands, limits
 from riverbus._native import size_of
-from riverbus.commands import FACTS, Command, Eval, Order, Publish, ScriptLoad, XAdd, in_database, touched_by
+from riverbus.commands import FACTS, Command, Eval, Order, Publish, ScriptLoad, XAdd, XTrim, in_database, touched_by
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.atomic import PARTS, prepared_for_log
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import CHECKED, first_refusal
 from riverbus.core.handlers.scripting.commits import Effect
-from riverbus.core.handlers.scripting.jobs import Answer, Job
+from riverbus.core.handlers.scripting.jobs import SENT_BACK, Answer, Guest, Job
 from riverbus.core.handlers.scripting.sources import fetch, script_of
 from riverbus.core.model import refusals
+from riverbus.core.model.rules import NONE
+from riverbus.core.ports.writes import ack_of
+from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import with_node_size
 from riverbus.core.state.admission import LIMIT_ERRORS
 from riverbus.core.state.execute import ON_STREAMS
@@ -30,48 +37,61 @@ if TYPE_CHECKING:
 _REHEARSED = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, commands.FlushAll, commands.FlushDatabase}
 _REHEARSED -= {commands.ChannelGroupCreate}  # no stamp covers the channel of a name that is apart
 _MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
+_OF_ANY_NODE = (commands.Ping, commands.Time)  # their handlers answer at once, and need no connection
 _COMMAND_BYTES, _ITEM_BYTES = 256, 32  # the encoding of a command, and of each of its keys or ids, at most
 _WRITE = Order.WRITE  # to look up a member of an enum takes as long as a call
+_ENDED = refusals.NO_SCRIPT_RUNS
 
 
 class Attempt:
-    """Implements `Caller`. `at` is its position in the batch."""
+    """Implements `Caller`. `is_first`: no job of the batch has run before it."""
 
-    def __init__(self, batch: ScriptBatch, at: int, job: Job) -> None:
-        self.at = at
+    def __init__(self, batch: ScriptBatch, job: Job, is_first: bool) -> None:
         self.job = job
+        self.guest = guest = job.line if type(job.line) is Guest else None
+        self.rights = job.session.rights if guest is None else guest.rights  # when it began
         self.replies: list[Reply] = []  # to the job's commands
         self.effects: list[Effect] = []
         self.used: dict[bytes, int] = {}  # keys, with their shards
         self.published: set[bytes] = set()
+        self.messages = 0
         self.refusal: ErrorReply | None = None  # the first one of the bus: then there must be no effects
+        self.has_ended = job.error is not None
+        self.is_dropped = False  # its job has to run again, at the front of a batch
         self._batch = batch
         self._session = job.session
+        self._is_first = is_first
+        self._is_awaited = False  # the batch has paused for it
+        self._uses_published = False  # one of its keys is also one of its channels
         self._database = 0  # of the present script
-        self._is_advancing = False
 
     # --- the job's commands -------------------------------------------------------------------------------------------
 
-    def advance(self) -> None:
-        """Goes on until a reply has to be waited for."""
-        self._is_advancing = True
-        while (done := len(self.replies)) < len(self.job.commands):
-            command = self.job.commands[done]
-            if isinstance(command, (Eval, ScriptLoad)):
-                self._run(command)
-            else:
-                self._execute(command, self._on_reply)
-            if len(self.replies) == done:
-                self._is_advancing = False
-                return
-        self._batch.on_ended(self)
+    def step(self) -> bool:
+        """Runs the job's next command. False if that has not ended: then the batch is woken when it has."""
+        done = len(self.replies)
+        command = self.job.commands[done]
+        if isinstance(command, (Eval, ScriptLoad)):
+            self._run(command)
+        else:
+            self._execute(command, self._on_reply)
+        self._is_awaited = not self.has_ended and len(self.replies) == done
+        return not self._is_awaited
 
     def _on_reply(self, reply: Reply) -> None:
-        self.replies.append(reply)
-        if not self._is_advancing:
-            self.advance()
+        if not self.has_ended:
+            self.replies.append(reply)
+            self.has_ended = len(self.replies) == len(self.job.commands)
+            if self._is_awaited:
+                self._wake_batch()
+
+    def _wake_batch(self) -> None:
+        self._is_awaited = False
+        self._batch.wake()
 
     def _run(self, command: Eval | ScriptLoad, may_fetch: bool = True) -> None:
+        if self.has_ended:
+            return
         registry = self._session.registry
         script = script_of(registry.scripts, command)
         if script is refusals.NO_SCRIPT and may_fetch:
@@ -80,8 +100,7 @@ class Attempt:
             self._on_reply(script)
         else:
             self._database = command.database if isinstance(command, Eval) else 0
-            script.protocol, script.is_exclusive = self._session.protocol, self.job.is_exclusive
-            script.is_suspect = self.job.is_suspect
+            script.protocol = (self.guest or self._session).protocol
             assert registry.script_scheduler.interpreter is not None
             registry.script_scheduler.interpreter.run(script, self)
 
@@ -94,27 +113,58 @@ class Attempt:
         else:
             self._on_reply(reply)
 
-    def stopped(self, error: ErrorReply | None, is_suspect: bool = False) -> None:
-        self.job.error, self.job.is_exclusive, self.job.is_suspect = error, True, is_suspect
-        self._batch.expel(self)
-        self._batch.on_ended(self)
+    def stopped(self, error: ErrorReply) -> None:
+        if not self.has_ended:
+            self.job.error = error
+            if self.guest is not None:
+                self.guest.stopped_at = len(self.replies)
+            self._end()
+
+    def drop(self) -> None:
+        if not self.has_ended:
+            self.is_dropped = True
+            self._end()
+
+    def _end(self) -> None:
+        self.has_ended = True
+        if self._is_awaited:
+            self._wake_batch()
+
+    def _send_back(self) -> ErrorReply:
+        self.stopped(SENT_BACK)
+        return _ENDED
+
+    def _fail(self, error: ErrorReply) -> ErrorReply:
+        """A key can't be read. Nothing is committed, even if the script catches the error."""
+        self.stopped(SENT_BACK if self.guest else error if self.job.watched is None else aborted(error.text))
+        return error
+
+    def _refuse(self, refusal: ErrorReply) -> ErrorReply:
+        """The script may catch this error and go on. The limit may be one that earlier jobs have used up."""
+        self.refusal = self.refusal or refusal
+        if not self._is_first:
+            self.drop()
+        elif self.guest is not None:
+            self._send_back()
+        return refusal
 
     # --- what a script calls ------------------------------------------------------------------------------------------
 
     def is_allowed(self, command: Command) -> bool:
-        rights = self._session.rights
+        rights = (self.guest or self._session).rights
         return rights is None or rights.denial(command) is None
 
     def call(self, command: Any, answer: Answer) -> None:
-        session = self._session
-        if session.is_closed:
-            answer(self._refuse(refusals.NO_SCRIPT_RUNS))
-        elif session.rights is not None and (denial := session.rights.denial(command)) is not None:
-            session.on_denied(denial, "lua")
-            answer(denial.reply(session.user))
-        elif type(command) in _MAY_BLOCK and command.block_ms is not None:
+        session, kind = self._session, type(command)
+        if self.has_ended or session.is_closed:
+            answer(self._refuse(_ENDED))
+        elif (rights := (self.guest or session).rights) is not None and (denial := rights.denial(command)) is not None:
+            if self.guest is None:
+                session.on_denied(denial, "lua")
+            answer(self._send_back() if self.guest else denial.reply(session.user))  # ACL LOG names the connection
+        elif kind in _MAY_BLOCK and command.block_ms is not None:
             self.call(command._replace(block_ms=None), answer)  # as in EXEC
-        elif type(command) is commands.Select:
+        elif kind is commands.Select:
             self._database = command.number if has_databases(session) else 0
             answer(OK)
         else:
@@ -122,8 +172,8 @@ class Attempt:
 
     def _execute(self, command: Any, answer: Answer) -> None:
         session, kind = self._session, type(command)
-        if session.is_closed:
-            answer(self._refuse(refusals.NO_SCRIPT_RUNS))
+        if self.has_ended or session.is_closed:
+            answer(self._refuse(_ENDED))
         elif (kind in CHECKED or session.backend.view.has_special_rules) and (
             error := first_refusal(session, [command])
         ):
@@ -136,26 +186,25 @@ class Attempt:
             answer(self._count(command) or self._publish(command))
         elif kind is commands.Answered:
             answer(command.reply)
+        elif kind in _OF_ANY_NODE:
+            answer(self._count(command) or session.registry.handlers[kind](session, command))
         elif FACTS[kind].order in (Order.FREE, Order.READ) or kind in (commands.ScriptExists, commands.ScriptFlush):
             self._ask_node(command, answer)
         else:
             answer(self._refuse(refusals.NOT_IN_SCRIPT))
 
-    def _refuse(self, refusal: ErrorReply) -> ErrorReply:
-        """The script may catch this error and go on. In a batch, the limit may be one that others have used up."""
-        self.refusal = self.refusal or refusal
-        if len(self._batch.jobs) > 1:
-            self._batch.expel(self)
-        return refusal
-
     def _ask_node(self, command: Command, answer: Answer) -> None:
-        if self.at and FACTS[type(command)].order is not Order.FREE:
-            self._batch.expel(self)  # KEYS and the like would miss the writes of the scripts before it
-        self._batch.load.work += 1
-        if self._batch.load.work > self._batch.load.work_max:
+        line, load = self.job.line, self._batch.load
+        load.work += 1
+        if isinstance(line, Guest):
+            answer(self._send_back())
+        elif not self._is_first and FACTS[type(command)].order is not Order.FREE:
+            self.drop()  # KEYS and the like would miss the writes of the scripts before it
+            answer(_ENDED)
+        elif load.work > load.work_max:
             answer(self._refuse(refusals.SCRIPT_TOO_LONG))
         else:
-            self.job.line.ask(command, answer)
+            line.ask(command, answer)
 
     def _count(self, command: Command) -> ErrorReply | None:
         """Returns a refusal if the batch's transaction gets too long or too large."""
@@ -169,87 +218,88 @@ class Attempt:
         return None
 
     def _publish(self, command: Publish) -> Reply:
-        self.published.add(command.channel)
-        self.effects.append(Effect(command, command, (command.channel,), True))
-        return self._session.registry.fanout.receivers(command.channel, command.kind)
-
-    def _on_read_index(self, shards: set[int], command: Command, answer: Answer, error: BusError | None) -> None:
-        if error is None:
-            self._batch.fresh |= shards
-            self._execute(command, answer)
-        else:
-            answer(self._refuse(error_reply(error)))
+        backend, channel = self._session.backend, command.channel
+        if self.guest is not None and (
+            backend.shard_of(channel) != self.guest.shard
+            or (backend.view.has_special_rules and ack_of(command, backend.view.rule_of) == NONE)
+        ):
+            return self._send_back()  # the entry with its reply could not have this message
+        self.published.add(channel)
+        self._uses_published |= channel in self.used
+        self.messages += 1
+        self.effects.append(Effect(command, command, (channel,)))
+        return self._session.registry.fanout.receivers(channel, command.kind)
 
     def _rehearse(self, command: Command, answer: Answer) -> None:
         """A key that the script has not declared may be of a shard whose read index has to be awaited."""
         batch, backend, names = self._batch, self._session.backend, touched_by(command)
-        shards = set()
-        for name in names:
-            if name not in self.used:
-                self.used[name] = backend.shard_of(name)
-            shards.add(self.used[name])
-            if batch.last_user.get(name, 0) > self.at:
-                batch.expel(self)
-            else:
-                batch.last_user[name] = self.at
+        shards = set(map(backend.shard_of, names))
+        is_published = not self.published.isdisjoint(names)
         if len(shards) > 1 and "keys" not in command._fields:
             answer(self._refuse(refusals.CROSS_SHARD))
-        elif not shards <= batch.fresh:
-            backend.await_read_index(shards - batch.fresh, partial(self._on_read_index, shards, command, answer))
+        elif self.guest is not None and (shards != self.job.shards or (is_published and len(self.job.commands) > 1)):
+            answer(self._send_back())  # also if it could miss a message of the script before it
+        elif not shards <= batch.shards:
+            backend.await_read_index(shards | batch.shards, partial(self._on_read_index, shards, command, answer))
         elif (warming := self._session.registry.warming) is None:
-            self._answer(command, names, answer)
+            answer(self._reply_to(command, names))
         else:
-            on_warm = partial(self._on_warm, command, names, answer)
-            warming.then([(name, command) for name in names], on_warm, partial(self._on_stuck, answer))
+            warming.then(
+                [(name, command) for name in names],
+                lambda: answer(self._reply_to(command, names)),
+                lambda error: answer(self._fail(error_reply(error))),
+            )
 
-    def _on_stuck(self, answer: Answer, error: BusError) -> None:
-        """Nothing is committed, even if the script catches the error."""
-        self._batch.failure = error_reply(error)
-        answer(self._batch.failure)
-
-    def _on_warm(self, command: Command, names: Sequence[bytes], answer: Answer) -> None:
-        if any(self._batch.last_user[name] > self.at for name in names):  # a later script has come between
-            self._batch.expel(self)
-        if self._session.is_closed:
-            answer(self._refuse(refusals.NO_SCRIPT_RUNS))
+    def _on_read_index(self, shards: set[int], command: Command, answer: Answer, error: BusError | None) -> None:
+        if error is None:
+            self._batch.shards |= shards
+            self._execute(command, answer)
         else:
-            self._answer(command, names, answer)
-
-    def _answer(self, command: Command, names: Sequence[bytes], answer: Answer) -> None:
-        rehearsal = self._batch.rehearsal
-        rehearsal.time_ms = rehearsal.time_ms or self._session.backend.time_ms(self.used[names[0]])
-        try:
-            reply = self._batch.failure or self._reply_to(command, names)
-        except OSError as error:
-            reply = self._batch.failure = self._session.registry.reads.report(error)
-        answer(reply)
+            answer(self._refuse(error_reply(error)))
 
     def _reply_to(self, command: Any, names: Sequence[bytes]) -> Reply:
-        is_plain, is_on_stream = commands.is_plain(command), type(command) in ON_STREAMS
-        if not is_plain:
-            command = prepared_for_log(self._session, command, 1)
-        elif is_on_stream:
-            command = with_node_size(self._session, command)
-        if (refusal := self._count(command)) is not None:
-            return refusal
-        outcome = self._batch.rehearsal.execute(command, names)
-        reply = outcome.render() if isinstance(outcome, Deferred) else outcome
-        if not is_plain and FACTS[type(command)].order is not _WRITE:
-            is_small = reply_bytes(reply) <= limits.OUTBOX_REPLIES_BYTES_MAX
+        session, batch, kind = self._session, self._batch, type(command)
+        if self.has_ended or session.is_closed:
+            return self._refuse(_ENDED)
+        for name in names:
+            if name not in self.used:
+                self.used[name] = session.backend.shard_of(name)
+                self._uses_published |= name in self.published
+        rehearsal, facts, work_before = batch.rehearsal, FACTS[kind], batch.load.work
+        rehearsal.time_ms = rehearsal.time_ms or session.backend.time_ms(self.used[names[0]])
+        try:
+            if kind is XAdd or kind is XTrim:
+                command = with_node_size(session, command)
+            if not (facts.is_plain is True or commands.is_plain(command)):
+                command = prepared_for_log(session, command, 1)
+            if (refusal := self._count(command)) is not None:
+                return refusal
+            outcome = rehearsal.execute(command, names)
+            reply = outcome.render() if type(outcome) is Deferred else outcome
+        except OSError as error:
+            return self._fail(session.registry.reads.report(error))
+        if facts.order is not _WRITE:
+            is_small = reply is None or type(reply) is int or reply_bytes(reply) <= limits.OUTBOX_REPLIES_BYTES_MAX
             return reply if is_small else self._refuse(refusals.REPLY_TOO_LARGE)
-        if isinstance(reply, ErrorReply):
+        if type(reply) is ErrorReply:
             return self._refuse(reply) if reply in LIMIT_ERRORS else reply
-        effect = Effect(command, command, names, is_plain, outcome, is_on_stream)
+        self.effects.append(effect := Effect(command, command, names, batch.load.work - work_before, outcome))
+        if kind in ON_STREAMS:
+            self._pin_down(effect)
+        return reply
+
+    def _pin_down(self, effect: Effect) -> None:
+        """An XADD is logged with the id that the script was given, unless the script's own messages may take that."""
+        command, outcome, rehearsal = effect.command, effect.outcome, self._batch.rehearsal
+        self.messages += type(command) is XAdd
         if (
             type(command) is XAdd
             and type(outcome) is bytes
-            and (command.key not in self.published or self._batch.rehearsal.is_apart(command.key))
+            and (command.key not in self.published or rehearsal.is_apart(command.key))
         ):
             if command.id is None or command.is_seq_auto:
                 id_ = tuple.__new__(MessageId, map(int, outcome.split(b"-")))
                 effect.command = tuple.__new__(XAdd, (command.key, command.body, id_, False, *command[4:]))
-        elif is_on_stream and not self.published.isdisjoint(self.used):
+        elif self._uses_published:
             effect.is_uncertain = True
-            self._batch.rehearsal.order_sensitive.update(names)
-        self.effects.append(effect)
-        return reply
+            rehearsal.order_sensitive.update(effect.names)

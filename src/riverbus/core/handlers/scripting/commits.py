@@ -3,26 +3,33 @@
 The first one is conditional on the stamps of its keys. If it conflicts, nothing is done, and the keys are reserved for
 the next attempt (consensus/reservations.py). Once it has committed, the other shards' parts follow, even if their
 results have changed. Below the level `STAMPS`, versions and digests of results replace stamps, and nothing is reserved.
+
+So a commit proves that the scripts have read the current state. Without effects, a read index has to prove that.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from riverbus import limits
 from riverbus._native import size_of
-from riverbus.commands import COLLECTIONS, FACTS, READ, Command, Transaction, level_of
+from riverbus.commands import COLLECTIONS, FACTS, READ, Command, Publish, ScriptReplies, Transaction, level_of
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.parts import admits_whole, by_shard, foreseen_refusal
 from riverbus.core.handlers.scripting.jobs import Job
 from riverbus.core.local.state import machine_of
+from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.levels import STAMPS
 from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.model.rules import NONE
-from riverbus.core.ports.writes import Result, Write, ack_of
+from riverbus.core.ports.writes import Client, Result, Write, ack_of
 from riverbus.core.state.admission import ANY_RESULT, digest_of
+from riverbus.core.state.execute import ON_STREAMS
 from riverbus.core.state.rehearsal import ALWAYS, NEVER
 from riverbus.core.state.replies import Outcome
 from riverbus.messages import NULL_ARRAY, BusError, DiskFull, ErrorReply, OutcomeUnknown
@@ -34,77 +41,149 @@ _DIVERGED = ErrorReply(
     "UNKNOWN all writes of the script are done, but another client came between its shards, so ids or results differ "
     "from those that it saw: give its keys a common {hash tag}"
 )
+_OUTDATED = ErrorReply("ERR the scripts have to run again")  # no client sees it
+_ENTRY_WORK = limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES  # so much gives a write an entry of its own
+_DIGEST_US = _STAMP_US = 3
 
 
 class Effect(msgspec.Struct, gc=False):
     called: Command
     command: Command  # the same, but an XADD has the id that the script was given
     names: Sequence[bytes] = ()
-    is_plain: bool = False
+    work: int = 1
     outcome: Outcome = None
-    is_on_stream: bool = False
     is_uncertain: bool = False  # its rehearsal lacked messages that the script had published to its own keys
 
     @property
     def must_match(self) -> bool:
         """Is it wrong for its result to differ from the rehearsal's? So it is with ids, and with popped elements."""
-        if self.is_on_stream or level_of(self.command) < COLLECTIONS:
-            return self.is_on_stream
+        if not self.names:
+            return False  # a shard's piece of a command, which was not rehearsed by itself
+        if (is_on_stream := type(self.command) in ON_STREAMS) or level_of(self.command) < COLLECTIONS:
+            return is_on_stream
         return any(access & READ for _, access in FACTS[type(self.command)].subjects_of(self.command).keys)
 
 
-class Commit:
-    """Reports to `batch`, once, how it has ended. `used` has the keys that were read or written, with their shards."""
+class _Part(msgspec.Struct):
+    """The effects on one shard. The last two fields are filled in only where stamps are not enough."""
 
-    def __init__(self, batch: ScriptBatch, used: Mapping[bytes, int], effects: list[Effect], is_shared: bool) -> None:
+    effects: list[Effect] = []
+    commands: list[Command] = []
+    work: int = 0
+    is_uncertain: bool = False
+    is_strict: bool = False  # some result must match
+    digests: tuple[int, ...] = ()
+
+
+class _Sharers:
+    """The `Client` of a transaction that is not that of one connection of this node.
+
+    The route asks it before each time that the transaction leaves for a leader. So a guest's effects enter the log only
+    in the term of its request, and its node may send it again once a later term has begun without them.
+    """
+
+    id = published = published_bytes = 0
+    rights_changed_at, is_closed = inf, False
+
+    def __init__(self, batch: ScriptBatch) -> None:
+        self._batch = batch
+
+    def refusal_of(self, command: Command) -> ErrorReply | None:
+        return _OUTDATED if self._batch.is_outdated() else None
+
+
+class Commit:
+    """Reports to `batch`, once, how it has ended."""
+
+    def __init__(self, batch: ScriptBatch) -> None:
         self._batch = batch
         self._job = batch.jobs[0]
-        self._session = session = self._job.session
-        self._client = None if is_shared else session
-        self._rehearsal = rehearsal = batch.rehearsal
+        self._session = batch.session
+        self._is_shared = len(batch.attempts) > 1 or bool(batch.guests)
+        self._rehearsal = batch.rehearsal
         self._stamps: dict[int, list[tuple[bytes, bytes]]] = {}
-        self._parts: dict[int, list[Effect]] = {}
+        self._parts: dict[int, _Part] = {}
         self._ephemeral: list[Command] = []
         self._has_diverged = False
-        for name, shard in used.items():
-            if name in rehearsal.stamps:
-                self._stamps.setdefault(shard, []).append((name, rehearsal.stamps[name]))
-        backend = session.backend
-        for effect in effects:
-            command = effect.command
-            if backend.view.has_special_rules and ack_of(command, backend.view.rule_of) == NONE:
-                self._ephemeral.append(command)
-            elif len(names := effect.names) == 1:
-                shard = used[names[0]] if names[0] in used else backend.shard_of(names[0])
-                self._parts.setdefault(shard, []).append(effect)
-            else:
-                for shard, piece in by_shard(session, command).items():
-                    self._parts.setdefault(shard, []).append(effect if piece is command else Effect(piece, piece))
 
-    def begin(self) -> None:
+    def begin(self) -> Task[None]:
+        yield from self._sort()
+        try:
+            yield from self._decide()
+        except OSError as error:  # it reads the state only before it submits
+            self._batch.refused(self._session.registry.reads.report(error))
+
+    def _sort(self) -> Task[None]:
+        """Sorts the stamps and the effects by shard."""
+        batch, backend, stamps = self._batch, self._session.backend, self._rehearsal.stamps
+        for used in slices(batch.used.items()):
+            for name, shard in used:
+                if name in stamps:
+                    self._stamps.setdefault(shard, []).append((name, stamps[name]))
+            yield len(used)
+        effects: Iterable[Effect] = batch.effects
+        if batch.has_publishes_last:
+            others = (each for each in batch.effects if type(each.command) is not Publish)
+            effects = chain(others, (each for each in batch.effects if type(each.command) is Publish))
+        for some in slices(effects):
+            for effect in some:
+                command = effect.command
+                if backend.view.has_special_rules and ack_of(command, backend.view.rule_of) == NONE:
+                    self._ephemeral.append(command)
+                elif len(effect.names) == 1:
+                    self._add(backend.shard_of(effect.names[0]), effect)
+                else:
+                    for shard, piece in by_shard(self._session, command).items():
+                        self._add(shard, effect if piece is command else Effect(piece, piece, work=effect.work))
+            yield len(some)
+
+    def _add(self, shard: int, effect: Effect) -> None:
+        part = self._parts.get(shard) or self._parts.setdefault(shard, _Part())
+        part.effects.append(effect)
+        part.commands.append(effect.command)
+        part.work += effect.work
+        part.is_uncertain |= effect.is_uncertain
+
+    def _decide(self) -> Task[None]:
         backend, watched, parts = self._session.backend, self._job.watched or {}, self._parts
-        keyed = {*self._stamps, *map(backend.shard_of, watched)}
+        keyed = {*self._stamps, *map(backend.shard_of, watched), *[guest.shard for guest in self._batch.guests]}
         if watched and len(keyed | parts.keys()) > 1:
             self._batch.committed(CROSS_SHARD)
-        elif not parts and not watched:
-            # Reads of a single key are consistent, whatever has happened to it since.
-            stamps = [stamp for some in self._stamps.values() for _, stamp in some]
-            if NEVER in stamps or (len(stamps) > 1 and not self._is_current()):
-                self._reserve_all()
+            return
+        if not parts and not watched:
+            if self._batch.is_fresh or not self._stamps:
+                yield from self._end_reads()
             else:
-                self._finish()
-        elif len(keyed) <= 1:
-            self._submit_first(min(keyed or parts))
+                backend.await_read_index(self._stamps, self._on_read_index)
+            return
+        for shard, part in parts.items():
+            if part.is_uncertain or len(keyed | parts.keys()) > 1 or backend.view.levels[shard] < STAMPS:
+                yield from self._note_results(part)
+        # Results can diverge in all shards but the first. If that matters in several, the keys are reserved.
+        strict = [shard for shard, part in parts.items() if part.is_strict]
+        if len(keyed) <= 1:
+            yield from self._submit_first(min(keyed or parts))
+        elif not (yield from self._is_current()) or (len(strict) > 1 and not self._job.conflicts):
+            self._reserve_all()
         else:
-            # Results can diverge in all shards but the first. If that matters in several, the keys are reserved.
-            strict = [shard for shard, some in parts.items() if any(each.must_match for each in some)]
-            if not self._is_current() or (len(strict) > 1 and not self._job.conflicts):
-                self._reserve_all()
-            else:
-                self._submit_first(next(shard for shard in (*strict, *parts, *keyed) if shard in keyed))
+            yield from self._submit_first(next(shard for shard in (*strict, *parts, *keyed) if shard in keyed))
 
-    def _is_current(self) -> bool:
-        return all(self._rehearsal.is_current(name) for some in self._stamps.values() for name, _ in some)
+    def _note_results(self, part: _Part) -> Task[None]:
+        digests = []
+        for effect in part.effects:
+            must_match = effect.must_match
+            part.is_strict |= must_match
+            digests.append(digest_of(effect.outcome) if must_match and not effect.is_uncertain else ANY_RESULT)
+            yield _DIGEST_US
+        part.digests = tuple(digests) if part.is_strict and admits_whole(self._session) else ()
+
+    def _is_current(self) -> Task[bool]:
+        """True if no key has changed from its first use until this check began."""
+        for name, _ in chain.from_iterable(self._stamps.values()):
+            if not self._rehearsal.is_current(name):
+                return False
+            yield _STAMP_US
+        return True
 
     def _reserve_all(self) -> None:
         """A conflict is foreseen. Empty transactions that conflict reserve the keys."""
@@ -115,46 +194,78 @@ class Commit:
         self._job.reserved = self._job.reserved.union(names)
         _submit_stamps(self._job, names, NEVER, self._on_first, self._rehearsal.time_ms)
 
-    def _submit_first(self, shard: int) -> None:
-        session, effects, stamps = self._session, self._parts.pop(shard, []), self._stamps.get(shard, ())
-        writes, watched = tuple([each.command for each in effects]), tuple((self._job.watched or {}).items())
-        if session.backend.view.levels[shard] >= STAMPS:
-            expected = self._digests(effects) if True in [each.is_uncertain for each in effects] else ()
-            time_ms = self._rehearsal.time_ms if stamps else 0
-            transaction = Transaction(watched, writes, expected, False, tuple(stamps), time_ms)
-        elif self._is_current():
-            versions = [
-                (name, machine_of(session.registry, name).version(name, self._rehearsal.time_ms)) for name, _ in stamps
-            ]
-            transaction = Transaction((*watched, *versions), writes, self._digests(effects))
+    # --- without effects ----------------------------------------------------------------------------------------------
+
+    def _end_reads(self) -> Task[None]:
+        """Reads of one key or of one state are consistent, whatever has happened since."""
+        stamps = [stamp for some in self._stamps.values() for _, stamp in some]
+        is_one = len(stamps) <= 1 or self._rehearsal.has_read_one_state
+        if NEVER not in stamps and (is_one or (yield from self._is_current())):
+            self._finish()
         else:
-            self._batch.conflicted()
-            return
+            self._reserve_all()
+
+    def _on_read_index(self, error: BusError | None) -> None:
+        if error is None:
+            self._session.registry.spawn(self._confirm_reads())
+        else:
+            self._batch.committed(error_reply(error))
+
+    def _confirm_reads(self) -> Task[None]:
+        try:
+            is_current = yield from self._is_current()
+        except OSError:
+            is_current = False  # the next attempt reports it
+        if is_current and not self._batch.is_outdated():
+            self._finish()
+        else:
+            self._batch.repeat()
+
+    # --- the first shard ----------------------------------------------------------------------------------------------
+
+    def _submit_first(self, shard: int) -> Task[None]:
+        session, part, stamps = self._session, self._parts.pop(shard, _Part()), self._stamps.get(shard, ())
+        watched, time_ms, guests = tuple((self._job.watched or {}).items()), self._rehearsal.time_ms, self._batch.guests
+        if guests:
+            part.commands.append(ScriptReplies(tuple([(it.origin, it.number, it.replies) for it in guests])))
+        writes = tuple(part.commands)
+        if session.backend.view.levels[shard] >= STAMPS:
+            expected = part.digests if part.is_uncertain else ()
+            transaction = Transaction(watched, writes, expected, False, tuple(stamps), time_ms if stamps else 0)
+        else:
+            versions = [(name, machine_of(session.registry, name).version(name, time_ms)) for name, _ in stamps]
+            if not (yield from self._is_current()):
+                self._batch.conflicted()
+                return
+            transaction = Transaction((*watched, *versions), writes, part.digests)
         if self._parts and (refusal := foreseen_refusal(session, self._rest(is_checked=False).items())):
             self._batch.refused(refusal)
             return
-        write = Write((transaction,), self._on_submitted, self._client, shards=(shard,))
-        if not transaction.expected and False not in [each.is_plain for each in effects]:
-            write.plain_count, write.size = len(writes), size_of(transaction)
+        client: Client = _Sharers(self._batch) if self._is_shared else session
+        write = Write((transaction,), self._on_submitted, client, shards=(shard,))
+        if not transaction.expected:  # it is weighed already, so the route need not do that
+            write.extra_work = min(max(0, part.work - len(writes)), _ENTRY_WORK)
+            write.plain_count, write.size = len(writes) + write.extra_work, size_of(transaction)
         session.backend.submit(write)
-
-    def _digests(self, effects: Sequence[Effect]) -> tuple[int, ...]:
-        digests = [digest_of(it.outcome) if it.must_match and not it.is_uncertain else ANY_RESULT for it in effects]
-        return tuple(digests) if any(it.must_match for it in effects) and admits_whole(self._session) else ()
 
     def _on_submitted(self, write: Any) -> None:
         job, [result] = self._job, write.results
         if result is NULL_ARRAY:
             job.reserved = job.reserved.union(dict(write.commands[0].stamps))
-        elif job.reserved and not isinstance(result, BusError):
+        elif job.reserved and not isinstance(result, BusError) and result is not _OUTDATED:
             job.reserved = job.reserved.difference(dict(write.commands[0].stamps))
+        is_refused = result is NULL_ARRAY or isinstance(result, BusError | ErrorReply)
+        for guest in self._batch.guests:
+            guest.may_be_logged = not is_refused or isinstance(result, OutcomeUnknown)
         self._on_first(write)
 
     def _on_first(self, write: Write) -> None:
         result = write.results[0]
-        if isinstance(result, ErrorReply):
+        if result is _OUTDATED:
+            self._batch.repeat()
+        elif isinstance(result, ErrorReply):
             self._batch.refused(result)
-        elif isinstance(result, DiskFull) and self._client is None:
+        elif isinstance(result, DiskFull) and self._is_shared:
             self._batch.refused(error_reply(result))  # some of the scripts may only read or delete
         elif (error := _error_in(write.results)) is not None:
             self._batch.committed(error)  # of the bus; or below level 6, of a single write
@@ -169,9 +280,9 @@ class Commit:
 
     def _rest(self, is_checked: bool, ignores_memory: bool = False) -> dict[int, Transaction]:
         rest = {}
-        for shard, effects in self._parts.items():
-            writes = tuple([each.command if is_checked else each.called for each in effects])
-            rest[shard] = Transaction((), writes, self._digests(effects) if is_checked else (), ignores_memory)
+        for shard, part in self._parts.items():
+            writes = part.commands if is_checked else [each.called for each in part.effects]
+            rest[shard] = Transaction((), tuple(writes), part.digests if is_checked else (), ignores_memory)
         return rest
 
     def _submit_rest(self) -> None:
@@ -191,7 +302,8 @@ class Commit:
 
     def _finish(self) -> None:
         if self._ephemeral:
-            self._session.backend.submit(Write(self._ephemeral, lambda _: None, self._client, ack=NONE))
+            client = None if self._is_shared else self._session
+            self._session.backend.submit(Write(self._ephemeral, lambda _: None, client, ack=NONE))
         self._batch.committed(_DIVERGED if self._has_diverged else None)
 
 

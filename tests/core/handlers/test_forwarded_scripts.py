@@ -1,0 +1,245 @@
+"""Followers send scripts to the leader. Each takes effect once, and its client notices a failover only as a pause."""
+
+from functools import partial
+from random import Random
+
+import pytest
+
+from riverbus import limits
+from riverbus.core.handlers.scripting import forwarding
+from riverbus.core.model.levels import LEVEL
+from riverbus.messages import ErrorReply
+from riverbus.messages.peer import ScriptOutcome, ScriptRequest
+from riverbus.sim.clients import SimConnection, command
+from riverbus.sim.network import SimLinks
+from riverbus.sim.ports import SimInterpreter
+from riverbus.sim.swarm import Weather, Window
+from riverbus.sim.world import Options, World
+from tests.sim.gateway_mutants import QUIET
+from tests.sim.mutants import NO_DISK
+
+
+class Counting(SimInterpreter):
+    """It never ends a script with the line WAIT, until that is stopped."""
+
+    def __init__(self):
+        super().__init__()
+        self.runs, self.waiting = 0, []
+
+    def run(self, script, caller):
+        self.runs += 1
+        if script.text == b"WAIT":
+            self.waiting.append(caller)
+        else:
+            super().run(script, caller)
+
+    def stop(self):
+        waiting, self.waiting = self.waiting, []
+        for caller in waiting:
+            caller.stopped(ErrorReply("ERR killed"))
+        return bool(waiting)
+
+
+class Cluster:
+    def __init__(self, shards=1):
+        changes = {"nodes": 3, "shards": shards, "gateways": 0, "workers": 0, "has_upgrade": False, "wait_s": 10.0}
+        changes |= {"has_operator": False, "weather": Weather(), "window": Window()}
+        self.world = world = World(Options(1, has_faults=False, changes=NO_DISK | QUIET | changes))
+        world.begin()
+        self.run(1.0)
+        self.leader = world.leader_of(world.shard_of("n"), world.nodes)
+        self.follower, self.other = [node for node in world.nodes if node is not self.leader]
+        self.interpreters = {node: Counting() for node in (self.leader, self.follower, self.other)}
+        for node, interpreter in self.interpreters.items():
+            node.engine.registry.script_scheduler.interpreter = interpreter
+
+    @property
+    def runs(self):
+        """At the leader and at each follower."""
+        return [each.runs for each in self.interpreters.values()]
+
+    def run(self, seconds, until=lambda: False):
+        return self.world.clock.run_for(seconds, until)
+
+    def send(self, node, *commands):
+        """Returns the list that gets the replies."""
+        replies = []
+        connection = SimConnection(self.world.clock, Random(1), node, "client:1", replies.append, lambda: None)
+        connection.send(b"".join(command(*[word.encode() for word in words]) for words in commands))
+        return replies
+
+    def do(self, node, *commands):
+        replies = self.send(node, *commands)
+        assert self.run(5.0, lambda: len(replies) == len(commands)), replies
+        return replies
+
+
+def script(*lines):
+    return "EVAL", "\n".join(lines), "1", "n"
+
+
+COUNT, READ = script("INCR n"), script("GET n")
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+def test_scripts_of_all_nodes_run_once_at_the_leader_and_share_its_commits(cluster):
+    replica = cluster.leader.engine.shards[0].replica
+    before = replica.applied_index
+    replies = [cluster.send(node, COUNT, COUNT) for node in cluster.world.nodes for _ in range(10)]
+    cluster.run(0.5)
+    assert sorted(number for some in replies for number in some) == list(range(1, 61))
+    assert all(first < second for first, second in replies)
+    assert cluster.runs == [60, 0, 0]
+    assert replica.applied_index - before <= 4
+
+
+def test_a_script_has_the_database_and_the_protocol_of_its_client(cluster):
+    setup = ("SELECT", "3"), ("HSET", "n", "f", "1"), ("HELLO", "3")
+    *_, written, read, error = cluster.do(
+        cluster.follower, *setup, script("SET m 1", "TIME", "HGETALL n"), script("HGETALL n"), COUNT
+    )
+    assert written == read == {b"f": b"1"}
+    assert str(error).startswith("WRONGTYPE")
+    assert cluster.runs == [3, 0, 0]
+
+
+def test_a_script_that_only_reads_is_not_logged(cluster):
+    cluster.do(cluster.leader, ("SET", "n", "1"))
+    before = cluster.leader.engine.shards[0].replica.applied_index
+    assert cluster.do(cluster.follower, READ) == [b"1"]
+    assert cluster.leader.engine.shards[0].replica.applied_index == before
+
+
+def test_the_reply_outlives_a_leader_that_dies_at_its_commit(cluster):
+    replies = cluster.send(cluster.follower, COUNT)
+    engine = cluster.leader.engine
+    assert cluster.run(1.0, lambda: engine.machine(b"n").key_count)
+    cluster.world.network.cut(cluster.world.network.ways_of([cluster.leader.id]))
+    assert replies == []
+    assert cluster.run(9.0, lambda: replies)
+    assert (replies, cluster.runs) == ([1], [1, 0, 0])
+
+
+@pytest.mark.parametrize("comes_back", [False, True])
+def test_a_script_that_was_lost_with_its_leader_is_sent_again(cluster, comes_back):
+    replies = cluster.send(cluster.follower, COUNT, COUNT)
+    assert cluster.run(1.0, lambda: cluster.runs[0])
+    network = cluster.world.network
+    network.cut(ways := network.ways_of([cluster.leader.id]))
+    assert cluster.run(9.0, lambda: len(replies) == 2)
+    if comes_back:
+        network.mend(ways)
+        cluster.run(3.0)
+    assert replies == [1, 2]
+    assert cluster.do(cluster.other, ("GET", "n")) == [b"2"]
+
+
+@pytest.mark.parametrize(("lost", "words"), [(ScriptRequest, COUNT), (ScriptOutcome, READ), (None, COUNT)])
+def test_a_lost_link_neither_loses_a_script_nor_repeats_it(cluster, monkeypatch, lost, words):
+    send = SimLinks.send
+    cluster.do(cluster.leader, ("SET", "n", "1"))
+    with monkeypatch.context() as patched:
+        patched.setattr(SimLinks, "send", lambda links, peer, it: type(it) is lost or send(links, peer, it))
+        replies = cluster.send(cluster.follower, words)
+        cluster.run(0.1, lambda: lost is None and cluster.runs[0])
+    assert replies == []
+    cluster.follower.on_peer_up(cluster.leader.id)
+    cluster.run(0.5)
+    assert replies == [2 if words is COUNT else b"1"]
+    assert cluster.do(cluster.other, ("GET", "n")) == [b"2" if words is COUNT else b"1"]
+
+
+def test_without_a_majority_the_outcome_is_soon_unknown(cluster):
+    replies = cluster.send(cluster.follower, script("WAIT"))
+    assert cluster.run(1.0, lambda: cluster.runs[0])
+    cluster.world.network.cut(cluster.world.network.ways_of([cluster.follower.id]))
+    assert cluster.run(limits.FAILOVER_WAIT_S / 2, lambda: replies)
+    assert str(replies[0]).startswith("UNKNOWN")
+
+
+@pytest.mark.parametrize("line", ["DBSIZE", "SET {far} 1", "PUBLISH {far} 1"])
+def test_a_script_that_needs_its_node_or_another_shard_is_sent_back_without_effect(line):
+    cluster = Cluster(shards=2)
+    far = next(name for name in "abcdefgh" if cluster.world.shard_of(name) != cluster.world.shard_of("n"))
+    words = script("INCR n", line.format(far=far), "GET n")
+    assert cluster.do(cluster.follower, COUNT, words, COUNT) == [1, b"2", 3]
+    runs = cluster.runs[0]
+    assert cluster.do(cluster.follower, words) == [b"4"]
+    assert cluster.runs[0] == runs, "it is not sent again so soon"
+
+
+def test_the_leader_judges_a_script_by_its_user_and_the_node_of_the_client_logs_the_denial(cluster):
+    cluster.do(cluster.follower, ("ACL", "SETUSER", "ann", "on", "nopass", "~n", "+@all"))
+    log_in = "AUTH", "ann", "x"
+    assert cluster.do(cluster.follower, log_in, COUNT)[1] == 1
+    assert cluster.runs == [1, 0, 0]
+    assert str(cluster.do(cluster.follower, log_in, script("INCR n", "SET m 1"))[1]).startswith("NOPERM")
+    assert cluster.do(cluster.follower, ("MGET", "n", "m")) == [[b"2", None]]
+    assert [len(cluster.do(node, ("ACL", "LOG"))[0]) for node in (cluster.leader, cluster.follower)] == [0, 1]
+
+
+def test_a_follower_that_has_missed_a_change_of_its_user_can_not_write(cluster):
+    cluster.do(cluster.follower, ("ACL", "SETUSER", "ann", "on", "nopass", "~*", "+@all"))
+    replica = cluster.follower.engine.shards[0].replica
+    replica.stall()
+    cluster.do(cluster.leader, ("ACL", "SETUSER", "ann", "-incr"))
+    replies = cluster.send(cluster.follower, ("AUTH", "ann", "x"), COUNT)
+    cluster.run(0.2)
+    cluster.follower.on_client_bytes(replica.resume)
+    cluster.run(0.5)
+    assert str(replies[1]).startswith("NOPERM")
+    assert cluster.do(cluster.leader, ("GET", "n")) == [None]
+
+
+def test_script_kill_reaches_the_leader_and_spares_the_rest_of_the_pipeline(cluster):
+    replies = cluster.send(cluster.follower, COUNT, script("WAIT"), COUNT)
+    cluster.run(0.2)
+    assert cluster.do(cluster.follower, ("SCRIPT", "KILL")) == [b"OK"]
+    cluster.run(0.5)
+    assert list(map(str, replies)) == ["1", "ERR killed", "2"]
+
+
+def test_during_an_upgrade_scripts_run_at_their_own_nodes(cluster, monkeypatch):
+    monkeypatch.setattr(forwarding, "FORWARDED_SCRIPTS", LEVEL + 1)
+    replies = [cluster.send(node, COUNT) for node in cluster.world.nodes]
+    cluster.run(1.0)
+    assert sorted(replies) == [[1], [2], [3]]
+    assert all(cluster.runs)
+
+
+@pytest.mark.parametrize("body", [b"", b"\x95\x01\xa1a\x93\x00\x00\xc4\x00\x02\x91\x95\xc4\x00\x90\x90\xa0\xcc\xff"])
+def test_a_malformed_request_is_counted_and_ignored(cluster, body):
+    engine = cluster.leader.engine
+    cluster.leader.on_messages(cluster.follower.id, [ScriptRequest(0, engine.shards[0].replica.term, 1, 1, 1, body)])
+    assert (engine.bad_messages, cluster.runs) == (1, [0, 0, 0])
+
+
+def scripts_in(cluster, nodes, seconds):
+    """How many scripts 51 callers get done."""
+    done, until = [], cluster.world.clock.now + seconds
+
+    def on_reply(at, reply):
+        done.append(reply)
+        if cluster.world.clock.now < until:
+            connections[at].send(request)
+
+    request = command(*map(str.encode, COUNT))
+    connections = [
+        SimConnection(cluster.world.clock, Random(at), nodes[at % len(nodes)], "a:1", partial(on_reply, at), list)
+        for at in range(51)
+    ]
+    for connection in connections:
+        connection.send(request)
+    cluster.run(seconds + 0.1)
+    return len(done)
+
+
+@pytest.mark.full
+def test_callers_at_three_nodes_wait_for_about_as_many_commits_as_callers_at_the_leader(cluster):
+    at_leader, spread = (scripts_in(cluster, nodes, 0.1) for nodes in ([cluster.leader], cluster.world.nodes))
+    assert sum(cluster.runs) == at_leader + spread
+    assert spread >= 0.7 * at_leader
