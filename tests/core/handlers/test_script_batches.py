@@ -132,6 +132,18 @@ def test_a_script_that_has_only_read_runs_again_if_the_read_index_brings_a_chang
     assert client.do() == b"2"
 
 
+def test_a_script_that_only_reads_is_not_starved_by_writes_and_later_scripts():
+    client, runs = connect("SET a 0"), 0
+    client.send(eval_of("GET a"))
+    while not client.read() and (runs := runs + 1) < 10:
+        client.node.connect().send(eval_of("GET a"))
+        client.node.connect().send(*nouns("INCR a"))
+        client.node.commit()
+        client.node.release_reads()
+        client.node.end_turn()
+    assert runs < 4
+
+
 def test_scripts_that_share_a_commit_are_judged_again_if_their_rights_change_before_it():
     admin = connect("ACL SETUSER ann on nopass ~* +@all")
     node, client = admin.node, admin.node.connect()

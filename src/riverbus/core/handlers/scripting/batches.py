@@ -82,7 +82,7 @@ class ScriptBatch:
         self.session = session = jobs[0].session
         self.load = new_estimate(session)  # of all its commands, like `size`
         self.load.work_max = limits.SCRIPT_WORK_MAX
-        self.size = 0
+        self.size, self.size_max = 0, limits.SCRIPT_COMMANDS_BYTES_MAX
         self.rehearsal = Rehearsal(self.load.keyspace_of, 0)
         self.shards = set(jobs[0].shards)
         self.is_fresh = True  # it awaits a read index before it reads a shard
@@ -104,7 +104,7 @@ class ScriptBatch:
     def start(cls, number: int, jobs: list[Job]) -> None:
         batch, backend = cls(number, jobs), jobs[0].session.backend
         is_led = len(batch.shards) == 1 and backend.leads(*batch.shards) and backend.view.level >= STAMPS
-        if is_led and False in [job.reads_first for job in jobs]:
+        if is_led and not jobs[0].reads_first:
             batch.is_fresh = False
             batch._warm()
         elif batch.shards and False in [job.error is not None or job.session.is_closed for job in jobs]:
@@ -113,7 +113,7 @@ class ScriptBatch:
             batch._warm()
 
     def _on_read_index(self, error: BusError | None) -> None:
-        if error is None:
+        if error is None:  # an entry is being applied now, so the scripts wait for the run queue
             self.session.registry.spawn(self._after_read_index())
         else:
             self._finish([job.error or error_reply(error) for job in self.jobs])
@@ -198,7 +198,7 @@ class ScriptBatch:
             return
         self.size += (reply_size := sum(map(reply_bytes, attempt.replies)))
         if guest is not None and job.error is None:
-            if reply_size > limits.SCRIPT_FORWARD_BYTES_MAX or self.size > limits.SCRIPT_COMMANDS_BYTES_MAX:
+            if reply_size > limits.SCRIPT_FORWARD_BYTES_MAX or self.size > self.size_max:
                 job.error, guest.stopped_at = SENT_BACK, 0
             else:
                 guest.replies = tuple(map(guest.encoder.encode, attempt.replies))

@@ -42,7 +42,6 @@ _DIVERGED = ErrorReply(
     "from those that it saw: give its keys a common {hash tag}"
 )
 _OUTDATED = ErrorReply("ERR the scripts have to run again")  # no client sees it
-_ENTRY_WORK = limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES  # so much gives a write an entry of its own
 _DIGEST_US = _STAMP_US = 3
 
 
@@ -179,10 +178,13 @@ class Commit:
 
     def _is_current(self) -> Task[bool]:
         """True if no key has changed from its first use until this check began."""
-        for name, _ in chain.from_iterable(self._stamps.values()):
-            if not self._rehearsal.is_current(name):
-                return False
-            yield _STAMP_US
+        try:
+            for name, _ in chain.from_iterable(self._stamps.values()):
+                if not self._rehearsal.is_current(name):
+                    return False
+                yield _STAMP_US
+        except OSError:
+            return False  # the next attempt waits for the key, or reports why it can't be read
         return True
 
     def _reserve_all(self) -> None:
@@ -212,11 +214,7 @@ class Commit:
             self._batch.committed(error_reply(error))
 
     def _confirm_reads(self) -> Task[None]:
-        try:
-            is_current = yield from self._is_current()
-        except OSError:
-            is_current = False  # the next attempt reports it
-        if is_current and not self._batch.is_outdated():
+        if (yield from self._is_current()) and not self._batch.is_outdated():
             self._finish()
         else:
             self._batch.repeat()
@@ -243,8 +241,8 @@ class Commit:
             return
         client: Client = _Sharers(self._batch) if self._is_shared else session
         write = Write((transaction,), self._on_submitted, client, shards=(shard,))
-        if not transaction.expected:  # it is weighed already, so the route need not do that
-            write.extra_work = min(max(0, part.work - len(writes)), _ENTRY_WORK)
+        if not transaction.expected and part.work <= limits.SCRIPT_BATCH_WORK:  # the route need not weigh it again
+            write.extra_work = max(0, part.work - len(writes))
             write.plain_count, write.size = len(writes) + write.extra_work, size_of(transaction)
         session.backend.submit(write)
 
