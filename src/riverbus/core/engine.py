@@ -35,7 +35,7 @@ from riverbus.core.consensus.tickets import RightsCheck, feed_of
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.feeds.feeds import Feeds
-from riverbus.core.handlers.scripting.forwarding import Forwarder
+from riverbus.core.handlers.scripting.forwarding import ScriptForwarder
 from riverbus.core.handlers.scripting.guests import Guests
 from riverbus.core.handlers.table import BATCHED, HANDLERS
 from riverbus.core.local.groups import Groups
@@ -114,7 +114,7 @@ class Engine(CoreBase):
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.unready
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
-        self.forwarder = Forwarder(self.registry, self.shards, self.members, links, self.turns, settings.origin)
+        self.forwarder = ScriptForwarder(self.registry, self.shards, self.members, links, self.turns, settings.origin)
         self.registry.script_scheduler.forwarder = self.forwarder
         self.guests = Guests(self.registry, links)
         self.feeds = Feeds(self, self._reservations, touch)

@@ -203,6 +203,17 @@ def test_a_long_script_replays_only_a_few_writes_when_it_needs_more_of_a_stream(
     assert len(rehearsed) < 1100
 
 
+@pytest.mark.parametrize(("reads", "is_refused"), [(1, False), (200, True)])
+@pytest.mark.parametrize(
+    ("add_", "read_"), [("RPUSH a", "LRANGE b 0 -1"), ("HSET a", "HGETALL b"), ("ZADD a", "ZRANGE b 0 9999 BYSCORE")]
+)
+def test_the_work_of_a_read_counts_what_the_script_has_added(monkeypatch, add_, read_, reads, is_refused):
+    monkeypatch.setattr(limits, "SCRIPT_WORK_MAX", 2000)
+    pairs = "".join(f" {number} {number}" for number in range(1000))
+    reply = connect(memory=10**9).do(eval_of(add_ + pairs, "RENAME a b", *[read_] * reads, "EXISTS b"))
+    assert "as much work" in error_text(reply) if is_refused else reply == 1
+
+
 def test_scripts_that_add_and_publish_to_one_name_share_a_commit(node, client):
     def announce(keys, arguments):
         id_ = yield from commands("XADD b MAXLEN ~ 500 * f 1")

@@ -88,6 +88,13 @@ def machine_of(registry: Registry, name: bytes) -> StateMachine:
     return registry.replicas.machines[registry.replicas.shard_of(name)]
 
 
+def keyspaces_by_name(registry: Registry) -> Callable[[bytes], Keyspace]:
+    """Like `machine_of`, for many lookups."""
+    state = registry.replicas
+    assert isinstance(state, LocalState)
+    return lambda name: state.machines[state.shard_of(name)].keyspace
+
+
 def machines_of(registry: Registry) -> list[StateMachine]:
     """Like `machine_of`, for all shards."""
     assert isinstance(registry.replicas, LocalState)

@@ -41,7 +41,7 @@ from riverbus.core.state.execute import ON_STREAMS, WRITES, query
 from riverbus.core.state.idempotency.keys import PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.expiries import Expiries
-from riverbus.core.state.keys.key import Key, StreamKey
+from riverbus.core.state.keys.key import CollectionKey, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.core.state.operations import AnyCommand
@@ -323,6 +323,12 @@ class Rehearsal:
     def has_read_one_state(self) -> bool:
         """All its reads were of one shard, which applied no entry between them."""
         return len(self._states) <= 1
+
+    def keyspace_to_weigh(self, name: bytes) -> Keyspace:
+        """For an `Estimate`. It finds a collection as the rehearsal has left it, and so needs no forecast of that."""
+        if self._overlay is not None and isinstance(self._overlay.find(name), CollectionKey):
+            return self._overlay
+        return self._keyspace_of(name)
 
     def is_apart(self, name: bytes) -> bool:
         """True if no publish can change the stream of this name, as long as its stamp is current."""

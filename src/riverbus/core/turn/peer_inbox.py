@@ -20,7 +20,7 @@ from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import feed_of
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.feeds.feeds import Feeds
-from riverbus.core.handlers.scripting.forwarding import Forwarder
+from riverbus.core.handlers.scripting.forwarding import ScriptForwarder
 from riverbus.core.handlers.scripting.guests import Guests
 from riverbus.core.model.membership import name_of
 from riverbus.core.ports.interfaces import Links
@@ -46,7 +46,7 @@ class Receiving(Protocol):
     turns: ShardTurns
     disk: DiskWatch
     feeds: Feeds
-    forwarder: Forwarder
+    forwarder: ScriptForwarder
     guests: Guests
     mark: Callable[[int], None]
     bad_messages: int

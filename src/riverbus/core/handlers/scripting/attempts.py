@@ -17,7 +17,7 @@ from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.atomic import PARTS, prepared_for_log
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import CHECKED, first_refusal
+from riverbus.core.handlers.parts import CHECKED, SEEDED, first_refusal
 from riverbus.core.handlers.scripting.commits import Effect
 from riverbus.core.handlers.scripting.jobs import SENT_BACK, Answer, Guest, Job
 from riverbus.core.handlers.scripting.sources import fetch, script_of
@@ -28,6 +28,7 @@ from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import with_node_size
 from riverbus.core.state.admission import LIMIT_ERRORS
 from riverbus.core.state.execute import ON_STREAMS
+from riverbus.core.state.keys.estimate import BOUND
 from riverbus.core.state.replies import Deferred
 from riverbus.messages import OK, XADD, BusError, ErrorReply, MessageId, Reply, reply_bytes
 
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 _REHEARSED = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, commands.FlushAll, commands.FlushDatabase}
 _REHEARSED -= {commands.ChannelGroupCreate}  # no stamp covers the channel of a name that is apart
 _MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
+_PREPARED = {*SEEDED, *BOUND, commands.XRead, commands.Erase}  # `prepared_for_log` changes no others of these
+_UNCHECKED = _REHEARSED - CHECKED - _MAY_BLOCK  # without special rules, these are rehearsed as they are
 _OF_ANY_NODE = (commands.Ping, commands.Time)  # their handlers answer at once, and need no connection
 _COMMAND_BYTES, _ITEM_BYTES = 256, 32  # the encoding of a command, and of each of its keys or ids, at most
 _WRITE = Order.WRITE  # to look up a member of an enum takes as long as a call
@@ -162,6 +165,8 @@ class Attempt:
             if self.guest is None:
                 session.on_denied(denial, "lua")
             answer(self._send_back() if self.guest else denial.reply(session.user))  # ACL LOG names the connection
+        elif kind in _UNCHECKED and not self._database and not session.backend.view.has_special_rules:
+            self._rehearse(command, answer)
         elif kind in _MAY_BLOCK and command.block_ms is not None:
             self.call(command._replace(block_ms=None), answer)  # as in EXEC
         elif kind is commands.Select:
@@ -233,11 +238,12 @@ class Attempt:
     def _rehearse(self, command: Command, answer: Answer) -> None:
         """A key that the script has not declared may be of a shard whose read index has to be awaited."""
         batch, backend, names = self._batch, self._session.backend, touched_by(command)
-        shards = set(map(backend.shard_of, names))
-        is_published = not self.published.isdisjoint(names)
+        shards = {backend.shard_of(names[0])} if len(names) == 1 else set(map(backend.shard_of, names))
         if len(shards) > 1 and "keys" not in command._fields:
             answer(self._refuse(refusals.CROSS_SHARD))
-        elif self.guest is not None and (shards != self.job.shards or (is_published and len(self.job.commands) > 1)):
+        elif self.guest is not None and (
+            shards != self.job.shards or (len(self.job.commands) > 1 and not self.published.isdisjoint(names))
+        ):
             answer(self._send_back())  # also if it could miss a message of the script before it
         elif not shards <= batch.shards:
             backend.await_read_index(shards | batch.shards, partial(self._on_read_index, shards, command, answer))
@@ -270,7 +276,7 @@ class Attempt:
         try:
             if kind is XAdd or kind is XTrim:
                 command = with_node_size(session, command)
-            if not (facts.is_plain is True or commands.is_plain(command)):
+            if kind in _PREPARED and not commands.is_plain(command):
                 command = prepared_for_log(session, command, 1)
             if (refusal := self._count(command)) is not None:
                 return refusal
@@ -286,6 +292,8 @@ class Attempt:
         self.effects.append(effect := Effect(command, command, names, batch.load.work - work_before, outcome))
         if kind in ON_STREAMS:
             self._pin_down(effect)
+        elif facts.level == commands.COLLECTIONS and batch.load.ahead:
+            batch.load.ahead.pop()  # the estimate sees its growth in the rehearsal
         return reply
 
     def _pin_down(self, effect: Effect) -> None:

@@ -16,11 +16,11 @@ from collections.abc import Hashable, Mapping, Sequence
 from riverbus import limits
 from riverbus.commands import Command, Eval, Order, Publish, ScriptLoad, keys_of, stored_name
 from riverbus.core.delivery.replies import PendingReply, error_reply
-from riverbus.core.handlers.parts import new_estimate
 from riverbus.core.handlers.reads import version_of
 from riverbus.core.handlers.scripting.attempts import Attempt
 from riverbus.core.handlers.scripting.commits import Commit, Effect, release
 from riverbus.core.handlers.scripting.jobs import SENT_BACK, Guest, Job, ScriptLine
+from riverbus.core.local.state import keyspaces_by_name
 from riverbus.core.loop.steps import NOTHING, Task
 from riverbus.core.model.levels import STAMPS
 from riverbus.core.model.refusals import NO_INTERPRETER, NO_SCRIPT_RUNS, SCRIPT_CONFLICT
@@ -28,6 +28,7 @@ from riverbus.core.ports.interfaces import Cancellable
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
+from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.rehearsal import Rehearsal
 from riverbus.messages import NULL_ARRAY, BusError, ErrorReply, Reply, reply_bytes
 
@@ -80,10 +81,10 @@ class ScriptBatch:
     def __init__(self, number: int, jobs: list[Job]) -> None:
         self.jobs = jobs
         self.session = session = jobs[0].session
-        self.load = new_estimate(session)  # of all its commands, like `size`
+        self.rehearsal = Rehearsal(keyspaces_by_name(session.registry), 0)
+        self.load = Estimate(self.rehearsal.keyspace_to_weigh, session.backend.wall_ms())  # of all jobs, like `size`
         self.load.work_max = limits.SCRIPT_WORK_MAX
         self.size, self.size_max = 0, limits.SCRIPT_COMMANDS_BYTES_MAX
-        self.rehearsal = Rehearsal(self.load.keyspace_of, 0)
         self.shards = set(jobs[0].shards)
         self.is_fresh = True  # it awaits a read index before it reads a shard
         self.attempts: list[Attempt] = []

@@ -129,7 +129,7 @@ class Commit:
                 command = effect.command
                 if backend.view.has_special_rules and ack_of(command, backend.view.rule_of) == NONE:
                     self._ephemeral.append(command)
-                elif len(effect.names) == 1:
+                elif len(effect.names) == 1 or len(backend.view.shards) == 1:
                     self._add(backend.shard_of(effect.names[0]), effect)
                 else:
                     for shard, piece in by_shard(self._session, command).items():

@@ -50,8 +50,8 @@ class _Sent(msgspec.Struct, eq=False):
 
 
 @dataclass(eq=False)
-class Forwarder:
-    """Implements `Forwarding`. `open` has the requests without an outcome, by shard and number, the oldest first."""
+class ScriptForwarder:
+    """Implements `ToLeaders`. `open` has the requests without an outcome, by shard and number, the oldest first."""
 
     _registry: Registry
     _shards: Sequence[Shard]

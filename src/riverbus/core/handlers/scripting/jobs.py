@@ -67,7 +67,7 @@ class Guest(msgspec.Struct, eq=False):
         self.on_end(self, job, reply)
 
 
-class Forwarding(Protocol):
+class ToLeaders(Protocol):
     def takes(self, job: Job) -> bool:
         """Should the job run at another node?"""
 
@@ -102,7 +102,7 @@ class ScriptLine(Execution):
 
     def _pass_on(self) -> None:
         scheduler = self._session.registry.script_scheduler
-        forwarder: Forwarding | None = scheduler.forwarder
+        forwarder: ToLeaders | None = scheduler.forwarder
         while self.held and not self._is_away:
             if forwarder is not None and forwarder.takes(self.held[0]):
                 if not self._scheduled:
