@@ -53,7 +53,6 @@ class _DelayedCaller:
     def ended(self, reply: Reply) -> None:
         self._defer(partial(self._caller.ended, reply))
 
-    def stopped(self, error: ErrorReply | None, is_suspect: bool = False) -> None:
-        assert error is not None
+    def stopped(self, error: ErrorReply) -> None:
         self._is_stopped = True
         self._caller.stopped(error)

@@ -271,7 +271,6 @@ class Script(msgspec.Struct, gc=False):
     call: Eval | None  # None: it is only compiled
     protocol: int = 2  # the client's
     is_read_only: bool = False
-    calls: int = 0  # answered so far
 
 
 class Caller(Protocol):
