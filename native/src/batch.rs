@@ -282,7 +282,7 @@ pub fn apply_batch<'py>(
     let (py, (writes, open, effect_of)) = (store.py(), functions);
     let outcomes = PyList::empty(py);
     let mut effects = Effects { bytes: Vec::with_capacity(16 * operations.len()), effect_of };
-    store.borrow_mut().appended = Vec::with_capacity(operations.len());
+    store.borrow_mut().appended.reserve(operations.len()); // it has what the steps of a long transaction appended
     store.borrow_mut().operation = 0;
     let mut hashed = 0;
     for operation in operations {

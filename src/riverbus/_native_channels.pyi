@@ -183,6 +183,7 @@ class ChannelStore:
         """The memory that keys and streams may still take. It is negative if they have too much."""
 
     partitions: list[dict[bytes, Channel]]  # by the name's CRC-32
+    is_midway: bool  # while it is set, `get` and `find_key` first call `refuse_lookup`
     resident: list[dict[bytes, Channel | None]] | None  # disk channels, by `catalog_partition`
     garbage: list[bytes | None]  # dropped, but not freed yet
     cut: Cut

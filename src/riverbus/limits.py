@@ -7,7 +7,9 @@ MIB = 1024 * KIB
 GIB = 1024 * MIB
 
 # --- what a client may send -------------------------------------------------------------------------------------------
-MESSAGE_BYTES_MAX = 8 * MIB  # one payload, or one XADD's fields; an entry must hold it, and a peer's link carry it
+MESSAGE_BYTES_MAX = 8 * MIB  # a published payload: each subscriber gets a copy. Below level 10 also the limit of values
+VALUE_BYTES_MAX = 32 * MIB  # a string, or an element of a collection: a node copies it in some 10 ms
+FIELDS_BYTES_MAX = VALUE_BYTES_MAX + MIB  # the fields of a stream's entry: the largest value, and some others
 CHANNEL_BYTES_MAX = 16 * KIB  # a channel's or key's name may hold a GraphQL query; each entry of the log repeats it
 # The limit below level 8; tables count a longer name several times (core/model/long_names.py).
 SHORT_NAME_BYTES_MAX = 1024
@@ -16,9 +18,10 @@ DATABASES = 16  # SELECT knows so many, like Redis by default
 STORED_PREFIX_BYTES = 18  # the prefix of keys in databases other than 0 (commands/databases.py)
 PATTERN_BYTES_MAX = CHANNEL_BYTES_MAX
 PATTERN_WILDCARDS_MAX = 1024  # `*`, `?` and `[` in a pattern: each takes microseconds to compile and to match
-COMMAND_ARGS_MAX = 65_536  # bounds the list that a parser makes before it knows the command
-COMMAND_BYTES_MAX = 16 * MIB  # a whole command; one MESSAGE_BYTES_MAX payload and its framing, or many channel names
-DISCARDED_BYTES_MAX = 48 * MIB  # a too long command is read and refused; above this its client is dropped too
+COMMAND_ARGS_MAX = 262_144  # bounds the list that a parser makes before it knows the command
+COSTLY_ARGS_MAX = 65_536  # for a command that needs a microsecond or more for each argument, all in one turn
+COMMAND_BYTES_MAX = 72 * MIB  # a whole command: a script may get 64 MiB of arguments, with their framing
+DISCARDED_BYTES_MAX = 216 * MIB  # a too long command is read and refused; above this its client is dropped too
 DISCARDED_ARGS_MAX = 1024 * 1024  # the same bound for arguments: as many as Redis takes
 INLINE_BYTES_MAX = 64 * KIB  # an inline (telnet) command, as in Redis
 PUBLISH_RUN_MESSAGES_MAX = 1024  # pipelined publishes to one channel that travel as one command
@@ -38,12 +41,17 @@ STRANGER_BYTES_PER_TURN = 16 * KIB  # the bytes of those commands, so that a tur
 STRANGERS_COMMANDS_PER_TURN = 512  # the commands of all such connections together
 HELLO_SUBSCRIPTIONS_MAX = 512  # with more, HELLO can't change the protocol: it moves them all at once
 SUBSCRIPTIONS_PER_SESSION_MAX = 65_536
-TRANSACTION_COMMANDS_MAX = 16_384
-TRANSACTION_WORK_MAX = 4096  # small writes in a transaction that is one operation of the log: 20 ms on every node
+TRANSACTION_COMMANDS_MAX = 262_144
+TRANSACTION_WORK_MAX = 1_048_576  # small writes in one operation of the log: the shard's clients wait some seconds
+COMMAND_WORK_MAX = 65_536  # one command of those is applied in one turn: 0.3 s, well below an election timeout
+SHORT_WORK_MAX = 4096  # a transaction that takes 20 ms, and the longest one below level 10
+STEPPED_FROM_WORK = SHORT_WORK_MAX  # one with more work is applied in steps. The simulator lowers this and the next
+STEP_WORK = 1024  # one step of such a transaction: 5 ms to apply, and up to twice as long to plan or rehearse
 CACHED_KEYS_MAX = 10_000  # a connection's keys in CLIENT TRACKING; with more, it must forget the oldest
 WATCHED_MAX = 4096  # keys of a connection: each is looked up by WATCH, and again by EXEC on every node
 WATCHED_BYTES_MAX = 5 * MIB  # their names: they are in the operation of EXEC
-TRANSACTION_BYTES_MAX = 8 * MIB  # for a transaction that is one operation of the log: as much as one message
+# Each command counts 256 bytes more, and each key or element of a list 32: so 200,000 commands can have 64 MiB.
+TRANSACTION_BYTES_MAX = 128 * MIB
 IDEMPOTENCY_KEY_BYTES_MAX = 256  # kept per key of a window
 STREAM_NODE_ENTRIES = 100  # the default of stream-node-max-entries
 STREAM_NODE_ENTRIES_MAX = 10_000  # the highest CONFIG SET stream-node-max-entries: `~` may leave so many over
@@ -52,11 +60,11 @@ ERROR_CODES_MAX = 128  # counted apart, as in Redis: INFO errorstats has a line 
 SCRIPTS_BYTES_MAX = 8 * MIB  # the scripts known for EVALSHA; the longest unused one is forgotten first
 SCRIPT_CPU_S = 0.25  # the processor time of one script; only the node's other scripts wait meanwhile
 SCRIPT_CALL_CPU_S = 30e-6  # added for each command that it calls: about what the exchange with the node costs it
-SCRIPT_WORK_MAX = 16_384  # small writes of a script alone: Bull moves 1,000 jobs at once, with up to 9 commands each
+SCRIPT_WORK_MAX = TRANSACTION_WORK_MAX  # of a script alone, with its reads: its effects are a transaction
 SCRIPT_SUSPECT_CPU_S = 0.025  # of several running scripts, SCRIPT KILL aborts those that need more
 SCRIPT_SILENT_S = 5.0  # by the clock, for an interpreter that hangs: its process is stopped, or gets no processor
 SCRIPT_MEMORY_BYTES = 64 * MIB  # the memory of all scripts, with garbage that is not collected yet
-SCRIPT_COMMANDS_BYTES_MAX = 12 * MIB  # the commands of one script: they are one operation, with the watched keys
+SCRIPT_COMMANDS_BYTES_MAX = TRANSACTION_BYTES_MAX  # the commands of one script, counted in the same way
 SCRIPT_TRIES = 32  # after so many conflicts a script fails; from level 7 on it gets as many again, alone
 SCRIPT_BATCH_MAX = 64  # scripts in one transaction: a conflict repeats them all
 SCRIPT_BATCH_S = 0.05  # a batch starts no further script after this, as writers may wait for its keys
@@ -70,6 +78,13 @@ AUTHENTICATION_DEADLINE_S = 10.0  # where users are configured, a connection tha
 CLOSE_LINGER_S = 30.0  # a client that is refused while it is sending is heard so long, so that it reads the reason
 LINGER_BYTES_MAX = 1 * GIB  # so much of that client's input is thrown away
 LINGERING_MAX = 256  # so many such clients may linger; for one more the oldest is closed
+
+# --- below level 10, whose nodes apply an entry in one turn (core/model/sizes.py) -------------------------------------
+OLD_TRANSACTION_COMMANDS_MAX = 16_384
+OLD_TRANSACTION_BYTES_MAX = 8 * MIB
+OLD_SCRIPT_WORK_MAX = 16_384
+OLD_SCRIPT_COMMANDS_BYTES_MAX = 12 * MIB
+OLD_OPERATION_BYTES_MAX = 16 * MIB - KIB  # their leaders propose no entry above 16 MiB
 
 # --- what is in flight ------------------------------------------------------------------------------------------------
 SESSION_INFLIGHT_COMMANDS_MAX = 65_536  # then its socket is not read until some are answered
@@ -85,7 +100,7 @@ WRITE_BYTES = 512  # what a write costs beside its payload, in memory and in wor
 NODE_INFLIGHT_BYTES_MAX = 256 * MIB  # publishes waiting for a commit on one node; then -BUSY
 OUTBOX_HIGH_BYTES = 1 * MIB  # a subscriber's socket buffer above which it is served from its cursor
 OUTBOX_LOW_BYTES = 256 * KIB  # below this the subscriber is served again
-OUTBOX_REPLIES_BYTES_MAX = 64 * MIB  # replies that a client does not read; then it is disconnected
+OUTBOX_REPLIES_BYTES_MAX = 80 * MIB  # one reply: 64 MiB and their framing. A client with more unread is disconnected
 BEHIND_READ_BYTES = 256 * KIB  # read from a window for one lagging subscriber in one turn
 BEHIND_CURSORS_MAX = 16_384  # channels of its patterns in which one slow subscriber may lag; then it is disconnected
 BEHIND_VISITS_MAX = 256  # a slow subscriber is served in so many channels a turn: each costs some microseconds
@@ -140,13 +155,14 @@ EXPLAINED_MAX = 200  # subscribers that did not get a message: so many of a node
 
 # --- hashes, sets, sorted sets and lists ------------------------------------------------------------------------------
 COLLECTION_ELEMENTS_MAX = 16 * 1024 * 1024  # a key with so many takes no more; LREM searches a list in one step
-POPPED_ELEMENTS_MAX = 16_384  # one SPOP picks and removes them in one step: 100 ms
+POPPED_ELEMENTS_MAX = 262_144  # consecutive elements, removed in one step: up to 0.3 s for a sorted set
+PICKED_ELEMENTS_MAX = 16_384  # an SPOP that leaves some picks each: 100 ms. Below level 10 the limit of all pops
 POPPED_BYTES_MAX = 32 * MIB  # what it has removed must fit into a reply
 POP_GRACE_S = 5.0  # a blocking pop waits at least so long for a leader, or for its outcome, even at a cut-off node
 POP_PRECEDENCE_S = 0.1  # a read waits so long for the pops of blocked clients
 REPEATED_PICKS_MAX = 1024 * 1024  # a negative count of SRANDMEMBER and its like, which no stored size bounds
 SCORE_BYTES_MAX = 2 * KIB  # the text of a score; any double can be written out exactly in 1,077 bytes
-SCAN_MATCH_US_MAX = 128_000  # the estimated time of MATCH for one element of a collection, which may have 8 MiB
+SCAN_MATCH_US_MAX = 128_000  # the estimated time of MATCH for one element of a collection, which may have 32 MiB
 ELEMENTS_PER_WRITE = 8  # to add or remove so many strings takes as long as a small write
 READ_ELEMENTS_PER_WRITE = 32  # the same for reading consecutive elements
 CHUNK_ELEMENTS = 512  # one step of a long read, or one record of a snapshot
@@ -154,7 +170,7 @@ ELEMENT_CHUNK_BYTES = 256 * KIB  # such a chunk, or a page of a scan, ends with 
 
 # --- entries, snapshots and the log -----------------------------------------------------------------------------------
 ENTRY_BYTES_TARGET = 256 * KIB  # a turn's batch is cut here: apply time of one entry stays near a millisecond
-OPERATION_BYTES_MAX = 18 * MIB  # one operation of the log: the longest command, with a prefix for each of its keys
+OPERATION_BYTES_MAX = 136 * MIB  # one operation of the log: the largest transaction, with its watched keys
 LINGER_S = 0.001  # a group commit waits this long for more writes
 LONG_LINGER_S = 0.003  # or this long, if all clients waited for the last commit: 50 need that to come back
 LONG_LINGER_BACKOFF_S = 0.05  # after a futile long linger, there is no other for this long
@@ -167,9 +183,9 @@ MEMORY_FLUSH_S = 0.005  # entries of durability `memory` wait so long for their 
 # So many commits of durability `memory` may be ahead of the disks. Further ones begin only every COMMIT_WAIT_S.
 EARLY_COMMITS_MAX = RAFT_INFLIGHT_MESSAGES_MAX // 2
 SENDERS_MAX = 65_536  # nodes and gateways whose last batch a leader remembers, in all shards together
-RAFT_UNCOMMITTED_BYTES_MAX = 32 * MIB
+RAFT_UNCOMMITTED_BYTES_MAX = OPERATION_BYTES_MAX + 32 * MIB  # other writes go on beside the largest one
 RAFT_COMMITTED_BYTES_PER_READY = 4 * MIB
-PEER_FRAME_BYTES_MAX = 24 * MIB  # a raft message may carry one entry of a message of the largest size, twice framed
+PEER_FRAME_BYTES_MAX = 144 * MIB  # a raft message may carry the largest entry, twice framed
 COUNTS_FRAME_COST = 256 * KIB  # the subscriber counts of one frame take so much memory: some 1,700 names, 2 ms
 COUNTS_FRAME_BYTES_MAX = COUNTS_FRAME_COST + CHANNEL_BYTES_MAX + PATTERN_BYTES_MAX  # the last name may pass that
 COUNTS_WATCH_S = 1.0  # a node checks so often that it has missed none of a peer's subscriber counts
@@ -178,7 +194,8 @@ REMOTE_COUNTS_PART = 4  # other nodes' counts may take a quarter as much as limi
 RELAY_BYTES_TARGET = 1 * MIB  # the size of a frame with messages of durability none, which are not kept
 RELAY_BACKLOG_BYTES_MAX = 8 * MIB  # if so much waits for a peer, no more are added, so that Raft's messages still pass
 ASK_BACKLOG_BYTES_MAX = 64 * MIB  # if so much waits for a peer, it gets no questions, and empty answers
-PEER_OUTBOX_BYTES_MAX = 128 * MIB  # the unsent bytes for a peer that does not read; then its link is made anew
+# The unsent bytes for a peer that does not read; then its link is made anew. Only the largest entries get near it.
+PEER_OUTBOX_BYTES_MAX = 832 * MIB
 APPLIED_PER_TURN = 1024  # publishes and writes that a node applies in one turn, and what is left of the last entry
 UNAPPLIED_BYTES_MAX = 32 * MIB  # committed entries of a shard that wait for their turn
 PREFETCH_BYTES_MAX = 16 * MIB  # of cold messages that one entry waits for; it reads the rest on the event loop
@@ -446,11 +463,13 @@ GATEWAY_FETCHES_MAX = 128  # pages of history that a gateway asks for at a time;
 GATEWAY_FORWARDED_BYTES = 16 * MIB  # large commands that a gateway has under way at its home; further ones wait
 GATEWAY_LINE_BYTES = 1 * MIB  # a client's commands that wait for its proxy; then its socket is not read
 
-assert MESSAGE_BYTES_MAX + 64 * KIB < COMMAND_BYTES_MAX
+assert MESSAGE_BYTES_MAX < VALUE_BYTES_MAX < FIELDS_BYTES_MAX < 2 * FIELDS_BYTES_MAX < COMMAND_BYTES_MAX
+assert VALUE_BYTES_MAX <= POPPED_BYTES_MAX < 2 * FIELDS_BYTES_MAX < OUTBOX_REPLIES_BYTES_MAX
+assert STEP_WORK <= STEPPED_FROM_WORK < OLD_SCRIPT_WORK_MAX < COMMAND_WORK_MAX < TRANSACTION_WORK_MAX
 assert WEB_SILENT_S + WEB_POLL_S < PROXY_PATIENCE_S  # a client may have been checked just before
 assert EVENTS_PER_REQUEST_MAX * 6 * WEB_EVENT_BYTES_MAX < API_BODY_BYTES_MAX  # JSON may write a byte as 6
 assert COMMAND_BYTES_MAX + COMMAND_ARGS_MAX * STORED_PREFIX_BYTES < OPERATION_BYTES_MAX < PEER_FRAME_BYTES_MAX - MIB
-assert MESSAGE_BYTES_MAX < SCRIPT_COMMANDS_BYTES_MAX < OPERATION_BYTES_MAX - WATCHED_BYTES_MAX - WATCHED_MAX * 64
+assert COMMAND_BYTES_MAX < TRANSACTION_BYTES_MAX < OPERATION_BYTES_MAX - WATCHED_BYTES_MAX - WATCHED_MAX * 64
 assert CHANNEL_BYTES_MAX + STORED_PREFIX_BYTES < 2**16, "the log and snapshots have 16 bits for the length of a name"
 assert PUBLISH_RUN_BYTES_MAX <= ENTRY_BYTES_TARGET <= RAFT_MESSAGE_BYTES_MAX <= RAFT_UNCOMMITTED_BYTES_MAX
 assert ENTRY_BYTES_TARGET < RAFT_COMMITTED_BYTES_PER_READY
@@ -463,7 +482,6 @@ assert OUTBOX_LOW_BYTES < OUTBOX_HIGH_BYTES < OUTBOX_REPLIES_BYTES_MAX
 assert 2 * OUTBOX_REPLIES_BYTES_MAX < FEED_RECORD_BYTES_MAX < FEED_FRAME_BYTES_MAX - 2 * FEED_BACKLOG_BYTES
 assert BEHIND_READ_BYTES <= OUTBOX_HIGH_BYTES
 assert ANSWER_BYTES_MAX < PEER_FRAME_BYTES_MAX
-assert TRANSACTION_BYTES_MAX <= MESSAGE_BYTES_MAX
 assert len(b"durable:") + DURABLE_NAME_BYTES_MAX <= CLIENT_NAME_BYTES_MAX
 assert DURABLE_TARGETS_MAX <= DURABLE_CURSORS_PER_NAME_MAX
 assert DURABLE_LEAVE_CURSORS_MAX < DURABLE_CURSORS_PER_NAME_MAX

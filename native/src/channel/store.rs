@@ -75,6 +75,9 @@ pub struct ChannelStore {
     pub appended: Vec<Appended>,
     #[pyo3(get, set)]
     pub operation: usize,
+    /// An entry is applied in part. Lookups ask the subclass first, which may refuse them.
+    #[pyo3(get, set)]
+    is_midway: bool,
     #[pyo3(get, set)]
     applies_rules: bool,
     #[pyo3(get, set)]
@@ -133,6 +136,7 @@ impl ChannelStore {
             cut: Py::new(py, Cut::default())?,
             appended: Vec::new(),
             operation: 0,
+            is_midway: false,
             applies_rules: true,
             epoch: 0,
             messages: 0,
@@ -160,6 +164,7 @@ impl ChannelStore {
     }
 
     fn get<'py>(store: &Bound<'py, Self>, name: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, Channel>>> {
+        Self::pass_gate(store)?;
         let (py, this) = (store.py(), store.borrow());
         let mut found = this.known(name)?;
         if found.is_none() && this.absent > 0 {
@@ -175,6 +180,7 @@ impl ChannelStore {
         partitions: &Bound<'py, PyAny>,
         cataloged: i64,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        Self::pass_gate(store)?;
         let partition = partitions.get_item(crc32fast::hash(name.as_bytes()) % PARTITIONS)?;
         match partition.cast::<PyDict>()?.get_item(name)? {
             None if cataloged > 0 => Self::cataloged_key(store, name),
@@ -338,6 +344,13 @@ impl ChannelStore {
 
 impl ChannelStore {
     /// The channel if it is in memory, or Python's None if the name is known to have none.
+    fn pass_gate(store: &Bound<'_, Self>) -> PyResult<()> {
+        if store.borrow().is_midway {
+            store.call_method0(intern!(store.py(), "refuse_lookup"))?;
+        }
+        Ok(())
+    }
+
     fn known<'py>(&self, name: &Bound<'py, PyBytes>) -> PyResult<Option<Bound<'py, PyAny>>> {
         let py = name.py();
         let find = |all: &Py<PyList>, at: usize| all.bind(py).get_item(at)?.cast::<PyDict>()?.get_item(name);

@@ -245,7 +245,7 @@ impl Node {
 
     pub fn propose(&mut self, data: &[u8]) -> Result<(u64, u64)> {
         self.require_leader()?;
-        if data.len() > MESSAGE_BYTES_MAX / 4 {
+        if data.len() > MESSAGE_BYTES_MAX / 2 {
             return Err(Error::Value(format!("an entry of {} bytes", data.len())));
         }
         let mut entry = raft::eraftpb::Entry::new();

@@ -10,7 +10,7 @@ use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, Message, MessageT
 use crate::errors::{caught, Error, Result};
 use crate::raft::storage::conf_state_fault;
 
-pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+pub const MESSAGE_BYTES_MAX: usize = 288 << 20; // twice the largest entry, see OPERATION_BYTES_MAX in limits.py
 const ENTRIES_MAX: usize = 1 << 16;
 /// How far a peer's term may be ahead: a forged one near 2^64 would make the next campaign overflow.
 const TERM_LEAD_MAX: u64 = 1 << 20;

@@ -69,6 +69,7 @@ struct Limits {
     reserved_prefix: Vec<u8>,
     key_bytes: usize,
     value_bytes: usize,
+    arguments: usize,
     options_bytes: u8,
     templates: usize,
 }
@@ -114,7 +115,7 @@ impl Parts {
                 Part::Pairs => (rest.len().is_multiple_of(2)).then_some(rest.len())?,
                 Part::Keys | Part::Offsets | Part::Elements | Part::Values | Part::Fields | Part::Ids => rest.len(),
             };
-            let taken = args[at..].get(..count)?;
+            let taken = args[at..].get(..count).filter(|_| args.len() <= limits.arguments)?;
             at += count;
             let is_valid = match part {
                 Part::NewId if taken[count - 1] != b"*" => {

@@ -8,7 +8,7 @@ from msgspec import Meta
 
 from riverbus.limits import (
     CHANNEL_BYTES_MAX,
-    MESSAGE_BYTES_MAX,
+    FIELDS_BYTES_MAX,
     PATTERN_BYTES_MAX,
     REPEATED_PICKS_MAX,
     STORED_PREFIX_BYTES,
@@ -23,7 +23,7 @@ I64 = Annotated[int, Meta(le=I64_MAX)]  # msgpack has nothing below -2**63
 U64 = Annotated[int, Meta(ge=0)]
 Name = Annotated[bytes, Meta(max_length=STORED_NAME_BYTES_MAX)]
 Pattern = Annotated[bytes, Meta(max_length=PATTERN_BYTES_MAX)]
-Value = Annotated[bytes, Meta(max_length=MESSAGE_BYTES_MAX)]
+Value = Annotated[bytes, Meta(max_length=FIELDS_BYTES_MAX)]  # parsers and levels have lower limits
 Payloads = Annotated[list[Value], NOT_EMPTY]
 Elements = Annotated[tuple[Value, ...], NOT_EMPTY]
 Picks = Annotated[int, Meta(ge=-REPEATED_PICKS_MAX, le=I64_MAX)]  # how many random elements; negative: with repeats

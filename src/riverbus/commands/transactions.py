@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from riverbus.commands.bounds import Count, Name
-from riverbus.commands.facts import EXISTS, Order, command
+from riverbus.commands.facts import EXISTS, LARGE_WRITES, Order, command
 
 
 @command("multi", is_immediate=True)
@@ -47,6 +47,17 @@ class Transaction(NamedTuple):
     ignores_memory: bool = False  # it is the rest of an operation that other shards have admitted
     stamps: tuple[tuple[Name, Name], ...] = ()  # from level 7 on: a script's keys, see core/state/rehearsal.py
     time_ms: Count = 0  # with `stamps`: the time at which the script ran
+
+
+@command("", log=210, level=LARGE_WRITES, work=lambda _: 0)
+class LongTransaction(NamedTuple):
+    """A `Transaction` in parts, which are decoded and applied one a turn (core/state/long_transactions.py).
+
+    The route makes it. Its reply is that of the `Transaction`.
+    """
+
+    parts: tuple[bytes, ...]
+    frees_space: bool = False  # so that a leader with a full disk need not decode the parts
 
 
 class Receivers(NamedTuple):

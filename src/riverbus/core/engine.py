@@ -160,7 +160,8 @@ class Engine(CoreBase):
         self.drain.on_tick(now)
         self._member_facts.on_tick(now)
         self._cold = [shard.replica for shard in self.shards if shard.replica.machine.catalog.has_cold]
-        self.registry.warming = Warmer(self.local, self.registry.reads) if self._cold else None
+        may_wait = self._cold or any(shard.replica.prefetcher.is_stepping for shard in self.shards)
+        self.registry.warming = Warmer(self.local, self.registry.reads) if may_wait else None
         self.registry.poll()
         self.count_watcher.poll()
         self.feeds.on_tick()
@@ -245,6 +246,9 @@ class Engine(CoreBase):
     def apply_later(self, shard: int) -> None:
         self._unapplied[shard] = None
         self._touch()
+
+    def on_long_entry(self) -> None:
+        self.registry.warming = self.registry.warming or Warmer(self.local, self.registry.reads)
 
     def wants_events(self) -> bool:
         return self.registry.applied.wants_events

@@ -42,13 +42,14 @@ _TIGHT = {
     "FEED_WORK_PER_TURN": 16,
     "BEHIND_READ_BYTES": 1500,
 }
+_SMALL_STEPS = {"STEPPED_FROM_WORK": 2, "STEP_WORK": 1}
 _RETRY_S = 0.05  # TCP sends again what has not arrived
 
 
 @contextmanager
 def feed_bounds(swarm: Swarm) -> Iterator[None]:
     """While it lasts, `limits` has the bounds of this world."""
-    changed = _TIGHT if swarm.has_tight_feeds else {}
+    changed = (_TIGHT if swarm.has_tight_feeds else {}) | (_SMALL_STEPS if swarm.has_small_steps else {})
     usual = {name: getattr(limits, name) for name in changed}
     vars(limits).update(changed)
     try:

@@ -340,6 +340,9 @@ class ObservedEngine(Engine):
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
         if self.checker is not None and self.settings.storage.volume.blocking_reads > self._blocking_reads:
             self.checker.on_blocked(replica, index, applied)
+        if replica.machine.store.gate.refused:
+            replica.machine.store.gate.refused = 0
+            self._observer.on_unwaited(self.settings.node, f"entry {index} of shard {replica.shard}")
         if index > replica.applied_index:
             self._observer.on_early(self.settings.node, replica.shard, index, replica.term, applied)
         else:

@@ -223,6 +223,10 @@ class Observer:
         """A node has met what its release can't read."""
         self.violations.append(Violation("M8", f"node {node}", f"{what} came to a node of the first release"))
 
+    def on_unwaited(self, node: int, what: str) -> None:
+        """A reader got an error where it should have waited for the rest of an entry."""
+        self.violations.append(Violation("C23", f"node {node}", f"a lookup did not wait for {what}"))
+
     def on_wait_without_timer(self, node: int) -> None:
         """P4. It ends the run at once, so that a scenario fails at the step that caused it."""
         violation = Violation("P4", f"node {node}", "publishes wait, and nothing will wake them soon")

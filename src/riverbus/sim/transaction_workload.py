@@ -3,6 +3,7 @@
 Each operation makes three new keys of one shard, and then the client counts them. The second one is large, so where
 memory is short, that is where it runs out. The third is mostly a stream, to whose name a rival publishes meanwhile.
 While they count, all clients also contend for one counter, by pipelines of scripts and plain writes.
+Where transactions are applied in steps, an onlooker counts the keys again and again while they are made.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
 
 _PAUSE_S = (0.0, 0.2)
 _LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
+_LOOKS, _LOOKS_S = 6, 0.04
 _KEPT_MAX = 100  # operations whose keys are not deleted yet
 _COUNT = b"XADD {busy}log MAXLEN 5 * f 1\nINCR {busy}count"
 CONTENDERS = ((b"EVAL", _COUNT, b"2", b"{busy}log", b"{busy}count"), (b"EVAL", _COUNT, b"0"), (b"INCR", b"{busy}count"))
@@ -29,6 +31,7 @@ class Transactor(Asking):
     def __init__(self, world: SimCluster, name: str) -> None:
         super().__init__(world, name)
         self._rival = Reconnecting(world, f"{name}-rival")
+        self._onlooker = Asking(world, f"{name}-onlooker") if world.swarm.has_small_steps else None
         self._value_bytes_max = _LARGE_BYTES if world.swarm.window.is_memory_short else 100
         self._count = 0
         self._keys: list[bytes] = []  # of the operation that is not audited yet
@@ -72,6 +75,16 @@ class Transactor(Asking):
         self.world.clock.after(
             self.random.uniform(0.0, 0.005), partial(self._rival.maybe_send, b"PUBLISH", third, b"rival")
         )
+        for _ in range(_LOOKS if self._onlooker is not None else 0):
+            self.world.clock.after(self.random.uniform(0.0, _LOOKS_S), partial(self._look, self._count, self._keys))
+
+    def _look(self, number: int, keys: list[bytes]) -> None:
+        def on_counted(reply: object) -> None:
+            if isinstance(reply, int):
+                self.world.audits.append(Audit(f"{self.name}:{number}", "info", len(keys), reply))
+
+        if self._onlooker is not None and self._onlooker.connection is not None:
+            self._onlooker.ask(on_counted, (b"EXISTS", *keys))
 
     def _on_written(self, reply: object) -> None:
         if not isinstance(reply, hiredis.ReplyError):

@@ -18,7 +18,7 @@ from math import inf
 from typing import NamedTuple
 
 from riverbus._native import Raft
-from riverbus.commands import FACTS, Command, Order, Transaction
+from riverbus.commands import FACTS, Command, LongTransaction, Order, Transaction
 from riverbus.core.state.entries import decode_batch
 from riverbus.limits import DISK_HANGS_S, FLUSH_WAIT_S, GIB, KIB, MIB
 from riverbus.messages import BusError, DiskFull, Overloaded
@@ -195,7 +195,7 @@ def frees_space(command: Command) -> bool:
     """Does a leader accept it on a full disk? A transaction counts if it only removes and reads."""
     if type(command) is Transaction:
         return all(frees_space(each) or FACTS[type(each)].order is Order.READ for each in command.commands)
-    return FACTS[type(command)].frees_space
+    return command.frees_space if type(command) is LongTransaction else FACTS[type(command)].frees_space
 
 
 def batch_frees_space(batch: bytes) -> bool:

@@ -230,6 +230,8 @@ class ShardTurns:
         replica, disk = shard.replica, self._disk
         if shard.route.is_waiting and not replica.is_transferring:
             self._flush_route(shard)
+            if shard.route.is_cutting:
+                self.mark(shard.number)
         if shard.barriers.gathering is not None:
             shard.barriers.submit(self._timers.now)
             shard.early.hurry()

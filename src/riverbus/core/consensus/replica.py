@@ -8,7 +8,8 @@
    also counts a replica's own vote for its entries. So a committed entry is on the disks of a majority. Only entries of
    durability `memory` are applied before that (memory_acks.py).
 
-A leader is given batches of writes by `submit`. Those of one turn become as few entries as their size allows.
+A leader is given batches of writes by `submit`. Those of one turn become as few entries as their size allows. A long
+transaction gets an entry of its own, of which each turn applies one step (state/long_transactions.py).
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
 from riverbus.core.consensus.tickets import TICKET
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.results import AppliedEntry
-from riverbus.core.state.entries import encode_entry
+from riverbus.core.state.entries import BATCH, FIRST_OP_AT, LONG_OP, encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import NotAccepted, Overloaded
 from riverbus.messages.peer import Proposed, Rejected
@@ -60,6 +61,9 @@ class Host(Batches, Protocol):
 
     def apply_later(self, shard: int) -> None:
         """Has `apply_rest` called at the end of a turn."""
+
+    def on_long_entry(self) -> None:
+        """An entry takes several turns. What looks at the state before it writes has to wait for it from now on."""
 
     def wants_events(self) -> bool: ...
 
@@ -147,6 +151,7 @@ class Replica:
         self._changed_in = 0  # the log's batch that has this change
         self._committed: deque[tuple[int, int, int, bytes]] = deque()  # entries that are not applied yet
         self._committed_bytes = 0
+        self._may_step = False  # a long entry goes on only at the end of a turn
         self.submitted: list[tuple[int | None, int, bytes]] = []
         self._wants_clock_entry = False
         self.is_transferring = False  # another node is taking over: until then Raft takes no proposals
@@ -204,10 +209,11 @@ class Replica:
             self._wants_clock_entry = False
         start = size = 0
         for at, (_, _, batch) in enumerate(submitted):
-            if size and size + len(batch) > limits.ENTRY_BYTES_TARGET:
+            weight = limits.ENTRY_BYTES_TARGET if batch.startswith(LONG_OP, BATCH.size) else len(batch)
+            if size and size + weight > limits.ENTRY_BYTES_TARGET:
                 self._propose_entry(time_ms, submitted[start:at])
                 start, size = at, 0
-            size += len(batch)
+            size += weight
         self._propose_entry(time_ms, submitted[start:])
 
     def _propose_entry(self, time_ms: int, submitted: list[tuple[int | None, int, bytes]]) -> None:
@@ -297,7 +303,9 @@ class Replica:
         self.raft.pause_apply(self._is_paused)
 
     def apply_rest(self) -> None:
+        self._may_step = True
         self._apply([])
+        self._may_step = False
         self.prefetcher.look_ahead()
         self.advance()
 
@@ -337,7 +345,13 @@ class Replica:
         while committed and (host.may_apply(self.shard) or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX):
             index, term, kind, data = committed[0]
             may_read = self.prefetcher.catalog.has_cold and not self.early and kind != ENTRY_CONF_CHANGE
-            if self.is_stalled or (may_read and not self.prefetcher.is_ready(index, data)):
+            stepped = None
+            if self.is_stalled:
+                break
+            if data.startswith(LONG_OP, FIRST_OP_AT) and not self.early and self.prefetcher.takes_steps(index, data):
+                if (stepped := self._step(index, data)) is None:
+                    break
+            elif may_read and not self.prefetcher.is_ready(index, data):
                 break
             committed.popleft()
             self._committed_bytes -= len(data)
@@ -356,6 +370,10 @@ class Replica:
                 self._rewind(index - 1)
             if self.early:
                 host.on_committed(self, index, self.early.popleft().applied)
+            elif stepped is not None:
+                host.on_applied(self, index, stepped)
+                self.machine.store.gate.open()
+                host.mark(self.shard)
             else:
                 applier = self.prefetcher if self.prefetcher.catalog.has_cold else self.machine
                 try:
@@ -372,6 +390,22 @@ class Replica:
         self.raft.applied(self.applied_index)
         if committed or self._is_paused:
             self._pause_or_go_on()
+
+    def _step(self, index: int, data: bytes) -> AppliedEntry | None:
+        """None unless this was the entry's last step."""
+        may_step, self._may_step, applied = self._may_step, False, None
+        self._host.on_long_entry()
+        try:
+            if may_step:
+                applied = self.prefetcher.step(index, data, self._host.wants_events())
+        except BrokenState:
+            gate = self.machine.store.gate
+            self._rewind(self.applied_index)
+            gate.open()
+        is_fetching = self.prefetcher.is_stepping and not self.prefetcher.is_advancing  # its job asks for the turn
+        if applied is None and not (may_step and is_fetching):
+            self._host.apply_later(self.shard)
+        return applied
 
     @property
     def may_apply_early(self) -> bool:

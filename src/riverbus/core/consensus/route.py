@@ -15,23 +15,25 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from types import GeneratorType
 from typing import Protocol
 
 import msgspec
 
 from riverbus import limits
 from riverbus._native import Run, size_of
-from riverbus.commands import Command, Receivers, Transaction, count_of
+from riverbus.commands import Command, LongTransaction, Receivers, Transaction, count_of
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.tickets import SEQ_MASK, UNCHECKED, RightsCheck, StaleRights
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, SentBatch
 from riverbus.core.model.counters import Counters
-from riverbus.core.model.levels import LEVEL, RESENDS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.levels import LARGE_WRITES, LEVEL, RESENDS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.rules import MEMORY
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.ports.writes import Client, Write, hand_out, payloads_of, split
+from riverbus.core.state import long_transactions
 from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_batch, encode_batch
 from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.operations import refusal_at
@@ -141,19 +143,27 @@ class BaseRoute(ABC):
         return True
 
     def _charged(self, write: Write, submitted_at: float) -> Write:
-        if not (work := write.plain_count):
+        first, work = write.commands[0], write.plain_count
+        if type(first) is Transaction and len(first.commands) + len(first.stamps) > limits.STEPPED_FROM_WORK:
+            self._make_long(write)
+        if not work:
             write.size = sum(map(size_of, write.commands))
-            write.extra_work = self._extra_work(write)
+            write.extra_work = self._extra_work(write) if write.long is None else 0
             work = sum(map(count_of, write.commands)) + write.extra_work
         elif self._estimate is not None:
             self._estimate.ahead += write.commands
         write.submitted_at, write.charge_bytes = submitted_at, write.size + limits.WRITE_BYTES * work
+        if write.long is not None:  # it leaves room for the writes that wait behind it
+            write.charge_bytes = min(write.size + limits.ENTRY_BYTES_TARGET, self._pending_bytes_max // 2)
         self.pending_bytes += write.charge_bytes
         return write
 
     @abstractmethod
     def _extra_work(self, write: Write) -> int:
         """What a write that is not plain costs beyond its commands."""
+
+    def _make_long(self, write: Write) -> None:  # noqa: B027 - a gateway submits no transactions
+        """Has the write's transaction applied in steps, if the level allows that."""
 
     @property
     @abstractmethod
@@ -167,6 +177,11 @@ class BaseRoute(ABC):
     @property
     def is_waiting(self) -> bool:
         return bool(self._queue or self._again)
+
+    @property
+    def is_cutting(self) -> bool:
+        """The first write in the queue is a long transaction, of which each call of `next_batch` encodes a part."""
+        return bool(self._queue) and self.why == FOR_ROUND and type(self._queue[0].long) is GeneratorType
 
     def send_again(self) -> None:
         """A link may have lost what is in flight. Below the level RESENDS a leader could take it twice."""
@@ -210,7 +225,8 @@ class BaseRoute(ABC):
                 break
             if writes[0].ack == MEMORY and all(each.ack == MEMORY for each in writes):
                 batch.seq |= IN_MEMORY
-            if isinstance(encoded := self._encode(batch.seq, batch.commands), BusError):
+            logged = [long] if type(long := writes[0].long) is LongTransaction else batch.commands
+            if isinstance(encoded := self._encode(batch.seq, logged), BusError):
                 self._refuse_invalid(writes)
                 continue
             batch.data, batch.submitted_at = encoded, writes[0].submitted_at
@@ -228,6 +244,8 @@ class BaseRoute(ABC):
         checked_before = self._rights.checked_before
         while queue:
             write = queue[0]
+            if write.long is not None and (batch.writes or not self._is_cut(write)):
+                break
             if (client := write.client) is None and write.tickets is not None and not write.is_held:
                 if write.tickets.has_changed_since(write.submitted_at):
                     queue.extendleft(reversed(self._singles(queue.popleft())))
@@ -252,6 +270,21 @@ class BaseRoute(ABC):
             batch.commands += write.commands
             batch.charge_bytes += write.charge_bytes
             batch.extra_work += write.extra_work
+            if write.long is not None:
+                break
+
+    def _is_cut(self, write: Write) -> bool:
+        """Encodes the next part of the first write in the queue, a long transaction. True if all were encoded."""
+        if not isinstance(write.long, GeneratorType):
+            return True
+        try:
+            next(write.long)
+        except StopIteration as end:
+            write.long = end.value
+            return True
+        except (ValueError, OverflowError, OSError) as error:
+            self._fail_write(self._queue.popleft(), BusError(f"the command cannot be replicated: {error}"))
+        return False
 
     def _is_replaced(self, client: Client) -> bool:
         """Judges the first write in the queue again. True if that is refused, or is split to be judged in parts."""
@@ -268,8 +301,9 @@ class BaseRoute(ABC):
             for command in commands:
                 if (refusal := refusal_at(level, command)) is not None:
                     return refusal
+        bytes_max = limits.OPERATION_BYTES_MAX if level >= LARGE_WRITES else limits.OLD_OPERATION_BYTES_MAX
         try:
-            return encode_batch(self._origin, seq, commands)
+            return encode_batch(self._origin, seq, commands, bytes_max)
         except ValueError as error:
             return BusError(f"the command cannot be replicated: {error}")
 
@@ -474,12 +508,24 @@ class Route(BaseRoute):
             estimate.ahead += [each for queued in self._queue for each in queued.commands]
             self._estimate_until = write
         estimate.work = estimate.stored_work = 0
-        if not (catalog := self._replica.machine.catalog).has_cold:
+        catalog, is_known = self._replica.machine.catalog, True
+        if catalog.has_cold or catalog.store.is_midway:
+            is_known = catalog.guess(estimate.add, write.commands)
+        else:
             estimate.add(write.commands)
-        elif not catalog.guess(estimate.add, write.commands):  # it takes cold messages, of any size
+        if estimate.work > limits.STEPPED_FROM_WORK or not is_known:
+            self._make_long(write)
+        if not is_known:  # it takes cold messages, of any size
             return max(estimate.work - estimate.stored_work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
         excess = max(0, estimate.stored_work - limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
         return max(0, estimate.work - excess - len(write.commands))
+
+    def _make_long(self, write: Write) -> None:
+        [transaction, *others] = write.commands
+        if type(transaction) is Transaction and not others and self._level >= LARGE_WRITES:
+            replica = self._replica
+            estimate = Estimate(lambda _: replica.machine.keyspace, is_cautious=True)
+            write.long = long_transactions.cut(transaction, estimate, frees_space)
 
     def on_held(self, term: int, index: int) -> None:
         """A majority has the entries up to `index` in memory, as the leader of `term` has them."""
@@ -517,7 +563,7 @@ def results_of(batch: BatchResult, commands: Sequence[Command], audience: Audien
             if type(outcome) is not Deferred:
                 continue
             reply = outcome.render()
-            if type(commands[at]) is Transaction and type(reply) is list:
+            if type(commands[at]) is Transaction and type(reply) is list and Receivers in map(type, reply):
                 reply = [(receivers(*it) if receivers else 0) if type(it) is Receivers else it for it in reply]
             replies[at] = reply
     return replies, messages

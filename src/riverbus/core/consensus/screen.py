@@ -38,6 +38,8 @@ class Screen:
         replica, fetch, rounds = self._replica, self._rounds.fetch, self._rounds
         if not replica.has_committed_in_term or (fetch is not None and not fetch.job.has_run):
             return None
+        if replica.prefetcher.is_stepping:
+            return None
         has_changed = self._submitted != replica.submitted[: len(self._submitted)]
         if fetch is None or has_changed:
             self._submitted = replica.submitted.copy()

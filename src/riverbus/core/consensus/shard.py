@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
@@ -122,6 +123,8 @@ class Shard:
     ) -> None:
         """See `Route.on_tick` for `too_old` and `fault`, and `SnapshotKeeper.on_tick` for the other arguments."""
         self.replica.after_tick()
+        if self.replica.prefetcher.is_advancing:
+            too_old = -inf  # commands wait for an entry that is committed, and that this node is applying
         self.route.on_tick(now, too_old, fault)
         self.barriers.on_tick(now, too_old, fault)
         self.keeper.on_tick(now, flushed, completed, may_begin)

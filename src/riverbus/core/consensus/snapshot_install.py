@@ -112,6 +112,9 @@ class SnapshotInstall:
         self._replica.is_early_paused |= self._restored is not None
 
     def on_turn(self) -> None:
+        if self._replica.prefetcher.is_stepping:  # subscribers get what a new state has beyond the old one's last entry
+            self.has_work = False
+            return
         if self._freeing and not self._freeing[0]():
             del self._freeing[0]
         has_fed = self._slices is not None and self._restore is not None and self._build(self._slices, self._restore)

@@ -238,6 +238,8 @@ class SnapshotKeeper:
         replica = self._replica
         if self._taking is not None or replica.applied_index <= self.last_index or replica.machine.keyspace.flushed:
             return False
+        if replica.machine.store.is_midway:
+            return False
         if self._install.brings(replica.applied_index):
             return False  # the fetched file would replace this one, and name other trees
         conf_state = replica.raft.conf_state(replica.applied_index)

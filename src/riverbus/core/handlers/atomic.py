@@ -5,32 +5,33 @@ are of several shards. Without, each shard has its part, one after the other. A 
 operation if one operation is enough. All others are carried out command by command (transactions.py), and so are
 commands that belong to no operation, such as a message for a channel of another shard. They come after the operations.
 
-An operation is applied at once on every node, so its work has a bound: it is weighed before it is in the log.
+The shard's clients wait for an operation on every node, so its work has a bound: it is weighed before it is in the log.
+Planning is a task, whose steps take STEP_WORK commands each.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from operator import itemgetter
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
-from riverbus import commands
+from riverbus import commands, limits
 from riverbus.commands import FACTS, Command, Order, Publish, is_plain, names_keys
 from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import admits_whole, bounded, by_shard, foreseen_refusal, new_estimate
+from riverbus.core.handlers.parts import admits_whole, bounded, by_shard, foreseen_in_steps, new_estimate, steps_of
 from riverbus.core.handlers.tails import starts_of
 from riverbus.core.local.state import machine_of
+from riverbus.core.loop.steps import Task
 from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.core.model.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
 from riverbus.core.model.rules import NONE
+from riverbus.core.model.sizes import transaction_bytes_max, transaction_work_max
 from riverbus.core.ports.writes import ack_of
-from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import needs_node_size, with_node_size
-from riverbus.core.state.keys.estimate import BOUND
-from riverbus.limits import TRANSACTION_BYTES_MAX, TRANSACTION_WORK_MAX
+from riverbus.core.state.keys.estimate import BOUND, Estimate
+from riverbus.limits import QUANTUM_US
 from riverbus.messages import XADD, ErrorReply
 
 
@@ -45,65 +46,107 @@ class Operation(NamedTuple):
 _FLUSHES = (commands.FlushAll, commands.FlushDatabase)
 PARTS = {kind for kind, facts in FACTS.items() if facts.log is not None and names_keys(kind)} | set(_FLUSHES)
 _WRITES = {kind for kind in PARTS if FACTS[kind].order is Order.WRITE and kind is not Publish}
+Planned: TypeAlias = list[Operation] | ErrorReply | None  # None: it needs no operation. An error refuses all of it
 
 
-def atomic_plan(
-    session: Session, queued: Sequence[Command], watched: Mapping[bytes, int]
-) -> list[Operation] | ErrorReply | None:
-    """The operations of a transaction. None: it needs none. An error: it is refused as a whole."""
-    shard_of = session.backend.shard_of
-    is_needed = bool(watched) or not _WRITES.isdisjoint(map(type, queued))
-    is_wanted = is_needed or any(isinstance(command, Publish) and command.kind == XADD for command in queued)
-    if not is_wanted:
-        return _publishes_to_streams(session, queued)
+def atomic_plan(session: Session, queued: Sequence[Command], watched: Mapping[bytes, int], size: int) -> Task[Planned]:
+    """The operations of a transaction whose commands take `size` bytes."""
+    shard_of, kinds = session.backend.shard_of, set(map(type, queued))
+    is_needed = bool(watched) or not _WRITES.isdisjoint(kinds)
+    if not is_needed and not (Publish in kinds and (yield from _has_xadd(queued))):
+        return (yield from _publishes_to_streams(session, queued, size)) if Publish in kinds else None
     too_long = TRANSACTION_TOO_LONG if is_needed else None
-    if len(queued) > TRANSACTION_WORK_MAX:
-        return too_long or _refusal_of_publishes(session, queued)
-    if not watched and (operation := _of_plain_writes(session, queued)) is not None:
+    if len(queued) > transaction_work_max(session.backend.view.level):
+        return too_long or (yield from _refusal_of_publishes(session, queued))
+    if not watched and (operation := (yield from _of_plain_writes(session, queued))) is not None:
         return [operation]
-    parts: dict[int, list[tuple[int, Command]]] = {shard_of(key): [] for key in watched}
-    keyed = [(at, command) for at, command in enumerate(queued) if type(command) in PARTS and not _is_message(command)]
-    for at, command in keyed:
-        for shard, piece in _pieces(session, command).items():
-            parts.setdefault(shard, []).append((at, piece))
-    if len(parts) > 1:
+    shards, keyed = dict.fromkeys(map(shard_of, watched)), list[Command]()
+    for some in steps_of(queued):
+        for command in some:
+            if type(command) in PARTS and not _is_message(command):
+                keyed.append(command)
+                shards.update(dict.fromkeys(_pieces(session, command)))
+        yield QUANTUM_US
+    if len(shards) > 1:
         if watched:
             return CROSS_SHARD
-        if not is_needed or (len(keyed) == 1 and isinstance(keyed[0][1], _FLUSHES)):
-            return _refusal_of_publishes(session, queued)
-    outside: list[Command] = []
-    for at, command in enumerate(queued):
-        if isinstance(command, Publish) and _is_message(command):
-            if (shard := shard_of(command.channel)) in parts and not _is_ephemeral(session, command):
-                parts[shard].append((at, command))
-            else:
-                outside.append(command)
+        if not is_needed or (len(keyed) == 1 and isinstance(keyed[0], _FLUSHES)):
+            return (yield from _refusal_of_publishes(session, queued))
+    parts, outside = yield from _by_operation(session, queued, shards)
     operations = []
-    for shard, some in parts.items():
-        some.sort(key=itemgetter(0))
-        among = max(1, sum(type(command) in BOUND for _, command in some))
-        prepared = tuple([prepared_for_log(session, command, among) for _, command in some])
-        estimate = new_estimate(session)
-        estimate.work = len(watched) // 4
-        if not estimate.add(prepared):
-            return too_long or _refusal_of_publishes(session, queued)
-        transaction = commands.Transaction(tuple(watched.items()), prepared)
-        operations.append(Operation(shard, transaction, [at for at, _ in some]))
-    return _refusal_of_publishes(session, outside) or _admitted(session, operations)
+    for shard, (positions, pieces) in parts.items():
+        if (prepared := (yield from _prepared(session, pieces, len(watched) // 4))) is None:
+            return too_long or (yield from _refusal_of_publishes(session, queued))
+        operations.append(Operation(shard, commands.Transaction(tuple(watched.items()), prepared), positions))
+    return (yield from _refusal_of_publishes(session, outside)) or (yield from _admitted(session, operations))
 
 
-def _of_plain_writes(session: Session, queued: Sequence[Command]) -> Operation | None:
+def _has_xadd(queued: Sequence[Command]) -> Task[bool]:
+    for some in steps_of(queued):
+        if XADD in [command.kind for command in some if type(command) is Publish]:
+            return True
+        yield QUANTUM_US // 16
+    return False
+
+
+def _by_operation(
+    session: Session, queued: Sequence[Command], shards: Mapping[int, None]
+) -> Task[tuple[dict[int, tuple[list[int], list[Command]]], list[Command]]]:
+    """The positions and the pieces of each shard's commands, and the messages that belong to no operation."""
+    parts: dict[int, tuple[list[int], list[Command]]] = {shard: ([], []) for shard in shards}
+    outside: list[Command] = []
+    for positions in steps_of(range(len(queued))):
+        for at in positions:
+            if type(command := queued[at]) not in PARTS:
+                continue
+            pieces = _pieces(session, command)
+            if _is_message(command) and (pieces.keys() - parts.keys() or _is_ephemeral(session, command)):
+                outside.append(command)
+                continue
+            for shard, piece in pieces.items():
+                parts[shard][0].append(at)
+                parts[shard][1].append(piece)
+        yield QUANTUM_US
+    return parts, outside
+
+
+def _estimate(session: Session) -> Estimate:
+    estimate = new_estimate(session)
+    estimate.work_max = transaction_work_max(session.backend.view.level)
+    return estimate
+
+
+def _prepared(session: Session, pieces: list[Command], work: int) -> Task[tuple[Command, ...] | None]:
+    """The commands of an operation as the log takes them. None if they are too much, with the `work` of its WATCH."""
+    estimate, among = _estimate(session), max(1, sum(map(BOUND.__contains__, map(type, pieces))))
+    estimate.work, paused_at, prepared = work, 0, []
+    for command in pieces:
+        prepared.append(prepared_for_log(session, command, among))
+        if not estimate.add(prepared[-1:]):
+            return None
+        if estimate.work - paused_at >= limits.STEP_WORK:
+            estimate.note_ahead()
+            paused_at = estimate.work
+            yield QUANTUM_US
+    return tuple(prepared)
+
+
+def _of_plain_writes(session: Session, queued: Sequence[Command]) -> Task[Operation | None]:
     """Plain writes of one shard are an operation as they are: there is nothing to split, cut down or look up."""
-    backend = session.backend
-    if not all(map(is_plain, queued)) or len(shards := set(map(backend.shard_of, _names_of(queued)))) > 1:
-        return None
-    if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in queued):
-        return None
-    if needs_node_size(session.registry):
-        queued = [with_node_size(session, command) for command in queued]
-    transaction = commands.Transaction((), tuple(queued))
-    is_small = Publish not in map(type, queued) or new_estimate(session).add(queued)
-    return Operation(shards.pop(), transaction, list(range(len(queued)))) if is_small else None
+    backend, shards, logged = session.backend, set[int](), list[Command]()
+    estimate = _estimate(session) if Publish in map(type, queued) else None
+    for some in steps_of(queued):
+        if logged:
+            yield QUANTUM_US
+        if not all(map(is_plain, some)):
+            return None
+        shards.update(map(backend.shard_of, _names_of(some)))
+        if len(shards) > 1 or (estimate is not None and not estimate.add(some)):
+            return None
+        if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in some):
+            return None
+        logged += [with_node_size(session, each) for each in some] if needs_node_size(session.registry) else some
+    return Operation(shards.pop(), commands.Transaction((), tuple(logged)), list(range(len(queued))))
 
 
 def _names_of(plain: Sequence[Command]) -> set[bytes]:
@@ -115,12 +158,12 @@ def _is_ephemeral(session: Session, command: Command) -> bool:
     return ack_of(command, session.backend.view.rule_of) == NONE
 
 
-def _admitted(session: Session, operations: list[Operation]) -> list[Operation] | ErrorReply | None:
+def _admitted(session: Session, operations: list[Operation]) -> Task[Planned]:
     """The first operation is admitted by its shard, and the later ones here."""
     if len(operations) < 2:
         return operations or None
     first, *later = operations
-    if (refusal := foreseen_refusal(session, [(each.shard, each.transaction) for each in later])) is not None:
+    if refusal := (yield from foreseen_in_steps(session, [(each.shard, each.transaction) for each in later])):
         return aborted(refusal.text)
     return [
         first,
@@ -128,24 +171,32 @@ def _admitted(session: Session, operations: list[Operation]) -> list[Operation] 
     ]
 
 
-def _publishes_to_streams(session: Session, queued: Sequence[Command]) -> list[Operation] | ErrorReply | None:
+def _publishes_to_streams(session: Session, queued: Sequence[Command], size: int) -> Task[Planned]:
     """A full shard refuses a PUBLISH to a stream. So such publishes are one operation, if they can be."""
-    names = {command.channel for command in queued if type(command) is Publish}
-    channels = (machine_of(session.registry, name).store.get(name) for name in names)
-    if not any(channel is not None and channel.is_explicit for channel in channels):
+    for some in steps_of(queued):
+        names = {command.channel for command in some if type(command) is Publish}
+        channels = (machine_of(session.registry, name).store.get(name) for name in names)
+        if any(channel is not None and channel.is_explicit for channel in channels):
+            break
+        yield QUANTUM_US
+    else:
         return None
-    if sum(map(command_bytes, queued)) <= TRANSACTION_BYTES_MAX and (operation := _of_plain_writes(session, queued)):
+    fits = size <= transaction_bytes_max(session.backend.view.level)
+    if fits and (operation := (yield from _of_plain_writes(session, queued))):
         return [operation]
-    return _refusal_of_publishes(session, queued)
+    return (yield from _refusal_of_publishes(session, queued))
 
 
-def _refusal_of_publishes(session: Session, queued: Sequence[Command]) -> ErrorReply | None:
+def _refusal_of_publishes(session: Session, queued: Sequence[Command]) -> Task[ErrorReply | None]:
     """For publishes that are in no operation: would a shard refuse some, as far as this node knows?"""
     parts: dict[int, list[Command]] = {}
-    for command in queued:
-        if type(command) is Publish:
-            parts.setdefault(session.backend.shard_of(command.channel), []).append(command)
-    refusal = foreseen_refusal(session, [(at, commands.Transaction((), tuple(some))) for at, some in parts.items()])
+    for some in steps_of(queued):
+        for command in some:
+            if type(command) is Publish:
+                parts.setdefault(session.backend.shard_of(command.channel), []).append(command)
+        yield QUANTUM_US // 4
+    transactions = [(shard, commands.Transaction((), tuple(some))) for shard, some in parts.items()]
+    refusal = yield from foreseen_in_steps(session, transactions)
     return None if refusal is None else aborted(refusal.text)
 
 

@@ -258,7 +258,7 @@ _REDIS_CONFIG = {
     "databases": str(limits.DATABASES),
     "maxclients": str(limits.SESSIONS_MAX),
     "maxmemory-policy": "noeviction",
-    "proto-max-bulk-len": str(limits.MESSAGE_BYTES_MAX),
+    "proto-max-bulk-len": str(limits.VALUE_BYTES_MAX),
     "save": "",
     "timeout": "0",
 }  # clients and tools ask any Redis for these; the node's own settings are added and override them

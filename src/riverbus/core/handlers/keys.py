@@ -88,7 +88,7 @@ def _parts_by_ids(session: Session, rest: Any) -> Iterator[tuple[int, Any]]:
 def xclaim(session: Session, command: commands.XClaim) -> Reply:
     """It can't leave entries for a next call, so it is refused if they are too large. Very many count by average."""
     channel, count = machine_of(session.registry, command.key).keyspace.store.log_of(command.key), len(command.ids)
-    if not command.just_id and channel is not None and channel.length:
+    if count > 1 and not command.just_id and channel is not None and channel.length:
         session.registry.queue.spend(LOOKUP_US * min(count, WRITE_ITEMS_MAX))
         size = channel.retained_bytes // channel.length * min(count, channel.length)
         if count <= WRITE_ITEMS_MAX and channel.retained_bytes > READ_GROUP_BYTES_MAX:
@@ -109,7 +109,7 @@ def xtrim(session: Session, command: commands.XTrim) -> Reply:
 
 
 def zremrange(session: Session, command: commands.ZRemRange) -> Reply:
-    """It is atomic if it would fit into a transaction. A million members at once would stall every node."""
+    """It is atomic if it would fit into a short transaction. A million members at once would stall every node."""
     if session.pipeline.execution is not None or new_estimate(session).add((command,)):
         return write_to(session, None, command)
     shard = session.backend.shard_of(command.key)

@@ -9,21 +9,24 @@ before it is done. In a transaction it stays whole.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from xxhash import xxh3_64_intdigest
 
+from riverbus import limits
 from riverbus.commands import FACTS, Answered, Command, MGet, Pairs, Transaction, keys_of, needs_one_shard
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.local.state import machine_of, machines_of
+from riverbus.core.loop.steps import Made, Task
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL, LONG_NAMES
 from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
 from riverbus.core.model.refusals import CROSS_SHARD
 from riverbus.core.ports.writes import ack_of, first_error
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, with_node_size
-from riverbus.core.state.admission import refusal_of
+from riverbus.core.state.admission import refusal_of, rehearse
 from riverbus.core.state.keys.estimate import BOUND, Estimate
 from riverbus.core.state.operations import refusal_at
 from riverbus.limits import WRITE_ITEMS_MAX
@@ -57,6 +60,12 @@ def bounded(session: Session, command: Any, among: int = 1) -> Any:
     if looked_up:
         registry.queue.spend(LOOKUP_US * looked_up)
     return command
+
+
+def steps_of(items: Sequence[Made]) -> list[Sequence[Made]]:
+    """The commands of a transaction, as many at a time as one step takes."""
+    size = limits.STEP_WORK
+    return [items] if len(items) <= size else [items[at : at + size] for at in range(0, len(items), size)]
 
 
 def parts_of(command: Any, field: str, size: int = WRITE_ITEMS_MAX) -> list[Any]:
@@ -178,5 +187,26 @@ def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]])
         if space.level < LEVEL and (too_new := refusal_at(space.level, command)) is not None:
             return error_reply(too_new)
         if isinstance(error := refusal_of(space, command), ErrorReply):
+            return error
+    return None
+
+
+def foreseen_in_steps(session: Session, parts: Iterable[tuple[int, Transaction]]) -> Task[ErrorReply | None]:
+    """Like `foreseen_refusal`, for parts that may be long."""
+    machines = partial(machines_of, session.registry)
+    for shard, command in parts:
+        space = machines()[shard].keyspace
+        if len(command.commands) <= limits.STEPPED_FROM_WORK or space.level < LEVEL:
+            error: Reply = foreseen_refusal(session, [(shard, command)])
+        else:
+            steps = rehearse(space, command, [Transaction((), tuple(some)) for some in steps_of(command.commands)])
+            error = None
+            try:
+                while machines()[shard].keyspace is space:  # a snapshot may replace it
+                    next(steps)
+                    yield limits.QUANTUM_US
+            except StopIteration as end:
+                error = end.value
+        if isinstance(error, ErrorReply):
             return error
     return None

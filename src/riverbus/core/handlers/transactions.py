@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections import deque
-from itertools import islice, repeat
+from collections.abc import Mapping
+from itertools import chain, islice, repeat
 
 from riverbus import commands, limits
 from riverbus.commands import Command, Order, count_of, in_database, name_of
 from riverbus.core.delivery.replies import PendingReply, error_reply
-from riverbus.core.handlers.atomic import Operation, atomic_plan
+from riverbus.core.handlers.atomic import Operation, Planned, atomic_plan
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import first_refusal, long_name_refusal, put_together
+from riverbus.core.handlers.parts import first_refusal, long_name_refusal, put_together, steps_of
 from riverbus.core.handlers.reads import answer_after, version_of
 from riverbus.core.handlers.scripting.batches import SCRIPTS, one_by_one, run_scripts
-from riverbus.core.loop.steps import NOTHING
+from riverbus.core.local.state import between_entries
+from riverbus.core.loop.steps import NOTHING, Task, whole
 from riverbus.core.model import refusals
+from riverbus.core.model.sizes import transaction_bytes_max, transaction_commands_max
 from riverbus.core.ports.writes import Result, messages_in
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import Execution, QueuedTransaction, aborted, exec_refused, judged
@@ -22,6 +25,7 @@ from riverbus.core.sessions.writing import Plan, follow
 from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, NotAccepted, Reply, Several, reply_bytes
 
 NOT_BEGUN = error_reply(NotAccepted("an earlier part of the transaction, in another shard, has failed"))
+_SCRIPTS = frozenset(SCRIPTS)
 
 
 def multi(session: Session, _: commands.Multi) -> Reply:
@@ -79,58 +83,119 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
     session.pipeline.update_plain()
     if transaction.is_failed:
         return refusals.EXEC_ABORTED
-    queued = _in_databases(session, judged(session, transaction.commands))
-    if (refusal := first_refusal(session, queued) or long_name_refusal(session, queued)) is not None:
-        return aborted(refusal.text)
-    if not set(SCRIPTS).isdisjoint(map(type, queued)):
+    if len(transaction.commands) > limits.STEP_WORK and _SCRIPTS.isdisjoint(map(type, transaction.commands)):
+        execution = _begin(session, [], transaction.bytes)
+        execution.is_ready = False
+        session.registry.spawn(_long_exec(session, transaction, watched, execution))
+        return NOTHING
+    queued = whole(_checked(session, transaction))
+    if isinstance(queued, ErrorReply):
+        return queued
+    if not _SCRIPTS.isdisjoint(map(type, queued)):
         return run_scripts(session, one_by_one(queued), watched)
-    plan = atomic_plan(session, queued, watched)
+    plan = whole(_planned(session, queued, watched, transaction.bytes))
     if isinstance(plan, ErrorReply):
         return plan
-    if plan is not None and transaction.bytes > limits.TRANSACTION_BYTES_MAX:
-        return refusals.TRANSACTION_TOO_LARGE
-    for operation in plan or ():
-        for name in map(name_of, operation.transaction.commands):
-            session.counters.commands[name] += 1
     if plan is not None and len(plan) == 1 and len(plan[0].positions) == len(queued):
         pending = PendingReply(session.pipeline, Order.WRITE, charge_bytes=transaction.bytes, writes=queued)
         session.pipeline.expect(pending)
         follow(session, _as_one(session, plan[0], session.active_at), pending.resolve)
         return NOTHING
-    whole = PendingReply(session.pipeline, Order.FREE)
-    execution = Execution(session, queued, transaction.bytes, whole)
-    session.pipeline.begin_execution(execution, whole)
+    execution = _begin(session, queued, transaction.bytes)
     if plan is None:
         execution.advance()
     else:
         execution.is_ready = False
-        follow(session, _in_turn(session, queued, plan, session.active_at), execution.go_on)
+        _carry_out(session, queued, plan, execution, is_long=False)
     return NOTHING
 
 
-def _in_databases(session: Session, queued: list[Command]) -> list[Command]:
-    """Puts each command that is queued after a SELECT into that database."""
-    database = session.database
-    if not database and commands.Select not in map(type, queued):
-        return queued
+def _begin(session: Session, queued: list[Command], size: int) -> Execution:
+    pending = PendingReply(session.pipeline, Order.FREE)
+    execution = Execution(session, queued, size, pending)
+    session.pipeline.begin_execution(execution, pending)
+    return execution
+
+
+def _long_exec(
+    session: Session, transaction: QueuedTransaction, watched: Mapping[bytes, int], execution: Execution
+) -> Task[None]:
+    """Plans over several turns. If the user's rights change meanwhile, it begins again."""
+
+    def planning() -> Task[tuple[list[Command], Planned]]:
+        queued = yield from _checked(session, transaction)
+        if isinstance(queued, ErrorReply):
+            return [], queued
+        return queued, (yield from _planned(session, queued, watched, transaction.bytes))
+
+    try:
+        while True:
+            rights = session.rights
+            queued, plan = yield from between_entries(session.registry, planning())
+            if session.is_closed or session.rights is rights:
+                break
+    except OSError as error:
+        queued, plan = [], session.registry.reads.report(error)
+    if session.is_closed:
+        return
+    if isinstance(plan, list):
+        _carry_out(session, queued, plan, execution, is_long=True)
+    else:
+        execution.go_on(plan or deque(queued))
+
+
+def _checked(session: Session, transaction: QueuedTransaction) -> Task[list[Command] | ErrorReply]:
+    """The commands as the user may run them, each in its database. An error refuses all of them."""
+    if transaction.command_count > transaction_commands_max(session.backend.view.level):
+        return refusals.TRANSACTION_TOO_LARGE
+    queued, database = list[Command](), session.database
+    for some in steps_of(transaction.commands):
+        if queued:
+            yield limits.QUANTUM_US
+        placed = judged(session, list(some))
+        if database or commands.Select in map(type, placed):
+            placed, database = _in_databases(session, placed, database)
+        if (refusal := first_refusal(session, placed) or long_name_refusal(session, placed)) is not None:
+            return aborted(refusal.text)
+        queued += placed
+    return queued
+
+
+def _in_databases(session: Session, queued: list[Command], database: int) -> tuple[list[Command], int]:
+    """Puts each command that is queued after a SELECT into that database. Also returns the last database."""
     found = []
     for command in queued:
         if isinstance(command, commands.Select) and has_databases(session):
             database = command.number
         found.append(in_database(command, database))
-    return found
+    return found, database
 
 
-def _count_publishes(session: Session, operation: Operation, began: float, result: Result) -> None:
+def _planned(session: Session, queued: list[Command], watched: Mapping[bytes, int], size: int) -> Task[Planned]:
+    plan = yield from atomic_plan(session, queued, watched, size)
+    if not isinstance(plan, list):
+        return plan
+    if size > transaction_bytes_max(session.backend.view.level):
+        return refusals.TRANSACTION_TOO_LARGE
+    for operation in plan:
+        for at, some in enumerate(steps_of(operation.transaction.commands)):
+            if at:
+                yield limits.QUANTUM_US // 4
+            for name in map(name_of, some):
+                session.counters.commands[name] += 1
+    return plan
+
+
+def _count_publishes(session: Session, count: int, began: float, result: Result) -> None:
     """Those of a transaction that WATCH has called off were never published."""
-    if result is not NULL_ARRAY and (count := messages_in(operation.transaction.commands)):
+    if count and result is not NULL_ARRAY:
         session.counters.count_publishes(count, session.backend.time() - began, not isinstance(result, list))
 
 
 def _as_one(session: Session, operation: Operation, began: float) -> Plan:
     """The replies of an operation's commands. Anything but a list says why none of them was carried out."""
     [result] = yield {operation.shard: operation.transaction}
-    _count_publishes(session, operation, began, result)
+    _count_publishes(session, messages_in(operation.transaction.commands), began, result)
     if not isinstance(result, list):
         return aborted(result.text) if isinstance(result, ErrorReply) else result
     for reply in result:
@@ -139,27 +204,62 @@ def _as_one(session: Session, operation: Operation, began: float) -> Plan:
     return result if reply_bytes(result) <= limits.OUTBOX_REPLIES_BYTES_MAX else refusals.REPLY_TOO_LARGE
 
 
-def _in_turn(session: Session, queued: list[Command], operations: list[Operation], began: float) -> Plan:
-    """One operation after the other, for `Execution.go_on`. Another client may see some done and others not yet.
+def _carry_out(
+    session: Session, queued: list[Command], operations: list[Operation], execution: Execution, *, is_long: bool
+) -> None:
+    """Submits the operations. Then `execution` goes on with their replies, and with the other commands."""
+    began, results = session.active_at, list[Result]()
 
-    When a later one fails, the commands of those behind it are not carried out, and each says so in its slot.
-    """
-    parts: list[list[Reply]] = [[] for _ in queued]  # the replies to the parts of each command, in order
-    result: Reply = []
+    def answering() -> Task[None]:
+        rest = yield from _rest(session, queued, operations, results, began)
+        if not session.is_closed:
+            execution.go_on(rest)
+
+    def on_done(_: Reply) -> None:
+        session.registry.spawn(answering()) if is_long else whole(answering())
+
+    follow(session, _in_turn(operations, results), on_done)
+
+
+def _in_turn(operations: list[Operation], results: list[Result]) -> Plan:
+    """One operation after the other, until one fails. Another client may see some done and others not yet."""
     for operation in operations:
-        [result] = (yield {operation.shard: operation.transaction}) if isinstance(result, list) else [NOT_BEGUN]
-        _count_publishes(session, operation, began, result)
+        results += yield {operation.shard: operation.transaction}
+        if not isinstance(results[-1], list):
+            break
+    return None
+
+
+def _rest(
+    session: Session, queued: list[Command], operations: list[Operation], results: list[Result], began: float
+) -> Task[Reply]:
+    """For `Execution.go_on`. When a later operation fails, the commands of those behind it say so in their slots."""
+    parts: dict[int, tuple[Reply, ...]] = {}  # by position: the replies to the parts of a command, in order
+    for operation, result in zip(operations, chain(results, repeat(NOT_BEGUN)), strict=False):
+        count = 0
+        for some in steps_of(operation.transaction.commands):
+            count += messages_in(some)
+            yield limits.QUANTUM_US // 4
+        _count_publishes(session, count, began, result)
+        reply = error_reply(result) if isinstance(result, BusError) else result
         if not isinstance(result, list) and operation is operations[0]:
-            return aborted(result.text) if isinstance(result, ErrorReply) else result
-        result = error_reply(result) if isinstance(result, BusError) else result
-        replies = iter(result) if isinstance(result, list) else repeat(result)
-        for at in operation.positions:
-            parts[at] += islice(replies, count_of(queued[at]))
+            return aborted(result.text) if isinstance(result, ErrorReply) else reply
+        replies = iter(reply) if isinstance(reply, list) else repeat(reply)
+        for positions in steps_of(operation.positions):
+            for at in positions:
+                parts[at] = (*parts.get(at, ()), *islice(replies, count_of(queued[at])))
+            yield limits.QUANTUM_US // 2
     rest: deque[Command] = deque()
-    for command, some in zip(queued, parts, strict=True):
-        known = tuple(some) if not some or isinstance(command, commands.Publish) else (put_together(command, some),)
-        for reply in known:
-            if type(reply) is ErrorReply:
-                session.counters.count_error(reply)
-        rest.append(commands.Answered(Several(known)) if known else command)
+    for positions in steps_of(range(len(queued))):
+        rest += [_answered(session, queued[at], parts.pop(at, ())) for at in positions]
+        yield limits.QUANTUM_US
     return rest
+
+
+def _answered(session: Session, command: Command, parts: tuple[Reply, ...]) -> Command:
+    """The command itself if it was in no operation."""
+    known = parts if not parts or isinstance(command, commands.Publish) else (put_together(command, [*parts]),)
+    for reply in known:
+        if type(reply) is ErrorReply:
+            session.counters.count_error(reply)
+    return commands.Answered(known[0] if len(known) == 1 else Several(known)) if known else command

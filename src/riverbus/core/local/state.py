@@ -12,6 +12,8 @@ from zlib import crc32
 from riverbus._native import node_entries
 from riverbus.commands import OTHERS
 from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.loop.cold_reads import waiting_for
+from riverbus.core.loop.steps import Made, Task
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports import queries
@@ -92,6 +94,19 @@ def machines_of(registry: Registry) -> list[StateMachine]:
     """Like `machine_of`, for all shards."""
     assert isinstance(registry.replicas, LocalState)
     return registry.replicas.machines
+
+
+def between_entries(registry: Registry, steps: Task[Made]) -> Task[Made]:
+    """Runs a task whose steps can't be repeated. Before each, it waits until no shard is halfway through an entry."""
+    while True:
+        while gates := [machine.store.gate for machine in machines_of(registry) if machine.store.is_midway]:
+            yield from waiting_for(gates[0])
+        try:
+            cost = next(steps)
+        except StopIteration as end:
+            made: Made = end.value
+            return made
+        yield cost
 
 
 def keyspace_of(registry: Registry, shard: int) -> Keyspace:
@@ -201,15 +216,18 @@ def _look_up(machine: StateMachine, query: queries.LookUp, _: int) -> None:
 def _long_read(machine: StateMachine, query: queries.LongRead, now_ms: int) -> object:
     command: Any = query.command
     reply = machine.query_in_steps(command, now_ms)
-    if type(reply) is GeneratorType and machine.keyspace.store.absent:
+    if type(reply) is GeneratorType and (machine.store.absent or machine.store.is_midway):
         machine.keyspace.find(command.key)  # here a miss can be retried, which it can't in the task's first step
     return reply
 
 
 def _key_summary(machine: StateMachine, query: queries.KeySummary, _: int) -> queries.StoredKey | None:
-    if query.skips_disk and query.key not in machine.keyspace.partitions[crc32(query.key) % PARTITIONS]:
-        return None
-    if (key := machine.keyspace.see(query.key, machine.time_ms)) is None:
+    """Blocked pops that can't wait get a hint from a half-applied entry. The log decides what they take."""
+    key = machine.keyspace.partitions[crc32(query.key) % PARTITIONS].get(query.key)
+    is_hint = machine.store.is_midway and machine.catalog.archive.volume.may_block
+    if not is_hint and (key is not None or not query.skips_disk):
+        key = machine.keyspace.see(query.key, machine.time_ms)
+    if key is None:
         return None
     length = len(key.items) if isinstance(key, CollectionKey) else 0
     return queries.StoredKey(key.type_name, length, None if key.expire_ms == NO_EXPIRY else key.expire_ms)
@@ -225,7 +243,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.KeyBytes: lambda machine, query, now_ms: machine.key_bytes(query.key, now_ms),
     queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.store.log_name(query.key)),
     queries.NodeEntries: lambda machine, it, _: node_entries(machine.store.get(it.key), it.most, it.first_bytes),
-    queries.KeyCount: lambda machine, query, _: machine.keyspace.sizes(query.database)[0],
+    queries.KeyCount: lambda machine, query, _: machine.database_sizes().get(query.database, (0, 0))[0],
     queries.LatestRules: lambda machine, *_: machine.rules,
     queries.CursorCount: lambda machine, query, _: len(machine.keyspace.cursors.names.get(query.owner, ())),
     queries.ResumePosition: lambda machine, query, _: machine.keyspace.web_clients.offsets.get(query.name),

@@ -1,20 +1,22 @@
 """Fetches what a write reads before it is proposed: for its rights, its bounds, its estimate or its rehearsal.
 
 None of these can be repeated after a miss, as a read is. So the command waits beforehand
-(consensus/prefetch.py). If the disk is stuck, it is refused.
+(consensus/prefetch.py). If the disk is stuck, it is refused. It waits in the same way while its shard is halfway through
+an entry.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import islice, takewhile
-from typing import Any
+from typing import Any, cast
 
 from riverbus import commands, limits
-from riverbus.commands import Command, Publish, in_database, is_plain, stored_name
+from riverbus._native import Job
+from riverbus.commands import FACTS, Command, Order, Publish, in_database, is_plain, stored_name
 from riverbus.core.consensus.prefetch import FetchRounds
 from riverbus.core.local.state import LocalState
-from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch, Wake, waiting_for
+from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch, Gate, Wake, waiting_for
 from riverbus.core.loop.steps import Task
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
@@ -50,10 +52,16 @@ class Warmer:
             end = at if self._reads.is_stuck else at + limits.BATCH_COMMANDS_MAX  # each is refused on its own
             batch = takewhile(lambda it: type(it) in _PUBLISHES, islice(behind, at, end))
             return self._task(_names([command, *batch]), session.want_turn)
-        if type(command) not in _READ_STATE or is_plain(command) or not session.is_authenticated:
+        if is_plain(command) or not session.is_authenticated:
             return None
-        uses = _uses_to_warm(session, command)
-        return self._task(uses, session.want_turn) if uses and self._probe(uses) else None
+        is_write = FACTS[type(command)].order is Order.WRITE and session.transaction is None
+        if not is_write and type(command) not in _READ_STATE:
+            return None
+        uses = _uses_to_warm(session, command) if type(command) in _READ_STATE else []
+        if uses and self._probe(uses):
+            return self._task(uses, session.want_turn)
+        is_gated = (is_write or type(command) is commands.Exec) and any(self._gates())
+        return self._task(uses, session.want_turn) if is_gated else None
 
     def then(self, uses: list[Use], done: Callable[[], object], refused: Callable[[BusError], object]) -> None:
         def task() -> Task[None]:
@@ -74,12 +82,17 @@ class Warmer:
         shards: dict[int, list[Use]] = {}
         for use in uses:
             shards.setdefault(self._state.shard_of(use[0]), []).append(use)
-        machines, time_ms = self._state.machines, self._state.time_ms
-        return {
-            shard: missing
-            for shard, some in shards.items()
-            if (missing := probe(machines[shard].keyspace, some, None, tries, time_ms(shard))) is not None
-        }
+        found = {shard: self._missing(shard, some, tries) for shard, some in shards.items()}
+        return {shard: missing for shard, missing in found.items() if missing is not None}
+
+    def _missing(self, shard: int, uses: list[Use], tries: int) -> Missing | None:
+        machine = self._state.machines[shard]
+        if machine.store.is_midway:
+            return Missing(machine.catalog, cast("Job", machine.store.gate), [], {})
+        return probe(machine.keyspace, uses, None, tries, self._state.time_ms(shard))
+
+    def _gates(self) -> list[Gate]:
+        return [machine.store.gate for machine in self._state.machines if machine.store.is_midway]
 
     def _fetching(self, uses: list[Use]) -> Task[None]:
         """The results of a round take effect together, after its last wait, so that none is evicted meanwhile."""
@@ -92,8 +105,15 @@ class Warmer:
                 rounds.take(each, self._state.machines[shard].catalog)
 
     def _task(self, uses: list[Use], wake: Wake) -> Task[None]:
-        """`_fetching` for a pipeline: it yields only to wait for `wake`."""
-        for cost in self._fetching(uses):
+        """`_fetching` for a pipeline: it yields only to wait for `wake`. A handler may look at any shard."""
+
+        def steps() -> Task[None]:
+            yield from self._fetching(uses)
+            while gates := self._gates():
+                yield from waiting_for(gates[0])
+                yield from self._fetching(uses)
+
+        for cost in steps():
             if type(cost) is Fetch and self._reads.parks(cost, wake):
                 yield 0
 
@@ -106,7 +126,7 @@ def _uses_to_warm(session: Session, command: Any) -> list[Use]:
     if type(command) is commands.Erase:
         return [(stored_name(command.channels[0], database), None) for database in range(limits.DATABASES)]
     if (queued := session.transaction) is not None:
-        if type(command) is not commands.Exec or len(queued.commands) > limits.TRANSACTION_WORK_MAX:
+        if type(command) is not commands.Exec or len(queued.commands) > limits.SHORT_WORK_MAX:
             return []
         if all(map(is_plain, queued.commands)) and Publish not in map(type, queued.commands):
             return []

@@ -6,6 +6,8 @@ Entries are applied and channels evicted in between: a read must look its channe
 
 While the disk is stuck, commands that need it fail: those that wait, and new ones at once, so that the timeouts of a
 pipeline don't add up. Only patient readers wait on, such as a subscriber that catches up.
+
+A shard that is halfway through an entry is like a page that is not there: its lookups miss, and their job is a `Gate`.
 """
 
 from __future__ import annotations
@@ -25,16 +27,45 @@ _WARNING_S = 600  # a failure may pass, as a lack of descriptors does
 _TRY_US, _PART_US = 30, 10
 STUCK = NotAccepted("this node's disk did not answer in time; retry is safe")
 STUCK_REPLY = ErrorReply(str(STUCK))
+_MIDWAY_REPLY = ErrorReply(str(NotAccepted("the shard is applying a long transaction; retry is safe")))
 
 
 class DiskStuck(OSError):
     """A fetch was abandoned. Its reader must not go on, because it would block."""
 
 
+class Midway(OSError):
+    """A reader that can't wait has looked at a shard that is halfway through an entry."""
+
+
+class Gate:
+    """Stands for the job of a fetch. No thread runs it: it has ended when its replica has applied the entry."""
+
+    bytes_done = 0
+
+    def __init__(self) -> None:
+        self.is_closed = False
+        self.refused = 0  # lookups that could not wait
+        self._fetches: list[Fetch] = []
+
+    def add(self, fetch: Fetch) -> None:
+        if self.is_closed:
+            self._fetches.append(fetch)
+        else:
+            fetch.is_over = True
+
+    def open(self) -> None:
+        fetches, self._fetches, self.is_closed = self._fetches, [], False
+        for fetch in fetches:
+            fetch.end()
+
+    def finish(self) -> None: ...
+
+
 class Fetch(int):
     """The cost of a step that missed the cache. A driver that ignores it, as `whole` does, makes the read block."""
 
-    job: Job
+    job: Job | Gate
     wake: Wake | None = None
     is_started = False
     is_over = False
@@ -82,14 +113,14 @@ def _tries(volume: Volume, read: Callable[[], Made], pages: list[object], is_pat
         try:
             return without_blocking(volume, read)
         except NotYet as miss:
-            job: Job = miss.args[0]
+            job: Job | Gate = miss.args[0]
         if not (yield from waiting_for(job, is_patient)):
             break
         pages.append(job.finish())
     return read()
 
 
-def waiting_for(job: Job, is_patient: bool = False) -> Task[bool]:
+def waiting_for(job: Job | Gate, is_patient: bool = False) -> Task[bool]:
     """Yields a `Fetch` until a thread has run the job. False if the task's driver ignores fetches. Raises DiskStuck."""
     fetch = Fetch(_TRY_US)
     fetch.job, fetch.is_patient = job, is_patient
@@ -125,7 +156,9 @@ class ColdReads:
         """Starts a fetch that a task has yielded. True: the task must wait for `wake`."""
         if not fetch.is_started:
             fetch.is_started = True
-            if self.is_stuck and not fetch.is_patient:
+            if isinstance(fetch.job, Gate):
+                fetch.job.add(fetch)
+            elif self.is_stuck and not fetch.is_patient:
                 fetch.is_abandoned = fetch.is_over = True
             else:
                 self._waiting.append(fetch)
@@ -137,13 +170,14 @@ class ColdReads:
     def _start_next(self) -> None:
         if self._waiting and len(self._running) < self.fetches_max:
             fetch = self._waiting.popleft()
+            assert not isinstance(fetch.job, Gate)
             self._running[fetch.job] = fetch
-            self._run(fetch.job, partial(self._on_fetched, fetch))
+            self._run(fetch.job, partial(self._on_fetched, fetch.job, fetch))
 
-    def _on_fetched(self, fetch: Fetch) -> None:
-        if fetch.job is next(iter(self._running)):
+    def _on_fetched(self, job: Job, fetch: Fetch) -> None:
+        if job is next(iter(self._running)):
             self._stalled_ticks = self._bytes_done = 0
-        del self._running[fetch.job]
+        del self._running[job]
         self._start_next()
         fetch.end()
 
@@ -188,6 +222,8 @@ class ColdReads:
         """Makes a warning of a failed read, and returns the error for its client."""
         if isinstance(error, DiskStuck):
             return STUCK_REPLY  # nothing is damaged
+        if isinstance(error, Midway):
+            return _MIDWAY_REPLY
         text = unreadable(str(error))
         self.warnings, self._warned_s = {"unreadable history": text}, 0.0
         return ErrorReply(f"ERR {text}")

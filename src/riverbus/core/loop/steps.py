@@ -57,7 +57,7 @@ def entries_per_quantum(size: int) -> int:
     return max(1, QUANTUM_US // (2 + size // BYTES_PER_US))
 
 
-def whole(task: Task[Made]) -> Made:
+def whole(task: Generator[object, None, Made]) -> Made:
     """Runs a task to its end, now."""
     try:
         while True:

@@ -43,11 +43,13 @@ SCRIPT_CONFLICT = ErrorReply(
     "BUSY other clients changed the script's keys each time that it ran. Nothing was carried out: a retry is safe"
 )
 SCRIPT_TOO_LONG = ErrorReply(
-    f"ERR a script can do as much work as {limits.SCRIPT_WORK_MAX} small writes. Each key, id and entry that its "
+    f"ERR a script can do as much work as {limits.SCRIPT_WORK_MAX} small writes ({limits.OLD_SCRIPT_WORK_MAX} during "
+    f"an upgrade), and one of its commands as much as {limits.COMMAND_WORK_MAX}. Each key, id and entry that its "
     "commands name or read counts"
 )
 SCRIPT_TOO_LARGE = ErrorReply(
-    f"ERR the commands of a script can have {limits.SCRIPT_COMMANDS_BYTES_MAX >> 20} MiB together"
+    f"ERR the commands of a script can have {limits.SCRIPT_COMMANDS_BYTES_MAX >> 20} MiB together "
+    f"({limits.OLD_SCRIPT_COMMANDS_BYTES_MAX >> 20} during an upgrade), and each counts 256 bytes more"
 )
 NO_INTERPRETER = ErrorReply("ERR this node can't run scripts: they need the Python package lupa")
 
@@ -59,13 +61,15 @@ EXEC_WITHOUT_MULTI = ErrorReply("ERR EXEC without MULTI")
 DISCARD_WITHOUT_MULTI = ErrorReply("ERR DISCARD without MULTI")
 EXEC_ABORTED = ErrorReply("EXECABORT Transaction discarded because of previous errors.")
 TRANSACTION_TOO_LARGE = ErrorReply(
-    f"ERR transaction is too large: it can have {limits.TRANSACTION_COMMANDS_MAX} commands, and if it changes keys "
-    f"{limits.TRANSACTION_BYTES_MAX >> 20} MiB"
+    f"ERR transaction is too large: it can have {limits.TRANSACTION_COMMANDS_MAX} commands and "
+    f"{limits.TRANSACTION_BYTES_MAX >> 20} MiB ({limits.OLD_TRANSACTION_COMMANDS_MAX} and "
+    f"{limits.OLD_TRANSACTION_BYTES_MAX >> 20} during an upgrade), and each command counts 256 bytes more"
 )
 
 TRANSACTION_TOO_LONG = ErrorReply(
     f"ERR a transaction that changes or watches keys can do as much work as {limits.TRANSACTION_WORK_MAX} small "
-    "writes. Each key, id and entry of its commands counts. Send it in parts, or without MULTI"
+    f"writes ({limits.SHORT_WORK_MAX} during an upgrade), and one of its commands as much as "
+    f"{limits.COMMAND_WORK_MAX}. Each key, id and entry of its commands counts. Send it in parts, or without MULTI"
 )
 
 CLIENTS_MEMORY_FULL = ErrorReply(

@@ -164,8 +164,9 @@ def data_status(machines: Sequence[StateMachine]) -> DataStatus:
     data = DataStatus(
         sum(each.store.memory_bytes for each in machines), sum(each.rules.shard_bytes_max for each in machines)
     )
-    for database in sorted({0}.union(*[each.keyspace.others for each in machines])):
-        keys, expiring = map(sum, zip(*[each.keyspace.sizes(database) for each in machines], strict=True))
+    sizes = [each.database_sizes() for each in machines]
+    for database in sorted({0}.union(*sizes)):
+        keys, expiring = map(sum, zip(*[each.get(database, (0, 0)) for each in sizes], strict=True))
         if keys:
             data.keys[database] = keys, expiring
     return data

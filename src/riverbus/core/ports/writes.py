@@ -14,9 +14,11 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 import msgspec
 
 from riverbus._native import Tickets, size_of
-from riverbus.commands import FACTS, Command, Publish, PublishOnce, PublishRun, ShardOf, XAdd, count_of
+from riverbus.commands import FACTS, Command, LongTransaction, Publish, PublishOnce, PublishRun, ShardOf, XAdd, count_of
+from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.rules import MEMORY, NONE, QUORUM, ChannelRule
+from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.messages import XADD, BusError, ErrorReply, Reply
 
 NO_KEYS = ErrorReply("NOKEYS this channel has durability none: it remembers no keys. Publish without one")
@@ -68,6 +70,7 @@ class Write(msgspec.Struct, eq=False):
     submitted_at: float = 0.0
     charge_bytes: int = 0
     extra_work: int = 0  # beyond that of plain commands
+    long: Task[LongTransaction] | LongTransaction | None = None  # what the log gets in place of its one transaction
 
     def senders(self) -> list[int]:
         """The id of each command's client, or 0."""
@@ -155,7 +158,8 @@ def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | E
     rule = rule_of(command[0])
     if rule.durability == NONE and isinstance(command, (PublishOnce, PublishRun)):
         return NO_KEYS
-    if (size := max(map(len, payloads))) > rule.payload:
+    # The highest setting is no limit of the rule's own: a stream's entry may be larger than a message.
+    if (size := max(map(len, payloads))) > rule.payload and rule.payload < MESSAGE_BYTES_MAX:
         return ErrorReply(f"ERR message of {size} bytes, the limit of this channel's rule is {rule.payload}")
     if type(command) is not Publish or command.kind == XADD or (rule.durability == MEMORY and command.style == "id"):
         return QUORUM

@@ -85,7 +85,7 @@ class Registry(Delivery):
         self.handlers = handlers  # core/handlers/table.py
         self.batched: dict[Batched, None] = {}  # those that wait for a read index or for the log
         self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
-        self.warming: Warming | None = None  # None while all history is in memory
+        self.warming: Warming | None = None  # None while all history is in memory, and no entry takes several turns
         self.settings = NodeSettings()
         self.slowlog = Slowlog(self.settings)
         self.masters = Masters(backend, self.fanout, self.settings)

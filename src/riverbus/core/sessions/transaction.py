@@ -14,7 +14,7 @@ Only an EXEC of a few writes to one shard is like any write: see `names_of_exec`
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from riverbus import limits
@@ -60,6 +60,7 @@ if TYPE_CHECKING:
 
 _FEW = 64
 _QUEUED = Status("QUEUED")
+_RUNS = frozenset((Several, Repeated, RunIds))  # replies to several commands
 
 
 class QueuedTransaction:
@@ -113,7 +114,7 @@ class QueuedTransaction:
 
 
 def _is_too_large(command_count: int, size: int) -> bool:
-    return command_count > limits.TRANSACTION_COMMANDS_MAX or size > limits.SESSION_INFLIGHT_BYTES_MAX
+    return command_count > limits.TRANSACTION_COMMANDS_MAX or size > limits.TRANSACTION_BYTES_MAX
 
 
 class Execution:
@@ -170,6 +171,10 @@ class Execution:
             if type(command) is Answered and not command.command:
                 self._queue.popleft()
                 self.answer(command.reply)
+                session.registry.queue.spend(2)
+                if session.registry.queue.left <= 0 and self._queue:
+                    session.want_turn()
+                    return
                 continue
             order = FACTS[type(command)].order
             if not self._may_start(order):
@@ -270,9 +275,11 @@ class Execution:
         self._whole.resolve(reply)
 
 
-def _flattened(items: Iterable[Reply]) -> list[Reply]:
+def _flattened(items: Sequence[Reply]) -> list[Reply]:
     """One reply for each command as the client counts them."""
     flat: list[Reply] = []
+    if _RUNS.isdisjoint(map(type, items)):
+        return list(items)
     for item in items:
         if type(item) is Several:
             flat += _flattened(item.replies)

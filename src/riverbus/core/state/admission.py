@@ -13,14 +13,18 @@ as at level 6, it is rehearsed. It is then a conflict unless they have the resul
 
 from __future__ import annotations
 
+from collections.abc import Generator, Sequence
 from itertools import chain
+from typing import TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
 from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Transaction, split_name, touched_by
+from riverbus.core.loop.steps import Made, whole
 from riverbus.core.model.levels import COLLECTIONS, LAZY_FLUSHDB, STAMPS
+from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.state import execute, legacy, replies
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.flushing import memory_by_partition
@@ -37,8 +41,12 @@ LIMIT_ERRORS = (
     replies.TOO_MANY_CONSUMERS,
     replies.TOO_MANY_ELEMENTS,
     replies.POP_TOO_LARGE,
+    replies.PICK_TOO_LARGE,
 )
 ANY_RESULT = 0  # in place of a digest: any result but an error will do
+
+# Work in steps. Before each, it yields a transaction with the names that the step will look up.
+Lookups: TypeAlias = Generator[Transaction, None, Made]
 
 _WRITE_COST = 4096  # more than a write takes beside its value: a name, a key, a channel, a group or a producer
 _ITEM_COST = 256  # the same for each field of a command, and for each item of a field
@@ -53,13 +61,10 @@ _LIMITED = frozenset(kind for kind, facts in FACTS.items() if facts.has_limit)
 
 def execute_whole(space: Keyspace, command: Transaction) -> Outcome:
     """Like `execute`, but all or nothing."""
-    for name, stamp in command.stamps:
-        if not stamp_of(space, name, space.time_ms).startswith(stamp):
+    if command.stamps:
+        if is_stale(space, command):
             return NULL_ARRAY
-    if command.stamps and not _IDLE_FIELDS.keys().isdisjoint(map(type, command.commands)):
-        command = command._replace(
-            commands=tuple(_delayed(each, space.time_ms - command.time_ms) for each in command.commands)
-        )
+        command = delayed(command, space.time_ms - command.time_ms)
     if (refusal := refusal_of(space, command)) is not None:
         return refusal
     space.is_admitted = True
@@ -81,8 +86,22 @@ def _transaction_work(estimate: Estimate, transaction: Transaction) -> int:
     return estimate.work - before + sum(1 + len(group.consumers) // 4 for group in groups)
 
 
-def _delayed(command: AnyCommand, delay_ms: int) -> AnyCommand:
+def is_stale(space: Keyspace, transaction: Transaction) -> bool:
+    """Has one of its stamps changed?"""
+    for name, stamp in transaction.stamps:  # noqa: SIM110 - a generator would cost a call for each
+        if not stamp_of(space, name, space.time_ms).startswith(stamp):
+            return True
+    return False
+
+
+def delayed(script: Transaction, delay_ms: int) -> Transaction:
     """A claim takes the entries that were idle for long enough when its script ran."""
+    if _IDLE_FIELDS.keys().isdisjoint(map(type, script.commands)):
+        return script
+    return script._replace(commands=tuple(_delayed(each, delay_ms) for each in script.commands))
+
+
+def _delayed(command: AnyCommand, delay_ms: int) -> AnyCommand:
     field = _IDLE_FIELDS.get(type(command))
     if field is None or not (idle_ms := getattr(command, field)):
         return command
@@ -95,42 +114,53 @@ def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
         return None
     if execute.has_conflict(space, transaction):
         return NULL_ARRAY
-    overlay, writes = (
-        Overlay(space),
-        [command for command in transaction.commands if type(command) not in execute.READS],
-    )
-    for name in dict.fromkeys(name for command in writes for name in touched_by(command)):
-        overlay.borrow(name, space)
+    return whole(rehearse(space, transaction, [transaction]))
+
+
+def rehearse(space: Keyspace, transaction: Transaction, parts: Sequence[Transaction]) -> Lookups[Reply]:
+    """Like `refusal_of`, whatever the estimate says. `parts` have the transaction's commands, some for each step."""
+    overlay, borrowed = Overlay(space), set[bytes]()
+    for part in parts:
+        yield part
+        for name in [name for each in part.commands if type(each) not in execute.READS for name in touched_by(each)]:
+            if name not in borrowed:
+                borrowed.add(name)
+                overlay.borrow(name, space)
     if not transaction.ignores_memory:
         overlay.store.memory_max, overlay.store.explicit_bytes = space.store.memory_max, space.store.explicit_bytes
         overlay.store.stored_max, overlay.store.stored_bytes = space.store.stored_max, space.store.stored_bytes
     if space.store.database_flushes:
         overlay.freeable = memory_by_partition(space, lambda key: space.store.flush_of(key) is not None)
     expected, unflushed = iter(transaction.expected), {None, *range(limits.DATABASES)}
-    for command in writes:
-        if (
-            isinstance(command, commands.FlushAll | commands.FlushDatabase)
-            and unflushed
-            and not transaction.ignores_memory
-        ):
-            _count_flush(space, overlay, command, unflushed)
-        elif isinstance(command, commands.Publish | commands.PublishOnce | commands.PublishRun):
-            overlay.take(command.channel)  # an expired key of that name frees its memory
-        single = Transaction((), (command,)) if isinstance(command, commands.Publish) else command
-        outcome, digest = execute.execute(overlay, single), next(expected, None)
-        if isinstance(command, commands.FlushAll) and command.command == "flushall" and space.level < STAMPS:
-            overlay.store.memory_max = space.store.rules.shard_bytes_max  # level 6 forgets the shard's share here
-        if overlay.store.cut.refused:
-            space.store.cut.refuse()
-            return replies.OUT_OF_MEMORY
-        if overlay.store.disk_refusals:
-            space.store.disk_refusals += 1
-            return replies.STORED_FULL
-        if type(outcome) is ErrorReply and (outcome in LIMIT_ERRORS or digest == ANY_RESULT):
-            return outcome
-        if digest not in (None, ANY_RESULT) and digest != digest_of(outcome):
-            return NULL_ARRAY
+    for part in parts:
+        yield part
+        for command in part.commands:
+            if type(command) in execute.READS:
+                continue
+            is_flush = isinstance(command, commands.FlushAll | commands.FlushDatabase)
+            if is_flush and unflushed and not transaction.ignores_memory:
+                _count_flush(space, overlay, command, unflushed)
+            if (refusal := _try(space, overlay, command, next(expected, None))) is not None:
+                return refusal
     return None
+
+
+def _try(space: Keyspace, overlay: Overlay, command: AnyCommand, digest: int | None) -> Reply:
+    """Carries a write out on the copies. None if the transaction may go on."""
+    if isinstance(command, commands.Publish | commands.PublishOnce | commands.PublishRun):
+        overlay.take(command.channel)  # an expired key of that name frees its memory
+    outcome = execute.execute(overlay, Transaction((), (command,)) if type(command) is commands.Publish else command)
+    if isinstance(command, commands.FlushAll) and command.command == "flushall" and space.level < STAMPS:
+        overlay.store.memory_max = space.store.rules.shard_bytes_max  # level 6 forgets the shard's share here
+    if overlay.store.cut.refused:
+        space.store.cut.refuse()
+        return replies.OUT_OF_MEMORY
+    if overlay.store.disk_refusals:
+        space.store.disk_refusals += 1
+        return replies.STORED_FULL
+    if type(outcome) is ErrorReply and (outcome in LIMIT_ERRORS or digest == ANY_RESULT):
+        return outcome
+    return None if digest in (None, ANY_RESULT) or digest == digest_of(outcome) else NULL_ARRAY
 
 
 def _count_flush(space: Keyspace, overlay: Overlay, command: AnyCommand, unflushed: set[int | None]) -> None:
@@ -194,7 +224,7 @@ def _has_large_collection(space: Keyspace, transaction: Transaction, growth: int
     stored = [key.items for key in keys if isinstance(key, CollectionKey)]
     length = max(map(len, stored), default=0) + growth // _ITEM_COST
     size = sum(items.size for items in stored) + growth
-    is_too_much = length > limits.POPPED_ELEMENTS_MAX or size > limits.POPPED_BYTES_MAX
+    is_too_much = length > limits.PICKED_ELEMENTS_MAX or size > limits.POPPED_BYTES_MAX
     return length >= limits.COLLECTION_ELEMENTS_MAX or (may_pop and is_too_much)
 
 
@@ -209,7 +239,7 @@ def _is_near_a_limit(space: Keyspace, transaction: Transaction, growth: int) -> 
         isinstance(command, commands.XGroupCreate | commands.ChannelGroupCreate) for command in transaction.commands
     )
     return (
-        longest + growth > limits.MESSAGE_BYTES_MAX
+        longest + growth > value_bytes_max(space.level)
         or max(map(len, streams), default=0) + new_groups > limits.GROUPS_PER_STREAM_MAX
         or consumers + len(transaction.commands) > limits.CONSUMERS_PER_GROUP_MAX
     )

@@ -22,10 +22,10 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import BatchCodec
-from riverbus.commands import Publish
+from riverbus.commands import LongTransaction, Publish
 from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
 from riverbus.commands.fields import decode_fields
-from riverbus.core.state.operations import DECODERS, ENCODERS, AnyCommand, explain
+from riverbus.core.state.operations import CODES, DECODERS, ENCODERS, AnyCommand, explain
 from riverbus.core.state.operations import DamagedEntry as DamagedEntry
 from riverbus.core.state.operations import UnknownEntry as UnknownEntry
 from riverbus.messages import XADD
@@ -38,6 +38,9 @@ BATCH = Struct("<QQII")
 IN_MEMORY = 1 << 48  # in a batch's seq: it has only publishes that are answered before their commit
 OF_GATEWAY = 1 << 49  # in a batch's seq: its origin is a gateway. Applying it is no different
 CODEC = BatchCodec(Publish, ENCODERS, DECODERS, explain, STORED_NAME_BYTES_MAX)
+
+LONG_OP = bytes((3, CODES[LongTransaction]))  # how its operation begins
+FIRST_OP_AT = ENTRY.size + BATCH.size
 
 _CHECKED_MAX = 32
 _CHECKED_BYTES_MAX = 256 * 1024  # of one batch
@@ -58,10 +61,12 @@ class Entry(msgspec.Struct):
 _checked: dict[bytes, tuple[bytes, Batch]] = {}
 
 
-def encode_batch(origin: int, seq: int, commands: Sequence[AnyCommand]) -> bytes:
-    """Raises ValueError unless every replica can read the batch."""
+def encode_batch(
+    origin: int, seq: int, commands: Sequence[AnyCommand], bytes_max: int = limits.OPERATION_BYTES_MAX
+) -> bytes:
+    """Raises ValueError unless every replica can read the batch. `bytes_max` is for each operation."""
     try:
-        data = CODEC.encode(origin, seq, commands, limits.OPERATION_BYTES_MAX)
+        data = CODEC.encode(origin, seq, commands, bytes_max)
         check_batch(data)
     except (DamagedEntry, UnknownEntry, OverflowError) as error:
         raise ValueError(str(error)) from error
@@ -98,6 +103,14 @@ def decode_entry(data: bytes) -> Entry:
     if at != len(data):
         raise DamagedEntry(f"entry has {len(data) - at} bytes after its last batch")
     return Entry(time_ms, batches)
+
+
+def is_long(data: bytes) -> bool:
+    """True if the entry has a `LongTransaction`, and nothing else. It reads only the headers."""
+    if not data.startswith(LONG_OP, FIRST_OP_AT):
+        return False
+    version, _, batch_count = ENTRY.unpack_from(data)
+    return (version, batch_count, BATCH.unpack_from(data, ENTRY.size)[3]) == (ENTRY_VERSION, 1, 1)
 
 
 def is_in_memory(data: bytes) -> bool:

@@ -8,7 +8,7 @@ A transaction is one operation: nothing comes between its commands, and none is 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from inspect import getmodule, isfunction
 from types import GeneratorType
 from typing import Any, get_type_hints
@@ -83,10 +83,18 @@ def has_conflict(space: Keyspace, command: Transaction) -> bool:
 def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
     if transaction.watched and has_conflict(space, transaction):
         return NULL_ARRAY
-    space.work += len(transaction.commands)
     outcomes: list[Outcome] = []
-    room = limits.OUTBOX_REPLIES_BYTES_MAX  # each reply may be a copy of 8 MiB, and every replica makes them
-    for command in transaction.commands:
+    execute_each(space, transaction.commands, outcomes, limits.OUTBOX_REPLIES_BYTES_MAX)
+    return together(outcomes)
+
+
+def execute_each(space: Keyspace, commands: Sequence[AnyCommand], outcomes: list[Outcome], room: int) -> int:
+    """Carries out commands of a transaction, and adds their outcomes. Returns what these leave of `room` bytes.
+
+    The bytes are bounded, because each reply may be a copy of a large value, and every replica makes them.
+    """
+    before = room
+    for command in commands:
         if type(command) is Publish:
             outcomes += pubsub.publish(space, command)
             continue
@@ -102,8 +110,8 @@ def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
             room -= len(outcome)
         elif outcome is not OK and type(outcome) is not int:
             room -= reply_bytes(outcome)
-    space.work += (limits.OUTBOX_REPLIES_BYTES_MAX - room) // limits.WRITE_BYTES
-    return together(outcomes)
+    space.work += len(commands) + (before - room) // limits.WRITE_BYTES
+    return room
 
 
 WRITES: dict[type[AnyCommand], Write] = _by_type(2) | {Transaction: _transaction}

@@ -5,7 +5,7 @@ the entries. It never goes back, so ids never go back either. A run of messages 
 if the channel's last id is of this time or later, the run continues after that id, as XADD with `*` does in Redis.
 
 An entry is decoded as a whole before anything changes. If it is damaged or unknown, nothing is applied and the node
-stops.
+stops. Only an entry with a long transaction takes several turns (long_transactions.py).
 """
 
 from __future__ import annotations
@@ -17,17 +17,18 @@ from typing import Any
 from xxhash import xxh3_128_digest
 
 from riverbus._native import Channel, Job, Volume, apply_batch
-from riverbus.commands import OTHERS, Transaction, plain_name
+from riverbus.commands import OTHERS, LongTransaction, Transaction, plain_name
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.results import AppliedEntry, BatchResult
-from riverbus.core.state.admission import execute_whole
+from riverbus.core.state import long_transactions
+from riverbus.core.state.admission import Lookups, execute_whole
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
-from riverbus.core.state.entries import Entry, decode_entry
+from riverbus.core.state.entries import Batch, Entry, decode_entry
 from riverbus.core.state.execute import READS, WRITES, execute, query
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -51,7 +52,8 @@ def _configure(space: Keyspace, rules: Rules) -> Outcome:
     return Deferred(lambda: None, ())
 
 
-_APPLIERS = WRITES | {Transaction: _transact, Rules: _configure}
+_APPLIERS = WRITES | {Transaction: _transact, LongTransaction: long_transactions.execute_at_once, Rules: _configure}
+_Before = tuple[int, tuple[int, int, object]]  # the memory before an entry, and what the sessions' view depends on
 
 
 class StateMachine:
@@ -64,6 +66,7 @@ class StateMachine:
         self.applied_index = applied_index
         self.time_ms = 0
         self.running_hash = bytes(16)
+        self._sizes_before: dict[int, tuple[int, int]] = {}  # of the databases, while an entry is applied in part
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
@@ -78,15 +81,35 @@ class StateMachine:
             self.applied_index = index
             return AppliedEntry(self.time_ms, [])
         entry = entry or decode_entry(data)
+        return self._finish(index, data, entry, self._begin(index, entry, wants_events), _APPLIERS)
+
+    def apply_in_steps(self, index: int, data: bytes, wants_events: bool) -> Lookups[AppliedEntry]:
+        """Like `apply`, for an entry that `is_long`. `applied_index`, `time_ms` and the hash change in the last step.
+
+        Its result has the `Transaction` that the parts make.
+        """
+        entry = decode_entry(data)
+        [batch] = entry.batches
+        parts = yield from long_transactions.decode(batch.ops[0])
+        self._sizes_before = self.database_sizes()
+        before, self.store.operation = self._begin(index, entry, wants_events), 0
+        outcome = yield from self.store.gated(long_transactions.execute_in_steps(self.keyspace, parts))
+        entry = Entry(entry.time_ms, [Batch(batch.origin, batch.seq, [long_transactions.joined(parts)])])
+        return self._finish(index, data, entry, before, {Transaction: lambda *_: outcome})
+
+    def _begin(self, index: int, entry: Entry, wants_events: bool) -> _Before:
         store, keyspace = self.store, self.keyspace
-        time_ms = self.time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
-        generation, memory_before = store.generation, store.memory_bytes
-        view = generation, store.level, keyspace.settings
+        keyspace.time_ms = max(self.time_ms, entry.time_ms)
         keyspace.index, keyspace.wants_events = index, wants_events
         keyspace.events, keyspace.changes, keyspace.expired, keyspace.work = {}, [], 0, 0
+        return store.memory_bytes, (store.generation, store.level, keyspace.settings)
+
+    def _finish(self, index: int, data: bytes, entry: Entry, before: _Before, appliers: dict[Any, Any]) -> AppliedEntry:
+        store, keyspace, (memory_before, view) = self.store, self.keyspace, before
+        time_ms = self.time_ms = keyspace.time_ms
         hashed, results = [self.running_hash, data], []
         for batch in entry.batches:
-            functions = _APPLIERS, open_channel, effect_of
+            functions = appliers, open_channel, effect_of
             outcomes, appended, effects = apply_batch(store, keyspace, batch.ops, time_ms, functions)
             results.append(BatchResult(batch.origin, batch.seq, batch.ops, outcomes, appended, keyspace.events))
             hashed.append(effects)
@@ -115,7 +138,7 @@ class StateMachine:
             keyspace.expired,
             keyspace.work,
             keyspace.flush_index == index,
-            store.generation != generation,
+            store.generation != view[0],
             (store.generation, store.level, keyspace.settings) != view,
             len(data),
         )
@@ -188,6 +211,12 @@ class StateMachine:
     def level(self) -> int:
         """The level, which says what the shard's log may hold (model/levels.py)."""
         return self.store.level
+
+    def database_sizes(self) -> dict[int, tuple[int, int]]:
+        """The keys of each database, and how many of them expire. An entry counts only when all of it is applied."""
+        if self.store.is_midway:
+            return self._sizes_before
+        return {database: self.keyspace.sizes(database) for database in (0, *self.keyspace.others)}
 
     @property
     def key_count(self) -> int:

@@ -19,11 +19,12 @@ import msgspec
 
 from riverbus import commands
 from riverbus._native import Ids, check_trim, check_xadd, most_fields
-from riverbus.commands import FACTS, Order, Transaction, level_of
+from riverbus.commands import FACTS, LongTransaction, Order, Transaction, level_of
 from riverbus.commands.bounds import Count, Name
 from riverbus.core.model import levels, membership
 from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
 from riverbus.core.model.rules import Rules, commanded_from_bytes, rules_from_bytes, rules_to_bytes
+from riverbus.core.model.sizes import NO_LARGE_VALUES_YET, has_large_value
 from riverbus.messages import XADD, BusError, NotAccepted
 
 AnyCommand = Any  # a NamedTuple of the table below
@@ -70,6 +71,8 @@ def refusal_at(level: int, command: AnyCommand) -> BusError | None:
     """The refusal of a command that needs a higher level than this one. None if it may be in the log."""
     if level < levels.LONG_NAMES and has_long_name(command):
         return BusError(NO_LONG_NAMES_YET)
+    if level < levels.LARGE_WRITES and has_large_value(command):
+        return BusError(NO_LARGE_VALUES_YET)
     parts = command.commands if type(command) is Transaction else (command,)
     return NotAccepted(levels.UPGRADE_IS_UNDER_WAY) if any(level_of(each) > level for each in parts) else None
 
@@ -79,7 +82,12 @@ def _encode_transaction(command: Transaction) -> bytes:
     return _encode(parts if command.stamps else parts[: 4 if any(command[2:]) else 2])  # as lower levels read it
 
 
-def _decode_transaction(data: bytes) -> Transaction:
+def encode_part(part: Transaction) -> bytes:
+    """A part of a `LongTransaction`, with all of its fields. `decode_transaction` reads it."""
+    return _encode((part.watched, [(CODES[type(each)], each) for each in part.commands], *part[2:]))
+
+
+def decode_transaction(data: bytes) -> Transaction:
     watched, parts, *conditions = _decode_parts(data)
     decoded = []
     for code, fields in parts:
@@ -162,10 +170,11 @@ def _decoder(command: type[AnyCommand]) -> tuple[Callable[[Any], AnyCommand], Ca
     return decode, _CHECKS.get(command)
 
 
-_IN_TRANSACTIONS = {code: _decoder(kind) for code, kind in TYPES.items() if kind is not Transaction}
+_IN_TRANSACTIONS = {code: _decoder(kind) for code, kind in TYPES.items() if kind not in (Transaction, LongTransaction)}
 
 # The tables of `BatchCodec`. The configured rules have no code.
 ENCODERS: dict[type, Any] = {kind: (code, _encode) for kind, code in CODES.items()}
 ENCODERS |= {Transaction: (CODES[Transaction], _encode_transaction), Rules: (None, rules_to_bytes)}
 DECODERS: dict[int | None, Any] = {code: _IN_TRANSACTIONS.get(code) for code in TYPES.keys() - ONLY_IN_TRANSACTIONS}
-DECODERS |= {CODES[Transaction]: (_decode_transaction, None), None: (rules_from_bytes, None)}
+DECODERS |= {CODES[Transaction]: (decode_transaction, None), None: (rules_from_bytes, None)}
+DECODERS[CODES[LongTransaction]] = _decoder(LongTransaction)

@@ -23,6 +23,7 @@ from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.entries import Batch, Entry, decode_entry
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS
+from riverbus.core.state.long_transactions import opened
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.probing import Reader, uses_of
@@ -109,6 +110,7 @@ class Quarantine:
 
     def damage_for(self, ops: Sequence[AnyCommand], time_ms: int) -> list[str]:
         """For each operation the damage that keeps it from being carried out, or "". It waits for the disk."""
+        ops = list(map(opened, ops))
         reader = Reader(self._space, ops, time_ms)
         with self._lifted():
             return [self._quarantined(op) or reader.damage_for(op) for op in ops]
@@ -156,8 +158,9 @@ class Quarantine:
             return self._machine.apply(index, data, wants_events, Entry(entry.time_ms, batches))
 
     def _or_skipped(self, op: AnyCommand, damage: str) -> AnyCommand:
+        logged, op = op, opened(op)
         if not (damage := damage or self._quarantined(op)):
-            return op
+            return logged
         names, had_any = [name.removeprefix(APART_PREFIX) for name, _ in uses_of([op])], bool(self.lacking)
         parts = op.commands if type(op) is Transaction else (op,)
         if any(type(each) in (Erase, FlushAll, FlushDatabase) for each in parts):

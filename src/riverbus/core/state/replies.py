@@ -16,6 +16,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import plain_name
+from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state.entries import message_fields
 from riverbus.messages import NULL_ARRAY, ErrorReply, Message, Reply, reply_bytes
@@ -49,9 +50,9 @@ TOO_LONG = ErrorReply("ERR string exceeds maximum allowed size (proto-max-bulk-l
 TOO_MANY_GROUPS = ErrorReply("ERR too many groups of one stream")
 TOO_MANY_CONSUMERS = ErrorReply("ERR too many consumers of one group: see XGROUP DELCONSUMER")
 TOO_MANY_ELEMENTS = ErrorReply(f"ERR too many elements in one key: the limit is {limits.COLLECTION_ELEMENTS_MAX}")
-POP_TOO_LARGE = ErrorReply(
-    f"ERR the count is too large: the limit is {limits.POPPED_ELEMENTS_MAX} elements or {limits.POPPED_BYTES_MAX} bytes"
-)
+_POP_TOO_LARGE = "ERR the count is too large: the limit is {} elements or {} bytes"
+POP_TOO_LARGE = ErrorReply(_POP_TOO_LARGE.format(limits.POPPED_ELEMENTS_MAX, limits.POPPED_BYTES_MAX))
+PICK_TOO_LARGE = ErrorReply(_POP_TOO_LARGE.format(limits.PICKED_ELEMENTS_MAX, limits.POPPED_BYTES_MAX))
 NO_FREQUENCY = ErrorReply(
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "
     "between policies at runtime LRU and LFU data will take some time to adjust."
@@ -96,6 +97,8 @@ def effect_of(outcome: Outcome) -> tuple[int, ...]:
 
 def together(outcomes: Sequence[Outcome]) -> Deferred:
     """An array of the replies."""
+    if Deferred not in map(type, outcomes):
+        return Deferred(partial(list, outcomes), (len(outcomes),))
     effect = [number for outcome in outcomes if type(outcome) is Deferred for number in outcome.effect]
     return Deferred(partial(_render, outcomes), (len(outcomes), *effect))
 
@@ -129,6 +132,11 @@ def no_group_to_read(key: bytes, group: bytes) -> ErrorReply:
     return ErrorReply(
         f"NOGROUP No such key '{text(key)}' or consumer group '{text(group)}' in XREADGROUP with GROUP option"
     )
+
+
+def pop_too_large(level: int) -> ErrorReply:
+    """The running hash covers the text, and so the limit in it."""
+    return POP_TOO_LARGE if level >= LARGE_WRITES else PICK_TOO_LARGE
 
 
 def invalid_expire(command: str) -> ErrorReply:

@@ -35,6 +35,8 @@ class Page:
 
     def __init__(self, space: Keyspace, start: Position, count: int, of_keys: bool = False) -> None:
         store = space.store
+        if store.is_midway:
+            store.refuse_lookup()
         if store.catalog.quarantine is not None:
             store.catalog.quarantine.check_scan()
         total = max(space.count, store.catalog.channels) if of_keys else store.channels + len(store.tombstones)

@@ -131,6 +131,8 @@ class _ShardSweeper:
 
     def step(self) -> int | None:
         """None: the scan has ended."""
+        if self._store.is_midway and self.is_valid:
+            return _WAITED
         reads, step = self._node.storage.reads, None
         try:
             if self._task is not None and self.is_valid:

@@ -117,7 +117,7 @@ def _config_shown(config: Config) -> dict[str, str]:
         "process-id": str(os.getpid()),
         "process-os": f"{system.sysname} {system.release} {system.machine}",
         "process-run-id": _RUN_ID,
-        "proto-max-bulk-len": str(limits.MESSAGE_BYTES_MAX),
+        "proto-max-bulk-len": str(limits.VALUE_BYTES_MAX),
         "riverbus-version": _VERSION,
         "save": "",
         "stream-node-max-entries": "100",

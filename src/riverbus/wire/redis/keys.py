@@ -134,8 +134,7 @@ def parse_mset(args: list[bytes]) -> commands.MSet:
     command = args[0].lower().decode()
     if not len(args) % 2:
         raise wrong_arity(command)
-    checked_body(b"".join(args[2::2]))
-    return commands.MSet(tuple(map(writable_key, args[1::2])), tuple(args[2::2]), command)
+    return commands.MSet(tuple(map(writable_key, args[1::2])), tuple(map(checked_body, args[2::2])), command)
 
 
 def parse_incr(args: list[bytes]) -> commands.Increase:

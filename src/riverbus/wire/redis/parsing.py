@@ -14,7 +14,7 @@ import re
 from riverbus._native import Ids
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.commands.databases import OTHERS
-from riverbus.limits import CHANNEL_BYTES_MAX, DATABASES, MESSAGE_BYTES_MAX, PATTERN_BYTES_MAX, PATTERN_WILDCARDS_MAX
+from riverbus.limits import CHANNEL_BYTES_MAX, DATABASES, PATTERN_BYTES_MAX, PATTERN_WILDCARDS_MAX, VALUE_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId
 
 SYNTAX_ERROR = "ERR syntax error"
@@ -151,10 +151,10 @@ def writable_key(name: bytes) -> bytes:
     return checked_channel(name)
 
 
-def checked_body(body: bytes) -> bytes:
-    """A message, an entry's fields or a string's value. Raises CommandError if it is too long."""
-    if len(body) > MESSAGE_BYTES_MAX:
-        raise LimitError(f"ERR message of {len(body)} bytes, the limit is {MESSAGE_BYTES_MAX}")
+def checked_body(body: bytes, bytes_max: int = VALUE_BYTES_MAX, what: str = "value") -> bytes:
+    """A value, a message or an entry's fields. Raises CommandError if it is too long."""
+    if len(body) > bytes_max:
+        raise LimitError(f"ERR {what} of {len(body)} bytes, the limit is {bytes_max}")
     return body
 
 

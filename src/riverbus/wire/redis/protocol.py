@@ -91,7 +91,7 @@ def _unescape(match: re.Match[bytes]) -> bytes:
 class _Limits(NamedTuple):
     header_bytes: int = HEADER_BYTES_MAX
     inline_bytes: int = limits.INLINE_BYTES_MAX
-    message_bytes: int = limits.MESSAGE_BYTES_MAX
+    message_bytes: int = limits.VALUE_BYTES_MAX
     command_args: int = limits.COMMAND_ARGS_MAX
     command_bytes: int = limits.COMMAND_BYTES_MAX
     discarded_args: int = limits.DISCARDED_ARGS_MAX

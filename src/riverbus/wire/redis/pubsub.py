@@ -58,7 +58,7 @@ def parse_bus_publishrun(args: list[bytes]) -> commands.PublishRun:
 
 
 def _writable(channel: bytes, message: bytes) -> bytes:
-    checked_body(message)
+    checked_body(message, MESSAGE_BYTES_MAX, "message")
     return writable_key(channel)
 
 

@@ -8,7 +8,7 @@ from typing import Any, Literal, NoReturn
 from riverbus import commands
 from riverbus.commands import Trim
 from riverbus.commands.fields import encode_fields
-from riverbus.limits import IDEMPOTENCY_KEY_BYTES_MAX
+from riverbus.limits import FIELDS_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX
 from riverbus.messages import ID_MIN, XADD, MessageId
 from riverbus.wire.redis.grammar import Arguments, Option, Options
 from riverbus.wire.redis.groups import READ_OPTIONS, REFERENCES, keys_and_ids, reference_ids
@@ -97,7 +97,7 @@ def parse_xadd(args: list[bytes]) -> commands.XAdd | commands.Publish:
     The plain form with `*` is a Publish, which travels as messages do.
     """
     if args[2] == b"*" and len(args) % 2:
-        body = checked_body(encode_fields(args[3:]))
+        body = checked_body(encode_fields(args[3:]), FIELDS_BYTES_MAX, "entry")
         return commands.Publish(writable_key(args[1]), XADD, [body], "id")
     given = _XADD.read(args, 2)
     id_argument, *fields = given["entry"] or [b"*"]
@@ -110,7 +110,7 @@ def parse_xadd(args: list[bytes]) -> commands.XAdd | commands.Publish:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
     if producer is not None and id_ is not None:
         raise CommandError("ERR IDMP/IDMPAUTO can be used only with auto-generated IDs")
-    body = checked_body(encode_fields(fields))
+    body = checked_body(encode_fields(fields), FIELDS_BYTES_MAX, "entry")
     return commands.XAdd(
         writable_key(args[1]), body, id_, is_seq_auto, "nomkstream" in given, trim, producer, idempotent_id
     )

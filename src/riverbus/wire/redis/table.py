@@ -13,7 +13,7 @@ from riverbus import commands
 from riverbus._native import Templates
 from riverbus.commands import FACTS, Answered, Command, Order
 from riverbus.commands.unsupported import FEATURES
-from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX
+from riverbus.limits import CHANNEL_BYTES_MAX, COSTLY_ARGS_MAX, MESSAGE_BYTES_MAX
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis import introspection
 from riverbus.wire.redis.channels import CHANNELS
@@ -42,6 +42,11 @@ _NO_AUTH = ErrorReply("NOAUTH Authentication required.")
 _ARITY_IN_SCRIPT = ErrorReply("ERR Wrong number of args calling Redis command from script")
 _NOT_IN_SCRIPT = ErrorReply("ERR This Redis command is not allowed from script")
 _WRITE_IN_SCRIPT = ErrorReply("ERR Write commands are not allowed from read-only scripts.")
+# They take more than COSTLY_ARGS_MAX arguments: they are split into parts, or the crate does their work.
+_TAKE_MANY = frozenset(
+    ("del", "unlink", "xack", "xdel", "eval", "evalsha", "eval_ro", "evalsha_ro")
+    + ("hset", "hmset", "hdel", "sadd", "srem", "zadd", "zrem", "lpush", "rpush")
+)
 
 
 class _TemplateLimits(NamedTuple):
@@ -50,6 +55,7 @@ class _TemplateLimits(NamedTuple):
     reserved_prefix: bytes = RESERVED_PREFIX
     key_bytes: int = CHANNEL_BYTES_MAX
     value_bytes: int = MESSAGE_BYTES_MAX
+    arguments: int = COSTLY_ARGS_MAX
     options_bytes: int = 128
     templates: int = 256  # for each row; one more empties that row's cache
 
@@ -72,6 +78,9 @@ def parse(args: list[bytes], *, is_authenticated: bool = True) -> Command:
         return commands.Exec(wrong) if row.name == "exec" else Answered(ErrorReply(wrong))
     if not is_authenticated and "no_auth" not in row.flags and row.name != "exec":
         return Answered(_NO_AUTH, row.name)
+    if len(args) > COSTLY_ARGS_MAX and row.name not in _TAKE_MANY:
+        too_many = f"ERR command of {len(args)} arguments, the limit for '{row.name}' is {COSTLY_ARGS_MAX}"
+        return Answered(ErrorReply(too_many), row.name, True)
     try:
         return row.parse(args)
     except CommandError as error:

@@ -163,7 +163,7 @@ class Attempt:
         batch.size += size_of(command, _ITEM_BYTES) + _COMMAND_BYTES
         if not batch.load.add((command,)):
             return self._refuse(refusals.SCRIPT_TOO_LONG)
-        if batch.size > limits.SCRIPT_COMMANDS_BYTES_MAX:
+        if batch.size > batch.size_max:
             return self._refuse(refusals.SCRIPT_TOO_LARGE)
         self._session.counters.commands[name if isinstance(name, str) else name(command)] += 1
         return None

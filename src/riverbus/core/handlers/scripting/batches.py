@@ -22,6 +22,7 @@ from riverbus.core.handlers.scripting.jobs import Job, ScriptLine
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.levels import STAMPS
 from riverbus.core.model.refusals import NO_INTERPRETER, SCRIPT_CONFLICT
+from riverbus.core.model.sizes import script_bytes_max, script_work_max
 from riverbus.core.ports.writes import messages_in
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.session import Session
@@ -74,9 +75,10 @@ class ScriptBatch:
     def __init__(self, jobs: list[Job]) -> None:
         self.jobs = jobs
         self._session = jobs[0].session
-        self.load = new_estimate(self._session)
+        self.load, level = new_estimate(self._session), self._session.backend.view.level
         if len(jobs) == 1:
-            self.load.work_max = limits.SCRIPT_WORK_MAX
+            self.load.work_max = script_work_max(level)
+        self.size_max = script_bytes_max(level)
         self.size = 0
         self.failure: ErrorReply | None = None  # of a read from the disk, which has left the rehearsal unusable
         self.fresh = set(jobs[0].shards)
@@ -154,7 +156,7 @@ class ScriptBatch:
         self._busy.difference_update(attempt.job.locks)
         if attempt.at:
             self.size += sum(map(reply_bytes, attempt.replies))
-            if self.size > limits.SCRIPT_COMMANDS_BYTES_MAX:
+            if self.size > self.size_max:
                 attempt.replies.clear()
                 self.expel(attempt)
         if not self._is_starting and (not self._running or len(self._attempts) < self._cut):

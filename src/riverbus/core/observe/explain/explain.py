@@ -35,6 +35,7 @@ from riverbus.core.observe.explain.at_gateway import (
 from riverbus.core.observe.explain.outcomes import Standing, Subscriptions
 from riverbus.core.observe.explain.witness import NEWEST, Witness, id_of
 from riverbus.core.state.entries import ENTRY, decode_entry
+from riverbus.core.state.long_transactions import opened
 from riverbus.limits import EXPLAINED_MAX
 from riverbus.messages import ID_MAX, Kind, MessageId
 
@@ -203,7 +204,7 @@ def _in_log(log: Log, shard: int, channel: bytes, id_: MessageId) -> tuple[int, 
         entry = decode_entry(data)
         if entry.time_ms > id_.ms:
             break
-        if any(_publishes(op, channel) for batch in entry.batches for op in batch.ops):
+        if any(_publishes(opened(op), channel) for batch in entry.batches for op in batch.ops):
             return index, term
     return None
 

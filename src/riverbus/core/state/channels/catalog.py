@@ -184,7 +184,7 @@ class Catalog:
     def evict(self, bytes_max: int, steps: int) -> None:
         """Frees what the archive has, while more than `bytes_max` is resident. Never call it within an entry."""
         store, flushing = self.store, () if self._flush is None else self._flush.names
-        if (resident := store.resident) is None or not self._may_evict:
+        if (resident := store.resident) is None or not self._may_evict or store.is_midway:
             return
         start, before = self._hand + 1, store.resident_bytes
         for at in compress(count(start), chain(islice(resident, start, None), islice(resident, start))):

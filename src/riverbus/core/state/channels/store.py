@@ -12,16 +12,18 @@ forgotten; `floor` is the highest id among the forgotten ones. Disk channels are
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from heapq import heappush
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 from zlib import crc32
 
 import msgspec
 
-from riverbus._native import CHANNEL_COST, CHUNK_COST, Archive, Channel, ChannelStore, GlobIndex, Volume
+from riverbus._native import CHANNEL_COST, CHUNK_COST, Archive, Channel, ChannelStore, GlobIndex, NotYet, Volume
 from riverbus.commands import APART_PREFIX, OTHERS, Sweep, split_name
 from riverbus.commands.bounds import Count
+from riverbus.core.loop.cold_reads import Gate, Midway
+from riverbus.core.loop.steps import Made
 from riverbus.core.model.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.model.long_names import weight_of
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED, Rules
@@ -42,6 +44,8 @@ MIGRATE_STEPS = 256
 CHUNKS_PER_STEP = 64  # the sweep drops so many chunks of one channel at a time
 CHUNKS_PER_ENTRY = 1024  # the sweep, or a change of rules, drops so many in one entry; the next entry continues
 FREED_PER_ENTRY = 256  # dropped chunks that one entry gives back to the allocator, at least
+
+Step = TypeVar("Step")
 
 
 class Snapshot(Protocol):
@@ -79,6 +83,7 @@ class Store(ChannelStore):
 
     def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
         self.catalog = Catalog(self, Archive(volume or Volume.in_memory(0)))
+        self.gate = Gate()
         self.past_cuts = PastCuts()
         self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet
         self.stored_budget = 0  # what all shards together may keep on disk; `stored_max` is this one's share
@@ -231,6 +236,30 @@ class Store(ChannelStore):
             channel.wipes = self.wipes
         channel.rule = self.window_for(channel.name)
         return channel.rule
+
+    # --- an entry that takes several turns ----------------------------------------------------------------------------
+
+    def gated(self, steps: Generator[Step, None, Made]) -> Generator[Step, None, Made]:
+        """Refuses lookups between the steps. The replica opens the gate when it has passed on what the entry did."""
+        self.gate.is_closed = True
+        while True:
+            try:
+                step = next(steps)
+            except StopIteration as end:
+                made: Made = end.value
+                return made
+            self.is_midway = True
+            yield step
+            self.is_midway = False
+
+    def refuse_lookup(self) -> None:
+        """Raises NotYet or Midway, unless the caller only guesses."""
+        if self.catalog.is_guessing:
+            return
+        if not self.catalog.archive.volume.may_block:
+            raise NotYet(self.gate)
+        self.gate.refused += 1
+        raise Midway("the shard is applying a long transaction")
 
     # --- the channels -------------------------------------------------------------------------------------------------
 

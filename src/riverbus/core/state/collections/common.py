@@ -16,6 +16,7 @@ from riverbus import commands, limits
 from riverbus._native import Deque, Table, size_of
 from riverbus.core.loop.steps import LazyArray, Wrap, costing, streamed
 from riverbus.core.model.glob import Glob
+from riverbus.core.model.sizes import popped_elements_max
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import WORK, Estimate
@@ -112,6 +113,12 @@ def changed(space: Keyspace, key: CollectionKey, event: str) -> None:
     if not items:
         space.remove(key)
         space.event("g", "del", key.name)
+
+
+def is_too_much_to_pop(space: Keyspace, items: Items, start: int, count: int) -> bool:
+    """Are these consecutive elements too many for one step, or too large for one reply?"""
+    is_too_many = count > popped_elements_max(space.level)
+    return is_too_many or items.measure(start, start + count, limits.POPPED_BYTES_MAX)[0] < count
 
 
 # --- commands ---------------------------------------------------------------------------------------------------------

@@ -47,8 +47,8 @@ def take(space: Keyspace, key: ListKey, count: int, is_left: bool) -> list[bytes
     """Pops up to `count` elements, unless they are too many for one step or one reply."""
     items, count = key.items, min(count, len(key.items))
     first = 0 if is_left else len(items) - count
-    if count > limits.POPPED_ELEMENTS_MAX or items.measure(first, first + count, limits.POPPED_BYTES_MAX)[0] < count:
-        return replies.POP_TOO_LARGE
+    if count > 1 and common.is_too_much_to_pop(space, items, first, count):
+        return replies.pop_too_large(space.level)
     if popped := items.pop(count, is_left):
         common.changed(space, key, "lpop" if is_left else "rpop")
     return popped

@@ -5,6 +5,7 @@ from __future__ import annotations
 from riverbus import limits
 from riverbus._native import Table
 from riverbus.commands import SAdd, SMembers, SMIsMember, SMove, SPop, SScan
+from riverbus.core.model.sizes import popped_elements_max
 from riverbus.core.state import replies
 from riverbus.core.state.collections import common
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
@@ -30,15 +31,17 @@ def spop(space: Keyspace, command: SPop) -> Reply:
     if not isinstance(key, SetKey):
         return key or (None if picks is None else Members(()))
     count = 1 if picks is None else min(picks, len(key.items))
-    if count > limits.POPPED_ELEMENTS_MAX:
-        return replies.POP_TOO_LARGE
+    if count > popped_elements_max(space.level):
+        return replies.pop_too_large(space.level)
     popped, size = [], 0
     if count == len(key.items) and key.items.size <= limits.POPPED_BYTES_MAX:
         popped, count = key.items.names(0, count), 0
+    if count > limits.PICKED_ELEMENTS_MAX:
+        return replies.PICK_TOO_LARGE
     for rank in common.random_ranks(len(key.items), count, seed):
         popped += key.items.names(rank, rank + 1)
         if (size := size + len(popped[-1])) > limits.POPPED_BYTES_MAX:
-            return replies.POP_TOO_LARGE
+            return replies.PICK_TOO_LARGE
     if key.items.remove(tuple(popped)):
         common.changed(space, key, "spop")
     return popped[0] if picks is None else Members(popped)

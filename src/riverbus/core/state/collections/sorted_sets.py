@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import isnan
 
-from riverbus import commands, limits
+from riverbus import commands
 from riverbus._native import Table, format_double
 from riverbus.commands import SCORED_PER_WRITE, ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX
 from riverbus.core.state import replies
@@ -98,8 +98,8 @@ def pop(space: Keyspace, name: bytes, count: int, is_max: bool) -> list[tuple[by
     scores = key.items
     count = min(count, len(scores))
     start, stop = (len(scores) - count, len(scores)) if is_max else (0, count)
-    if count > limits.POPPED_ELEMENTS_MAX or scores.measure(start, stop, limits.POPPED_BYTES_MAX)[0] < count:
-        return replies.POP_TOO_LARGE
+    if count > 1 and common.is_too_much_to_pop(space, scores, start, count):
+        return replies.pop_too_large(space.level)
     if popped := scores.pairs(start, stop):
         scores.remove_slice(start, stop)
         common.changed(space, key, "zpopmax" if is_max else "zpopmin")

@@ -15,6 +15,7 @@ from riverbus import commands
 from riverbus.commands import split_name, stored_name, touched_by
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
+from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
@@ -23,7 +24,7 @@ from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
-from riverbus.limits import DATABASES, MESSAGE_BYTES_MAX, WRITE_ITEMS_MAX
+from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status
 
 _EMBEDDED_BYTES_MAX = 44  # up to this size OBJECT ENCODING says embstr: Redis keeps the string in its object
@@ -373,7 +374,7 @@ def append(space: Keyspace, command: commands.Append) -> Reply:
     if key is not None and not isinstance(key, StringKey):
         return replies.WRONG_TYPE
     size = len(command.value) + (0 if key is None else key.size)
-    if size > MESSAGE_BYTES_MAX:
+    if size > value_bytes_max(space.level):
         return replies.TOO_LONG
     if key is None:
         return size if space.put_string(command.key, None, command.value, "append") else replies.OUT_OF_MEMORY

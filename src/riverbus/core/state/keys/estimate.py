@@ -1,7 +1,7 @@
 """Estimates the work of commands before they are proposed, in units of a small write (some 5 us).
 
-An entry is applied without a pause. So the route keeps heavy writes in separate entries, and a transaction or script
-with too much work is refused. No estimate changes what an entry does.
+A command is applied without a pause. So the route keeps heavy writes in separate entries, and cuts a long transaction
+into steps. One with too much work is refused, and so is a script. No estimate changes what an entry does.
 
 A command's fixed work is part of its declaration. If stored data matters, a function next to the command's own is
 registered in one of the tables below. Most commands need none.
@@ -17,7 +17,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import Channel
-from riverbus.commands import FACTS, Command, Transaction, types_taken_by
+from riverbus.commands import FACTS, Command, Del, Transaction, types_taken_by
 from riverbus.core.state.keys.key import CollectionKey, Group, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 
@@ -84,17 +84,25 @@ class Estimate:
         self.keyspace_of = keyspace_of
         self.now_ms = now_ms
         self.is_cautious = is_cautious
-        self.unit_bytes = limits.COPIED_BYTES_OF_WRITE * (1 if is_cautious else 2)  # a transaction may copy 32 MiB
+        self.unit_bytes = limits.COPIED_BYTES_OF_WRITE * (1 if is_cautious else 2)  # 32 MiB for a short transaction
         self.work = 0
-        self.work_max = limits.TRANSACTION_WORK_MAX
+        self.work_max = limits.SHORT_WORK_MAX
         self.stored_work = 0  # the part of `work` that is due to stored data
         self.ahead: list[Command] = []  # earlier commands; their growth is noted only when somebody asks
         self.forecasts: defaultdict[bytes, Forecast] = defaultdict(Forecast)
 
+    @property
+    def command_work_max(self) -> int:
+        """No more of a command's stored data needs to be examined."""
+        return min(self.work_max, limits.COMMAND_WORK_MAX)
+
     def add(self, commands: Iterable[Command]) -> bool:
-        """False if the work is above `work_max`. From then on, stored data is not examined."""
+        """False if the work is above `work_max`. From then on, stored data is not examined.
+
+        A command that is too long for one turn counts as all of `work_max`. A DEL is applied in pieces.
+        """
         for command in commands:
-            facts, weigh = FACTS[type(command)], WORK.get(type(command))
+            facts, weigh, before = FACTS[type(command)], WORK.get(type(command)), self.work
             self.work += 1 if facts.work is None else facts.work(command)
             if weigh is not None and self.work <= self.work_max:
                 work = weigh(self, command)
@@ -102,14 +110,21 @@ class Estimate:
                 self.stored_work += work
             if type(command) is not Transaction:  # whose commands were added one by one
                 self.ahead.append(command)
+                if self.work - before > limits.COMMAND_WORK_MAX and type(command) is not Del:
+                    self.work = max(self.work, self.work_max + 1)
         return self.work <= self.work_max
 
-    def expect(self, name: bytes) -> Expected:
+    def note_ahead(self) -> None:
+        """Notes the growth of the earlier commands, but only of the first ones in a long transaction under way."""
         ahead, self.ahead = self.ahead, []
         for command in ahead:
-            for each in command.commands if type(command) is Transaction else (command,):
+            for each in command.commands[: limits.SHORT_WORK_MAX] if type(command) is Transaction else (command,):
                 if type(each) in GROWTH:
                     GROWTH[type(each)](self, each)
+
+    def expect(self, name: bytes) -> Expected:
+        if self.ahead:
+            self.note_ahead()
         space, coming = self.keyspace_of(name), self.forecasts[name]
         if coming.source is not None and space.find(coming.source) is not None:
             name = coming.source

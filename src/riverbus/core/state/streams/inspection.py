@@ -26,7 +26,7 @@ from riverbus.core.state.keys.key import BLOCK_ENTRIES, NOBODY, UNKNOWN, Group, 
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
-from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX
+from riverbus.limits import BYTES_PER_US, COMMAND_WORK_MAX, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, SEQ_MAX, XADD, ErrorReply, Message, MessageId, Reply
 
 _PAGE = 1000  # messages that are read at a time
@@ -404,7 +404,7 @@ def _xread_work(estimate: Estimate, command: XRead) -> int:
 def _xinfo_stream_work(estimate: Estimate, command: XInfoStream) -> int:
     if not command.full:
         return _ranges_work(estimate, [XRange(command.key, ID_MIN, ID_MAX, 1, reverse) for reverse in (False, True)])
-    stream, most = estimate.expect(command.key), command.limit or estimate.work_max
+    stream, most = estimate.expect(command.key), command.limit or estimate.command_work_max
     work = 2 * min(most, stream.coming.pending)  # pending entries are listed for the group, and for their consumer
     work += sum(len(group.consumers) + 2 * min(most, group.pending.length) for group in stream.groups.values())
     return work + _ranges_work(estimate, [XRange(command.key, ID_MIN, ID_MAX, most, False)])
@@ -417,7 +417,7 @@ def _xpending_work(estimate: Estimate, command: XPending) -> int:
         if (group := stream.groups.get(command.group)) is None or not group.pending.length:
             return 0
         return _rows_work(estimate, len(group.consumers) // 16 + min(len(group.consumers), group.pending.length))
-    most = min(command.limit, estimate.work_max)
+    most = min(command.limit, estimate.command_work_max)
     found = whole(xpending(space, command._replace(key=stream.name, limit=most), max(estimate.now_ms, space.time_ms)))
     return min(most, stream.coming.pending) + (len(found) if isinstance(found, list) else 0)
 
@@ -438,7 +438,7 @@ def _ranges_work(estimate: Estimate, ranges: list[XRange]) -> int:
     """Each entry counts, and so do the fields or bytes of a large one. It stops once there is too much work."""
     work, unit = 0, estimate.unit_bytes
     for name, first, last, limit, reverse in ranges:
-        stream, most = estimate.expect(name), limit or estimate.work_max
+        stream, most = estimate.expect(name), limit or estimate.command_work_max
         count = min(stream.coming.entries, most)
         size = min(stream.coming.size, count * stream.coming.largest)
         work += count + max(count * (stream.coming.widest // FIELDS_OF_WRITE), size // unit)
@@ -447,6 +447,6 @@ def _ranges_work(estimate: Estimate, ranges: list[XRange]) -> int:
         wanted = XRange(name, first, last, most, reverse)
         for _, kind, body in _messages(estimate.keyspace_of(name), stream.channel, wanted, step=16):  # all may be large
             work += 1 + max(field_count(body) // FIELDS_OF_WRITE if kind == XADD else 0, len(body) // unit)
-            if estimate.work + work > estimate.work_max:
+            if estimate.work + work > estimate.work_max or work > COMMAND_WORK_MAX:
                 return work
     return work

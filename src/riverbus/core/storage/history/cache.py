@@ -56,7 +56,7 @@ class Flusher:
 
     @property
     def may_begin(self) -> bool:
-        return not self.catalog.is_flushing and self._timers.now >= self._retry_at
+        return not (self.catalog.is_flushing or self.catalog.store.is_midway) and self._timers.now >= self._retry_at
 
     def begin(self) -> None:
         """Does nothing unless `may_begin`."""

@@ -1,0 +1,147 @@
+"""Transactions with too much work for one turn. The route cuts them into parts, and replicas take one step a turn.
+
+The first part has all fields but the stamps and the commands. The others have some of those each, about STEP_WORK.
+A replica decodes the parts, compares the stamps, rehearses the commands, and then carries them out. The rehearsal is
+never left out, because the estimate that spares it (admission.py) takes one long step.
+
+The log has the parts, and pauses change nothing. So a replica that takes all steps at once gets the same state.
+Between two steps the store refuses lookups (`Store.gated`), so nobody sees a part of the writes.
+
+No leader has decoded the parts, as that would take several turns. So one that can't be read refuses its transaction,
+and does not stop the node. All replicas agree on that: their level says which commands they know.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from riverbus import limits
+from riverbus.commands import Del, LongTransaction, Transaction
+from riverbus.core.loop.steps import Task, whole
+from riverbus.core.state.admission import Lookups, delayed, is_stale, rehearse
+from riverbus.core.state.execute import execute_each, has_conflict
+from riverbus.core.state.keys.estimate import Estimate
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.operations import AnyCommand, DamagedEntry, UnknownEntry, decode_transaction, encode_part
+from riverbus.core.state.replies import Outcome, together
+from riverbus.messages import NULL_ARRAY, ErrorReply
+
+MALFORMED = ErrorReply("ERR a part of the transaction cannot be read")
+NO_LOOKUPS = Transaction((), ())
+
+
+# --- into the log -----------------------------------------------------------------------------------------------------
+
+
+def cut(
+    transaction: Transaction, estimate: Estimate, frees_space: Callable[[Transaction], bool]
+) -> Task[LongTransaction]:
+    """Encodes a part in each step. Raises ValueError if they are too large for the log."""
+    encoded, frees, room = [], True, limits.OPERATION_BYTES_MAX - limits.KIB
+    for part in _parts_of(transaction, estimate):
+        encoded.append(encode_part(part))
+        frees = frees and frees_space(part)
+        if (room := room - len(encoded[-1]) - 8) < 0:
+            raise ValueError(f"it has more than {limits.OPERATION_BYTES_MAX} bytes, which is the limit")
+        yield limits.QUANTUM_US
+    return LongTransaction(tuple(encoded), frees)
+
+
+def _parts_of(transaction: Transaction, estimate: Estimate) -> Iterator[Transaction]:
+    yield transaction._replace(commands=(), stamps=())
+    for at in range(0, len(transaction.stamps), limits.STEP_WORK):
+        yield Transaction((), (), stamps=transaction.stamps[at : at + limits.STEP_WORK])
+    commands, taken = iter(transaction.commands), list[AnyCommand]()
+
+    def fill(_: None) -> None:
+        estimate.note_ahead()
+        for command in commands:
+            taken.append(command)
+            if not estimate.add((command,)):
+                return
+
+    left = len(transaction.commands)
+    while left:
+        estimate.work, estimate.work_max = 0, limits.STEP_WORK - 1
+        estimate.keyspace_of(b"").store.catalog.guess(fill, None)  # a command that reads cold messages ends the part
+        yield Transaction((), tuple(taken))
+        left -= len(taken)
+        taken.clear()
+
+
+# --- out of the log ---------------------------------------------------------------------------------------------------
+
+
+def decode(command: LongTransaction) -> Lookups[list[Transaction]]:
+    """The parts. There are none if one of them is malformed."""
+    parts = []
+    for data in command.parts:
+        yield NO_LOOKUPS
+        try:
+            parts.append(decode_transaction(data))
+        except (DamagedEntry, UnknownEntry, ValueError, RecursionError):
+            return []
+    return parts
+
+
+def joined(parts: list[Transaction]) -> Transaction:
+    commands: list[AnyCommand] = []
+    stamps: list[tuple[bytes, bytes]] = []
+    for part in parts:
+        commands += part.commands
+        stamps += part.stamps
+    return (parts[0] if parts else NO_LOOKUPS)._replace(commands=tuple(commands), stamps=tuple(stamps))
+
+
+def opened(operation: AnyCommand) -> AnyCommand:
+    """A long transaction as the `Transaction` that it was, at once. Any other operation stays as it is."""
+    return joined(whole(decode(operation))) if type(operation) is LongTransaction else operation
+
+
+def execute_at_once(space: Keyspace, command: LongTransaction) -> Outcome:
+    return whole(execute_in_steps(space, whole(decode(command))))
+
+
+def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outcome]:
+    """Like `execute_whole`."""
+    if not parts:
+        return MALFORMED
+    head, is_script = parts[0], any(part.stamps for part in parts)
+    for part in parts:
+        if part.watched or part.stamps:
+            yield part
+            if has_conflict(space, part) or is_stale(space, part):
+                return NULL_ARRAY
+    steps: list[Transaction] = []
+    rests: set[int] = set()  # the steps that go on with the DEL of the step before
+    for part in [part for part in parts if part.commands]:
+        yield NO_LOOKUPS
+        first, *others = [part] if head.expected else _pieces(part)
+        steps.append(delayed(first, space.time_ms - head.time_ms) if is_script else first)
+        rests.update(range(len(steps), len(steps) + len(others)))
+        steps += others
+    if (refusal := (yield from rehearse(space, head, steps))) is not None:
+        return refusal
+    return together((yield from _carry_out(space, steps, rests)))
+
+
+def _pieces(part: Transaction) -> list[Transaction]:
+    """A heavy command is the last of its part. If it is a DEL, its further keys get steps of their own."""
+    last, size = part.commands[-1], limits.WRITE_ITEMS_MAX
+    if type(last) is not Del or len(last.keys) <= size:
+        return [part]
+    first, *others = (last._replace(keys=last.keys[at : at + size]) for at in range(0, len(last.keys), size))
+    return [Transaction((), (*part.commands[:-1], first)), *(Transaction((), (each,)) for each in others)]
+
+
+def _carry_out(space: Keyspace, steps: list[Transaction], rests: set[int]) -> Lookups[list[Outcome]]:
+    outcomes: list[Outcome] = []
+    room = limits.OUTBOX_REPLIES_BYTES_MAX
+    space.is_admitted = True
+    for at, step in enumerate(steps):
+        yield step
+        room = execute_each(space, step.commands, outcomes, room)
+        if at in rests and isinstance(more := outcomes.pop(), int) and isinstance(count := outcomes[-1], int):
+            outcomes[-1] = count + more
+    space.is_admitted = False
+    return outcomes
