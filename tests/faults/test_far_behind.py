@@ -1,4 +1,4 @@
-"""A node comes back and lacks more than a frame between nodes may carry, but too little for a snapshot."""
+"""A node comes back and lacks more than many appends carry, but too little for a snapshot."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from riverbus.limits import MIB, PEER_FRAME_BYTES_MAX
+from riverbus.limits import MIB
 from tests.kit.cluster import running
 
 pytestmark = pytest.mark.full
@@ -17,7 +17,7 @@ async def test_a_node_that_lacks_many_mebibytes_catches_up_and_its_leader_lives(
         away = cluster.node(3)
         await away.kill()
         async with cluster.connect() as bus:
-            for _ in range(PEER_FRAME_BYTES_MAX // MIB + 8):
+            for _ in range(32):
                 await bus.publish("large", bytes(MIB))
         await away.start()
         await away.wait_ready()

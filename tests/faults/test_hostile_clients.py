@@ -160,7 +160,7 @@ async def test_an_oversized_payload_is_refused_before_it_is_buffered(is_long: bo
         before = node.rss_bytes()
         async with well_behaved(node, is_long):
             for _ in range(8):
-                head = b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$%d\r\n" % (64 * MIB)
+                head = b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$%d\r\n" % (256 * MIB)
                 answer, is_closed = await answer_to(node, head + bytes(32 * MIB))
                 assert is_closed
                 assert answer == b"" or answer.startswith(b"-ERR")  # a reset may overtake the error

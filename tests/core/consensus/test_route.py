@@ -305,7 +305,7 @@ def test_a_write_is_told_of_what_publishes_are_told_of() -> None:
 
 def test_a_write_that_no_replica_could_read_is_refused_here() -> None:
     route = new_route()
-    waiter = submit_write(route, SetString(b"k", bytes(8 * 2**20 + 1)))
+    waiter = submit_write(route, SetString(b"k", b"v", command="x" * 100))
     assert route.next_batch(LEADER) is None
     assert str(waiter.outcomes[0]).startswith("ERR the command cannot be replicated: ")
     assert not route.is_waiting

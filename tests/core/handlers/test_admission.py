@@ -107,10 +107,10 @@ def low_limits(monkeypatch):
     for module, name, value in [
         ("streams.groups", "GROUPS_PER_STREAM_MAX", 1),
         ("streams.groups", "CONSUMERS_PER_GROUP_MAX", 1),
-        ("keys.commands", "MESSAGE_BYTES_MAX", 10_000),
     ]:
         monkeypatch.setattr(limits, name, value)
         monkeypatch.setattr(f"riverbus.core.state.{module}.{name}", value)
+    monkeypatch.setattr(limits, "VALUE_BYTES_MAX", 10_000)
     return client
 
 
@@ -133,7 +133,8 @@ def test_a_consumer_joins_all_streams_or_none(low_limits):
     assert ask(low_limits, "XINFO CONSUMERS e g") == []
 
 
-def test_a_script_with_too_much_work_does_nothing():
+def test_a_script_with_too_much_work_does_nothing(monkeypatch):
+    monkeypatch.setattr(limits, "SCRIPT_WORK_MAX", 5000)
     assert_refused_whole(connect("SET a 1"), script, "DEL" + " k" * limits.SCRIPT_WORK_MAX, "as much work")
 
 

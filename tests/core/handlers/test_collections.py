@@ -104,7 +104,7 @@ def test_a_full_shard_takes_only_removals(run, kind, add, remove, read):
 @each_form
 @pytest.mark.parametrize(
     ("limit", "line"),
-    [("COLLECTION_ELEMENTS_MAX", "SADD b w"), ("POPPED_ELEMENTS_MAX", "SPOP b 3"), ("POPPED_BYTES_MAX", "SPOP b 3")],
+    [("COLLECTION_ELEMENTS_MAX", "SADD b w"), ("PICKED_ELEMENTS_MAX", "SPOP b 3"), ("POPPED_BYTES_MAX", "SPOP b 3")],
 )
 def test_a_limit_refuses_the_whole_transaction(run, limit, line, monkeypatch):
     client = connect("SET a 1", "SADD b v x y z", memory=ROOMY)
@@ -187,7 +187,8 @@ def test_a_scan_bounds_the_work_of_its_pattern():
 
 
 @pytest.mark.parametrize("scan", ["HSCAN", "SSCAN", "ZSCAN"])
-def test_patterns_count_towards_the_work_of_a_transaction(scan):
+def test_patterns_count_towards_the_work_of_a_transaction(scan, monkeypatch):
+    monkeypatch.setattr(limits, "TRANSACTION_WORK_MAX", limits.SHORT_WORK_MAX)
     client = connect(memory=ROOMY)
     assert len(multi(client, "SET a 1", *[f"{scan} k 0 MATCH user:*"] * 20)) == 21
     refusal = multi(client, "SET a 1", *[f"{scan} k 0 MATCH {'[^a]' * 1000}"] * 20)

@@ -68,7 +68,7 @@ def test_errors(client, line, text):
     assert text in error_text(ask(client, line))
 
 
-@pytest.mark.parametrize("pop", ["LPOP k 99999", "BLMPOP 0 1 k LEFT COUNT 99999"])
+@pytest.mark.parametrize("pop", ["LPOP k 999999", "BLMPOP 0 1 k LEFT COUNT 999999"])
 def test_a_pop_above_the_limit_takes_nothing_and_refuses_its_transaction(client, pop):
     more = [b"%d" % number for number in range(limits.POPPED_ELEMENTS_MAX)]
     client.do(ListPush(b"k", tuple(more)))

@@ -111,7 +111,8 @@ def test_a_long_range_keeps_its_order_and_shape(protocol):
     assert reply == (flat if protocol == 2 else [[b"%d" % at, at] for at in numbers])
 
 
-def test_a_transaction_is_charged_for_its_ranges_and_not_for_the_whole_set():
+def test_a_transaction_is_charged_for_its_ranges_and_not_for_the_whole_set(monkeypatch):
+    monkeypatch.setattr(limits, "TRANSACTION_WORK_MAX", limits.SHORT_WORK_MAX)
     client = filled(40_000)
     lines = ["ZRANGEBYSCORE z -inf inf LIMIT 0 1", "ZRANGE z -1 -1", "ZREMRANGEBYSCORE z 0 9"] * 50
     assert multi(client, *lines)[:3] == [[b"0"], [b"39999"], 10]
@@ -122,13 +123,14 @@ def test_a_transaction_is_charged_for_its_ranges_and_not_for_the_whole_set():
 @each_form
 def test_a_pop_above_the_limit_refuses_its_whole_transaction(run, monkeypatch):
     monkeypatch.setattr(limits, "POPPED_ELEMENTS_MAX", 10)
+    monkeypatch.setattr(limits, "PICKED_ELEMENTS_MAX", 10)
     client = filled(20)
     assert_refused_whole(client, run, "ZPOPMIN z 11", "the count is too large")
     assert ask(client, "ZCARD z") == 20
 
 
 def test_a_long_removal_runs_in_parts_with_the_same_result(monkeypatch):
-    monkeypatch.setattr(limits, "TRANSACTION_WORK_MAX", 0)
+    monkeypatch.setattr(limits, "SHORT_WORK_MAX", 0)
     monkeypatch.setattr(key_handlers, "_PART_MEMBERS", 4)
     random = Random(1)
     for _ in range(150):

@@ -20,7 +20,7 @@ from riverbus.commands import (
 )
 from riverbus.commands.fields import encode_fields
 from riverbus.core.handlers.parts import new_estimate
-from riverbus.limits import TRANSACTION_WORK_MAX
+from riverbus.limits import SHORT_WORK_MAX
 from riverbus.messages import ID_MAX, ID_MIN, Kind, MessageId
 from tests.core.fakes import FakeClient, xadd
 
@@ -54,7 +54,7 @@ def test_with_count_only_so_many(client: FakeClient) -> None:
 
 def test_the_weighing_ends_when_there_is_too_much(client: FakeClient) -> None:
     client.do(*[Publish(b"s", Kind.XADD, [encode_fields(FIELDS)] * 100, "id")] * 10)
-    assert TRANSACTION_WORK_MAX < work_of_all(client, ALL) < 3 * TRANSACTION_WORK_MAX
+    assert SHORT_WORK_MAX < work_of_all(client, ALL) < 3 * SHORT_WORK_MAX
 
 
 def test_what_was_written_or_renamed_before_a_read_counts(client: FakeClient) -> None:

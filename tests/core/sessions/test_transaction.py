@@ -194,7 +194,7 @@ def test_a_transaction_has_limits(client: FakeClient, monkeypatch: pytest.Monkey
     replies = client.do(Multi(), publish(b"a", b"1", b"2"), publish(b"a", b"3", b"4"), Exec())
     assert [error_text(each)[:3] for each in replies[3:5]] == ["ERR"] * 2
     assert error_text(replies[5]).startswith("EXECABORT")
-    monkeypatch.setattr(limits, "SESSION_INFLIGHT_BYTES_MAX", 1000)
+    monkeypatch.setattr(limits, "TRANSACTION_BYTES_MAX", 1000)
     assert error_text(client.do(Multi(), publish(b"a", b"x" * 1000), Discard())[1]).startswith("ERR transaction")
 
 

@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus.commands import (
+    LongTransaction,
     FACTS,
     Del,
     FlushDatabase,
@@ -67,7 +68,7 @@ def test_every_command_has_a_code_of_its_own() -> None:
 
 
 def test_every_command_of_the_log_is_carried_out_as_its_code_says() -> None:
-    assert execute.WRITES.keys() | execute.READS.keys() == CODES.keys()
+    assert execute.WRITES.keys() | execute.READS.keys() == CODES.keys() - {LongTransaction}
     assert not execute.WRITES.keys() & execute.READS.keys()
     assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute.READS} == {True}
     assert {CODES[noun] in codes.ONLY_IN_TRANSACTIONS for noun in execute.WRITES.keys() - {Publish}} == {False}

@@ -3,7 +3,7 @@
 import pytest
 
 from riverbus._native import Log, Raft
-from riverbus.limits import COMMAND_BYTES_MAX, KIB, MESSAGE_BYTES_MAX, MIB, PEER_FRAME_BYTES_MAX, PEER_OUTBOX_BYTES_MAX
+from riverbus.limits import KIB, MESSAGE_BYTES_MAX, MIB, PEER_FRAME_BYTES_MAX
 from tests.native.raft.cluster import BOOTSTRAP_INDEX, Cluster, make_raft
 
 
@@ -13,9 +13,9 @@ from tests.native.raft.cluster import BOOTSTRAP_INDEX, Cluster, make_raft
     [
         ([200 * KIB] * 200, 4 * MIB),
         ([1] * 70 + [MESSAGE_BYTES_MAX] * 10, 64 * MIB),
-        ([1] * 70 + [COMMAND_BYTES_MAX] * 6, PEER_OUTBOX_BYTES_MAX),
+        ([1] * 70 + [16 * MIB] * 6, 6 * 16 * MIB + MIB),
     ],
-    ids=["many", "large", "longest commands"],
+    ids=["many", "large", "larger"],
 )
 def test_a_follower_that_was_away_catches_up_piece_by_piece(
     sizes: list[int], burst_bytes_max: int, is_link_lost: bool
@@ -44,7 +44,7 @@ def test_large_entries_of_one_turn_are_not_joined_to_one_message() -> None:
     leader = Cluster().elect(1)
     for _ in range(3):
         leader.raft.propose(bytes(MESSAGE_BYTES_MAX))
-    assert max(len(data) for _, data in leader.take()) < PEER_FRAME_BYTES_MAX
+    assert max(len(data) for _, data in leader.take()) < 3 * MESSAGE_BYTES_MAX
 
 
 def test_only_the_leader_keeps_entries_in_memory_and_only_while_a_peer_lacks_them() -> None:

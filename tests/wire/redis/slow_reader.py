@@ -12,7 +12,7 @@ from riverbus.limits import (
     DISCARDED_ARGS_MAX,
     DISCARDED_BYTES_MAX,
     INLINE_BYTES_MAX,
-    MESSAGE_BYTES_MAX,
+    VALUE_BYTES_MAX,
 )
 from riverbus.wire.redis.protocol import (
     HEADER_BYTES_MAX,
@@ -83,8 +83,8 @@ def _array(data: bytes, at: int, is_trusted: bool) -> tuple[list[bytes] | str, i
         used += body + length + 2 - at
         if used > COMMAND_BYTES_MAX and not too_large:
             too_large = f"command of more than {COMMAND_BYTES_MAX} bytes, which is the limit"
-            if length > MESSAGE_BYTES_MAX:
-                too_large = f"argument of {length} bytes, the limit is {MESSAGE_BYTES_MAX}"
+            if length > VALUE_BYTES_MAX:
+                too_large = f"argument of {length} bytes, the limit is {VALUE_BYTES_MAX}"
         at = body + length + 2
         if at > len(data):
             raise Incomplete

@@ -10,7 +10,7 @@ from riverbus import commands
 from riverbus.commands import Answered, Command, Publish, Transaction, Trim
 from riverbus.commands.fields import encode_fields
 from riverbus.core.state.operations import CODES, ONLY_IN_TRANSACTIONS
-from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX
+from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, VALUE_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, ErrorReply, Kind, MessageId
 from riverbus.wire.redis.groups import GROUPS
 from riverbus.wire.redis.keys import KEYS, STRINGS, SWAPDB_REFUSED
@@ -261,7 +261,7 @@ def test_names_and_values_have_limits() -> None:
         args = [*line.split(), LONG, b"b", b"c"]
         answered = command_of(args)
         assert isinstance(answered, Answered), line
-    value = b"x" * (MESSAGE_BYTES_MAX + 1)
+    value = b"x" * (VALUE_BYTES_MAX + 1)
     answered = command_of([b"SET", b"a", value])
     assert isinstance(answered, Answered)
     assert "the limit is" in str(answered.reply)

@@ -16,7 +16,7 @@ from riverbus.limits import (
     DISCARDED_ARGS_MAX,
     DISCARDED_BYTES_MAX,
     INLINE_BYTES_MAX,
-    MESSAGE_BYTES_MAX,
+    VALUE_BYTES_MAX,
     MIB,
 )
 from riverbus.messages import ErrorReply
@@ -105,10 +105,11 @@ def test_limits_hold_at_the_header_before_any_body() -> None:
 @pytest.mark.parametrize(
     ("command", "reason"),
     [
-        ([b"PUBLISH", b"c", b"x" * 20_000_000], f"argument of 20000000 bytes, the limit is {MESSAGE_BYTES_MAX}"),
-        ([b"SET", b"k", b"x" * 9_000_000, b"y" * 9_000_000, b"z" * 5000], "argument of 9000000 bytes"),
-        ([b"MGET", *[b"x" * 4000] * 5000], f"command of more than {COMMAND_BYTES_MAX} bytes"),
-        ([b"DEL", *[b"k"] * 100_000], f"command of 100001 arguments, the limit is {COMMAND_ARGS_MAX}"),
+        ([b"PUBLISH", b"c", bytes(80_000_000)], f"argument of 80000000 bytes, the limit is {VALUE_BYTES_MAX}"),
+        ([b"SET", b"k", bytes(40_000_000), bytes(40_000_000), b"z" * 5000], "argument of 40000000 bytes"),
+        ([b"MGET", *[b"x" * 16_000] * 5000], f"command of more than {COMMAND_BYTES_MAX} bytes"),
+        ([b"DEL", *[b"k"] * 300_000], f"command of 300001 arguments, the limit is {COMMAND_ARGS_MAX}"),
+        ([b"MGET", *[b"k"] * 70_000], "command of 70001 arguments, the limit for 'mget' is 65536"),
     ],
 )
 def test_a_command_too_large_is_thrown_away_and_refused_and_the_next_one_is_read(

@@ -1,8 +1,8 @@
 """Fetches what a write reads before it is proposed: for its rights, its bounds, its estimate or its rehearsal.
 
 None of these can be repeated after a miss, as a read is. So the command waits beforehand
-(consensus/prefetch.py). If the disk is stuck, it is refused. It waits in the same way while its shard is halfway through
-an entry.
+(consensus/prefetch.py). If the disk is stuck, it is refused. It waits in the same way while its shard is halfway
+through an entry.
 """
 
 from __future__ import annotations
