@@ -136,6 +136,7 @@ COMEBACK_TICKS = 40  # a restarted node that may have forgotten something lets t
 CHANGE_DEADLINE_S = 5.0  # for a change of members: an election fits in, and an operator does not doubt yet
 FAILOVER_WAIT_S = 10.0  # by default a command waits so long while a majority is in reach: several elections fit in
 COMMAND_DEADLINE_S = 0.8  # ... and so long without one, or for other nodes' answers. By ticks, that is within a second
+LONG_WRITE_GRACE_S = 30.0  # a long transaction that was sent waits at least so long: it may take seconds to travel
 PEER_UNHEARD_S = 1.5  # peers send at least once a second. One that is silent for longer counts as out of reach
 CUT_OFF_S = 0.8  # a node without a majority for so long is cut off; a link that was reset is back sooner
 EDGE_CUT_OFF_S = 2.0  # the same for an edge, which first tries the other homes

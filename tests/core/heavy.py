@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import contextmanager
 from functools import partial
 from typing import NamedTuple
+from unittest.mock import patch
 
 import hiredis
 
@@ -16,6 +17,7 @@ from riverbus.commands import (
     ClientList,
     Command,
     DbSize,
+    Del,
     Exec,
     FlushAll,
     FlushDatabase,
@@ -46,7 +48,7 @@ from riverbus.commands import (
     stored_name,
 )
 from riverbus.commands.fields import encode_fields
-from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.levels import LARGE_WRITES, LEVEL
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.execute import execute
 from riverbus.core.state.keys.expiries import Expiries
@@ -67,6 +69,12 @@ WIDE_ENTRY = encode_fields([b"f", b"v"] * 8000)
 KEYS = 100_000
 CHANNELS = tuple(b"channel:%d" % number for number in range(20_000))
 PATTERNS = tuple(b"user:%d:*:done" % number for number in range(5_000))
+MANY_NAMES = tuple(b"key:%d" % number for number in range(15_000))
+JOBS = [
+    command_of(line.replace(b"N", b"%d" % number).split())
+    for number in range(2000)
+    for line in (b"hset job:N f v", b"rpush queue N", b"expire job:N 99", b"hgetall job:N", b"publish news N")
+]
 
 
 class MeteredNode(FakeNode):
@@ -158,7 +166,8 @@ def queued(*commands: Command, behind: Callable[[FakeClient], None] | None = Non
 class Heavy(NamedTuple):
     prepare: Callable[[FakeClient], None]
     command: Command | list[Command]
-    items: int | None  # of the answer; None: it is an error
+    items: int | None  # of the answer; None: it is refused, under the work limit of short transactions
+    is_long: bool = False  # below level 10 it is refused
 
 
 HEAVY = {
@@ -202,7 +211,15 @@ HEAVY = {
     "EXEC of entries with many fields and a write": Heavy(
         queued(XRange(b"s", ID_MIN, ID_MAX, None, False), SetString(b"s", b"v"), behind=wide_entries), Exec(), None
     ),
-    "EXEC of many writes": Heavy(queued(*[XAdd(b"s", ENTRY, trim=Trim(9))] * 15_000), Exec(), None),
+    "EXEC of many writes": Heavy(queued(*[XAdd(b"s", ENTRY, trim=Trim(9))] * 15_000), Exec(), 15_000, True),
+    "EXEC of many commands of all kinds": Heavy(queued(*JOBS), Exec(), len(JOBS), True),
+    "EXEC of a DEL of many keys": Heavy(queued(Del(MANY_NAMES), behind=many_keys), Exec(), 1, True),
+    "EXEC of few commands that are heavy together": Heavy(
+        queued(*[XAdd(b"s", ENTRY)] * 500, *[XRange(b"s", ID_MIN, ID_MAX, None, False)] * 30),
+        Exec(),
+        530,
+        True,
+    ),
     "EXEC of reads of a group": Heavy(
         queued(*[XReadGroup(b"g", b"c", (b"s",), (ID_MIN,))] * 100, behind=group_with_pending), Exec(), 100
     ),
@@ -229,9 +246,10 @@ def ask(heavy, meter, **shape):
     node = MeteredNode(**shape)
     client = node.connect(3)
     heavy.prepare(client)
-    with node.measured(meter):
+    work_max = limits.SHORT_WORK_MAX if heavy.items is None else limits.TRANSACTION_WORK_MAX
+    with patch.object(limits, "TRANSACTION_WORK_MAX", work_max), node.measured(meter):
         reply = client.do(*(heavy.command if isinstance(heavy.command, list) else [heavy.command]))
-    if heavy.items is None:
+    if heavy.items is None or (heavy.is_long and node.view.level < LARGE_WRITES):
         assert isinstance(reply, hiredis.ReplyError)
     else:
         assert (reply if isinstance(reply, int) else len(reply)) == heavy.items

@@ -87,7 +87,8 @@ def test_a_command_that_may_leave_entries_over_takes_few_wide_ones(
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
-def test_a_transaction_whose_writes_answer_with_too_many_fields_is_refused(is_stored: bool) -> None:
+def test_a_transaction_whose_writes_answer_with_too_many_fields_is_refused(is_stored: bool, monkeypatch) -> None:
+    monkeypatch.setattr("riverbus.limits.TRANSACTION_WORK_MAX", 4096)
     node, client = node_with(GROUP, WIDE if is_stored else b"")
     begin = request("MULTI") + (b"" if is_stored else WIDE)
     for count in (12, 2):

@@ -66,7 +66,8 @@ def test_a_write_that_asks_many_groups_about_many_ids_is_several_operations(comm
     assert node.engine.machines[0].length(b"s") == 0
 
 
-def test_a_transaction_that_asks_many_groups_about_many_ids_is_refused() -> None:
+def test_a_transaction_that_asks_many_groups_about_many_ids_is_refused(monkeypatch) -> None:
+    monkeypatch.setattr("riverbus.limits.COMMAND_WORK_MAX", 4096)
     node, client = node_with(ADD * 64, GROUPS)
     send(node, client, requests("MULTI", f"XDELEX s DELREF {IDS}", "EXEC"))
     assert (node.counts["errors"], node.engine.machines[0].length(b"s")) == (1, 64)

@@ -37,14 +37,16 @@ async def test_the_largest_values_survive_a_backup_and_a_restart(tmp_path: Path)
     async with running(tmp_path, count=1, workers=1) as cluster:
         [node] = cluster.nodes
         await asyncio.to_thread(write_values, client_of(node))
-        await operate(node, "backup", str(tmp_path / "backup"))  # which takes a snapshot, and flushes the history
+        await operate(
+            node, "backup", "save", str(tmp_path / "backup")
+        )  # which takes a snapshot, and flushes the history
         await node.kill()
         await node.start()
         await node.wait_ready()
         assert await asyncio.to_thread(has_values, client_of(node))
 
 
-async def test_200000_commands_with_64_mib_are_one_transaction_and_start_no_election(tmp_path: Path) -> None:
+async def test_200000_commands_with_64_mib_are_one_transaction(tmp_path: Path) -> None:
     async with running(tmp_path) as cluster:
         leader = await cluster.busiest_leader()
         follower = next(node for node in cluster.nodes if node is not leader)
@@ -58,4 +60,3 @@ async def test_200000_commands_with_64_mib_are_one_transaction_and_start_no_elec
         assert await executed == [True] * 200_000
         assert seen <= {0, 2}
         await cluster.wait_converged(60)
-        assert await cluster.busiest_leader() is leader

@@ -150,9 +150,9 @@ from riverbus.wire.peers.frame_types import (
     Refused,
     Waits,
 )
+from tests.golden.large_writes import LARGE_WRITES
 from tests.golden.level_8 import COLLECTION_ENTRIES
 from tests.golden.level_9 import disk_entries
-from tests.golden.large_writes import LARGE_WRITES
 from tests.golden.level_10 import ENTRIES_OF_10
 
 START_MS = 1_700_000_000_000  # the time of the first entry; each further one is STEP_MS later

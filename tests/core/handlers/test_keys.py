@@ -309,9 +309,7 @@ def test_exec_that_is_not_accepted_says_so(node: FakeNode, client: FakeClient) -
 
 def test_an_operation_has_a_limit(client: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "TRANSACTION_BYTES_MAX", 1000)
-    assert error_text(client.do(Multi(), set_(b"a", b"x" * 1000), Exec())[-1]).startswith(
-        "ERR transaction is too large"
-    )
+    assert error_text(client.do(Multi(), set_(b"a", b"x" * 1000), Exec())[1]).startswith("ERR transaction is too large")
 
 
 def test_blocking_reads_do_not_wait_in_a_transaction(client: FakeClient) -> None:

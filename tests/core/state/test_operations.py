@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus.commands import (
-    LongTransaction,
     FACTS,
     Del,
     FlushDatabase,
     HooksSent,
+    LongTransaction,
     Publish,
     PublishRuns,
     SetString,

@@ -158,7 +158,10 @@ def test_the_address_with_most_connections_makes_room_by_its_oldest() -> None:
         (b"x" * 65_537, b"-ERR Protocol error: too big inline request"),
         (b"*2\r\n$4\r\nECHO\r\n$20000000\r\n", b"-ERR Protocol error: unauthenticated bulk length"),
         (b"AUTH secret\r\n*1\r\n$2000000000\r\n", b"-ERR Protocol error: invalid bulk length"),
-        (b"AUTH secret\r\n*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$20000000\r\n", b"-ERR message of 20000000 bytes, the limit"),
+        (
+            b"AUTH secret\r\n*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$20000000\r\n",
+            b"-ERR message of 20000000 bytes, the limit",
+        ),
     ],
 )
 async def test_a_client_that_is_refused_while_it_sends_reads_the_reason(beginning: bytes, reply: bytes) -> None:

@@ -16,8 +16,8 @@ from riverbus.limits import (
     DISCARDED_ARGS_MAX,
     DISCARDED_BYTES_MAX,
     INLINE_BYTES_MAX,
-    VALUE_BYTES_MAX,
     MIB,
+    VALUE_BYTES_MAX,
 )
 from riverbus.messages import ErrorReply
 from riverbus.wire.redis.protocol import ProtocolError, RedisProtocol, split_line

@@ -146,15 +146,15 @@ class BaseRoute(ABC):
         first, work = write.commands[0], write.plain_count
         if type(first) is Transaction and len(first.commands) + len(first.stamps) > limits.STEPPED_FROM_WORK:
             self._make_long(write)
-        if not work:
+        if not work and write.long is None:
             write.size = sum(map(size_of, write.commands))
-            write.extra_work = self._extra_work(write) if write.long is None else 0
+            write.extra_work = self._extra_work(write)
             work = sum(map(count_of, write.commands)) + write.extra_work
         elif self._estimate is not None:
             self._estimate.ahead += write.commands
         write.submitted_at, write.charge_bytes = submitted_at, write.size + limits.WRITE_BYTES * work
-        if write.long is not None:  # it leaves room for the writes that wait behind it
-            write.charge_bytes = min(write.size + limits.ENTRY_BYTES_TARGET, self._pending_bytes_max // 2)
+        if write.long is not None:  # its client is charged for its memory. Here it leaves room for those behind it
+            write.charge_bytes = limits.ENTRY_BYTES_TARGET
         self.pending_bytes += write.charge_bytes
         return write
 
@@ -280,7 +280,7 @@ class BaseRoute(ABC):
         try:
             next(write.long)
         except StopIteration as end:
-            write.long = end.value
+            write.long, write.size = end.value, sum(map(len, end.value.parts))
             return True
         except (ValueError, OverflowError, OSError) as error:
             self._fail_write(self._queue.popleft(), BusError(f"the command cannot be replicated: {error}"))
@@ -526,6 +526,7 @@ class Route(BaseRoute):
             replica = self._replica
             estimate = Estimate(lambda _: replica.machine.keyspace, is_cautious=True)
             write.long = long_transactions.cut(transaction, estimate, frees_space)
+            write.grace_s = limits.LONG_WRITE_GRACE_S if len(transaction.commands) > limits.SHORT_WORK_MAX else 0.0
 
     def on_held(self, term: int, index: int) -> None:
         """A majority has the entries up to `index` in memory, as the leader of `term` has them."""

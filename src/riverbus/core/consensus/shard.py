@@ -81,6 +81,7 @@ class Shard:
     screen: Screen
     origin: int
     mark: Callable[[], None]  # the end of the turn has something to do here
+    excused_until: float = -inf  # no command times out during a long entry, or while those behind it are applied
 
     @property
     def store(self) -> Store:
@@ -124,7 +125,9 @@ class Shard:
         """See `Route.on_tick` for `too_old` and `fault`, and `SnapshotKeeper.on_tick` for the other arguments."""
         self.replica.after_tick()
         if self.replica.prefetcher.is_advancing:
-            too_old = -inf  # commands wait for an entry that is committed, and that this node is applying
+            self.excused_until = now + limits.COMMAND_DEADLINE_S
+        if now < self.excused_until:
+            too_old = -inf
         self.route.on_tick(now, too_old, fault)
         self.barriers.on_tick(now, too_old, fault)
         self.keeper.on_tick(now, flushed, completed, may_begin)

@@ -25,7 +25,7 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.core.model.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
 from riverbus.core.model.rules import NONE
-from riverbus.core.model.sizes import transaction_bytes_max, transaction_work_max
+from riverbus.core.model.sizes import transaction_bytes_max
 from riverbus.core.ports.writes import ack_of
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
@@ -49,16 +49,18 @@ _WRITES = {kind for kind in PARTS if FACTS[kind].order is Order.WRITE and kind i
 Planned: TypeAlias = list[Operation] | ErrorReply | None  # None: it needs no operation. An error refuses all of it
 
 
-def atomic_plan(session: Session, queued: Sequence[Command], watched: Mapping[bytes, int], size: int) -> Task[Planned]:
-    """The operations of a transaction whose commands take `size` bytes."""
+def atomic_plan(
+    session: Session, queued: Sequence[Command], watched: Mapping[bytes, int], size: int, work_max: int
+) -> Task[Planned]:
+    """The operations of a transaction whose commands take `size` bytes. Each may do `work_max`."""
     shard_of, kinds = session.backend.shard_of, set(map(type, queued))
     is_needed = bool(watched) or not _WRITES.isdisjoint(kinds)
     if not is_needed and not (Publish in kinds and (yield from _has_xadd(queued))):
-        return (yield from _publishes_to_streams(session, queued, size)) if Publish in kinds else None
+        return (yield from _publishes_to_streams(session, queued, size, work_max)) if Publish in kinds else None
     too_long = TRANSACTION_TOO_LONG if is_needed else None
-    if len(queued) > transaction_work_max(session.backend.view.level):
+    if len(queued) > work_max:
         return too_long or (yield from _refusal_of_publishes(session, queued))
-    if not watched and (operation := (yield from _of_plain_writes(session, queued))) is not None:
+    if not watched and (operation := (yield from _of_plain_writes(session, queued, work_max))) is not None:
         return [operation]
     shards, keyed = dict.fromkeys(map(shard_of, watched)), list[Command]()
     for some in steps_of(queued):
@@ -75,7 +77,7 @@ def atomic_plan(session: Session, queued: Sequence[Command], watched: Mapping[by
     parts, outside = yield from _by_operation(session, queued, shards)
     operations = []
     for shard, (positions, pieces) in parts.items():
-        if (prepared := (yield from _prepared(session, pieces, len(watched) // 4))) is None:
+        if (prepared := (yield from _prepared(session, pieces, len(watched) // 4, work_max))) is None:
             return too_long or (yield from _refusal_of_publishes(session, queued))
         operations.append(Operation(shard, commands.Transaction(tuple(watched.items()), prepared), positions))
     return (yield from _refusal_of_publishes(session, outside)) or (yield from _admitted(session, operations))
@@ -110,15 +112,15 @@ def _by_operation(
     return parts, outside
 
 
-def _estimate(session: Session) -> Estimate:
+def _estimate(session: Session, work_max: int) -> Estimate:
     estimate = new_estimate(session)
-    estimate.work_max = transaction_work_max(session.backend.view.level)
+    estimate.work_max = work_max
     return estimate
 
 
-def _prepared(session: Session, pieces: list[Command], work: int) -> Task[tuple[Command, ...] | None]:
+def _prepared(session: Session, pieces: list[Command], work: int, work_max: int) -> Task[tuple[Command, ...] | None]:
     """The commands of an operation as the log takes them. None if they are too much, with the `work` of its WATCH."""
-    estimate, among = _estimate(session), max(1, sum(map(BOUND.__contains__, map(type, pieces))))
+    estimate, among = _estimate(session, work_max), max(1, sum(map(BOUND.__contains__, map(type, pieces))))
     estimate.work, paused_at, prepared = work, 0, []
     for command in pieces:
         prepared.append(prepared_for_log(session, command, among))
@@ -131,10 +133,10 @@ def _prepared(session: Session, pieces: list[Command], work: int) -> Task[tuple[
     return tuple(prepared)
 
 
-def _of_plain_writes(session: Session, queued: Sequence[Command]) -> Task[Operation | None]:
+def _of_plain_writes(session: Session, queued: Sequence[Command], work_max: int) -> Task[Operation | None]:
     """Plain writes of one shard are an operation as they are: there is nothing to split, cut down or look up."""
     backend, shards, logged = session.backend, set[int](), list[Command]()
-    estimate = _estimate(session) if Publish in map(type, queued) else None
+    estimate = _estimate(session, work_max) if Publish in map(type, queued) else None
     for some in steps_of(queued):
         if logged:
             yield QUANTUM_US
@@ -171,7 +173,7 @@ def _admitted(session: Session, operations: list[Operation]) -> Task[Planned]:
     ]
 
 
-def _publishes_to_streams(session: Session, queued: Sequence[Command], size: int) -> Task[Planned]:
+def _publishes_to_streams(session: Session, queued: Sequence[Command], size: int, work_max: int) -> Task[Planned]:
     """A full shard refuses a PUBLISH to a stream. So such publishes are one operation, if they can be."""
     for some in steps_of(queued):
         names = {command.channel for command in some if type(command) is Publish}
@@ -182,7 +184,7 @@ def _publishes_to_streams(session: Session, queued: Sequence[Command], size: int
     else:
         return None
     fits = size <= transaction_bytes_max(session.backend.view.level)
-    if fits and (operation := (yield from _of_plain_writes(session, queued))):
+    if fits and (operation := (yield from _of_plain_writes(session, queued, work_max))):
         return [operation]
     return (yield from _refusal_of_publishes(session, queued))
 

@@ -77,7 +77,7 @@ def parts_of(command: Any, field: str, size: int = WRITE_ITEMS_MAX) -> list[Any]
 def by_shard(session: Session, command: Any) -> dict[int, Any]:
     """Each shard's part of a command: the same command with only that shard's keys, in their order."""
     keys = keys_of(command)
-    if len(keys) == 1:
+    if len(keys) == 1 or (keys and len(session.backend.view.shards) == 1):
         return {session.backend.shard_of(keys[0]): command}
     positions: dict[int, list[int]] = {}
     for at, key in enumerate(keys):

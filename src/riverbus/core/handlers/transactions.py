@@ -17,7 +17,8 @@ from riverbus.core.handlers.scripting.batches import SCRIPTS, one_by_one, run_sc
 from riverbus.core.local.state import between_entries
 from riverbus.core.loop.steps import NOTHING, Task, whole
 from riverbus.core.model import refusals
-from riverbus.core.model.sizes import transaction_bytes_max, transaction_commands_max
+from riverbus.core.model.levels import LARGE_WRITES
+from riverbus.core.model.sizes import transaction_bytes_max, transaction_commands_max, transaction_work_max
 from riverbus.core.ports.writes import Result, messages_in
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import Execution, QueuedTransaction, aborted, exec_refused, judged
@@ -83,17 +84,16 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
     session.pipeline.update_plain()
     if transaction.is_failed:
         return refusals.EXEC_ABORTED
-    if len(transaction.commands) > limits.STEP_WORK and _SCRIPTS.isdisjoint(map(type, transaction.commands)):
-        execution = _begin(session, [], transaction.bytes)
-        execution.is_ready = False
-        session.registry.spawn(_long_exec(session, transaction, watched, execution))
-        return NOTHING
+    if transaction.command_count > limits.STEP_WORK and _SCRIPTS.isdisjoint(map(type, transaction.commands)):
+        return _begin_long(session, transaction, watched)
     queued = whole(_checked(session, transaction))
     if isinstance(queued, ErrorReply):
         return queued
     if not _SCRIPTS.isdisjoint(map(type, queued)):
         return run_scripts(session, one_by_one(queued), watched)
-    plan = whole(_planned(session, queued, watched, transaction.bytes))
+    plan = whole(_planned(session, queued, watched, transaction.bytes, limits.SHORT_WORK_MAX))
+    if plan is refusals.TRANSACTION_TOO_LONG and session.backend.view.level >= LARGE_WRITES:
+        return _begin_long(session, transaction, watched)  # its few commands are heavy, and so is their weighing
     if isinstance(plan, ErrorReply):
         return plan
     if plan is not None and len(plan) == 1 and len(plan[0].positions) == len(queued):
@@ -117,6 +117,13 @@ def _begin(session: Session, queued: list[Command], size: int) -> Execution:
     return execution
 
 
+def _begin_long(session: Session, transaction: QueuedTransaction, watched: Mapping[bytes, int]) -> Reply:
+    execution = _begin(session, [], transaction.bytes)
+    execution.is_ready = False
+    session.registry.spawn(_long_exec(session, transaction, watched, execution))
+    return NOTHING
+
+
 def _long_exec(
     session: Session, transaction: QueuedTransaction, watched: Mapping[bytes, int], execution: Execution
 ) -> Task[None]:
@@ -126,7 +133,8 @@ def _long_exec(
         queued = yield from _checked(session, transaction)
         if isinstance(queued, ErrorReply):
             return [], queued
-        return queued, (yield from _planned(session, queued, watched, transaction.bytes))
+        work_max = transaction_work_max(session.backend.view.level)
+        return queued, (yield from _planned(session, queued, watched, transaction.bytes, work_max))
 
     try:
         while True:
@@ -171,8 +179,10 @@ def _in_databases(session: Session, queued: list[Command], database: int) -> tup
     return found, database
 
 
-def _planned(session: Session, queued: list[Command], watched: Mapping[bytes, int], size: int) -> Task[Planned]:
-    plan = yield from atomic_plan(session, queued, watched, size)
+def _planned(
+    session: Session, queued: list[Command], watched: Mapping[bytes, int], size: int, work_max: int
+) -> Task[Planned]:
+    plan = yield from atomic_plan(session, queued, watched, size, work_max)
     if not isinstance(plan, list):
         return plan
     if size > transaction_bytes_max(session.backend.view.level):

@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 _FEW = 64
+_WEIGHED_BYTES_PER_US = 48  # by `reply_bytes`, if the reply's items are short
 _QUEUED = Status("QUEUED")
 _RUNS = frozenset((Several, Repeated, RunIds))  # replies to several commands
 
@@ -170,8 +171,9 @@ class Execution:
             command = self._queue[0]
             if type(command) is Answered and not command.command:
                 self._queue.popleft()
+                before = self._reply_bytes
                 self.answer(command.reply)
-                session.registry.queue.spend(2)
+                session.registry.queue.spend(2 + (self._reply_bytes - before) // _WEIGHED_BYTES_PER_US)
                 if session.registry.queue.left <= 0 and self._queue:
                     session.want_turn()
                     return

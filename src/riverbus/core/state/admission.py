@@ -44,12 +44,14 @@ LIMIT_ERRORS = (
     replies.PICK_TOO_LARGE,
 )
 ANY_RESULT = 0  # in place of a digest: any result but an error will do
+NO_LOOKUPS = Transaction((), ())
 
 # Work in steps. Before each, it yields a transaction with the names that the step will look up.
 Lookups: TypeAlias = Generator[Transaction, None, Made]
 
 _WRITE_COST = 4096  # more than a write takes beside its value: a name, a key, a channel, a group or a producer
 _ITEM_COST = 256  # the same for each field of a command, and for each item of a field
+_FREED_PER_STEP = 8192
 _MAKE_CONSUMERS = (commands.XAutoClaim, commands.XClaim, commands.XGroupCreateConsumer, commands.XReadGroup)
 _IDLE_FIELDS: dict[type, str] = {
     commands.XAutoClaim: "min_idle_ms",
@@ -142,7 +144,20 @@ def rehearse(space: Keyspace, transaction: Transaction, parts: Sequence[Transact
                 _count_flush(space, overlay, command, unflushed)
             if (refusal := _try(space, overlay, command, next(expected, None))) is not None:
                 return refusal
+    if len(parts) > 1:
+        yield from _freeing(overlay)
     return None
+
+
+def _freeing(overlay: Overlay) -> Lookups[None]:
+    """To free all copies at once would be a long step."""
+    freed = 0
+    for partition in overlay.partitions.values():
+        freed += len(partition)
+        partition.clear()
+        if freed >= _FREED_PER_STEP:
+            freed = 0
+            yield NO_LOOKUPS
 
 
 def _try(space: Keyspace, overlay: Overlay, command: AnyCommand, digest: int | None) -> Reply:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from riverbus import limits
 from riverbus.commands import Del, LongTransaction, Transaction
 from riverbus.core.loop.steps import Task, whole
-from riverbus.core.state.admission import Lookups, delayed, is_stale, rehearse
+from riverbus.core.state.admission import NO_LOOKUPS, Lookups, delayed, is_stale, rehearse
 from riverbus.core.state.execute import execute_each, has_conflict
 from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -27,7 +27,6 @@ from riverbus.core.state.replies import Outcome, together
 from riverbus.messages import NULL_ARRAY, ErrorReply
 
 MALFORMED = ErrorReply("ERR a part of the transaction cannot be read")
-NO_LOOKUPS = Transaction((), ())
 
 
 # --- into the log -----------------------------------------------------------------------------------------------------

@@ -26,7 +26,7 @@ from riverbus.core.state.keys.key import BLOCK_ENTRIES, NOBODY, UNKNOWN, Group, 
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
-from riverbus.limits import BYTES_PER_US, COMMAND_WORK_MAX, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX
+from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, SEQ_MAX, XADD, ErrorReply, Message, MessageId, Reply
 
 _PAGE = 1000  # messages that are read at a time
@@ -447,6 +447,6 @@ def _ranges_work(estimate: Estimate, ranges: list[XRange]) -> int:
         wanted = XRange(name, first, last, most, reverse)
         for _, kind, body in _messages(estimate.keyspace_of(name), stream.channel, wanted, step=16):  # all may be large
             work += 1 + max(field_count(body) // FIELDS_OF_WRITE if kind == XADD else 0, len(body) // unit)
-            if estimate.work + work > estimate.work_max or work > COMMAND_WORK_MAX:
+            if estimate.work + work > estimate.work_max or work > estimate.command_work_max:
                 return work
     return work
