@@ -39,7 +39,7 @@ async def test_the_largest_values_survive_a_backup_and_a_restart(tmp_path: Path)
         await asyncio.to_thread(write_values, client_of(node))
         await operate(
             node, "backup", "save", str(tmp_path / "backup")
-        )  # which takes a snapshot, and flushes the history
+        )  # its snapshot flushes the history
         await node.kill()
         await node.start()
         await node.wait_ready()

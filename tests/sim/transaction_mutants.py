@@ -1,7 +1,9 @@
 """Seeded bugs that leave a transaction or a script half done."""
 
+from contextlib import contextmanager
 from unittest.mock import patch
 
+from riverbus.core.engine import Engine
 from riverbus.core.state import rehearsal
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.execute import execute
@@ -10,7 +12,7 @@ from tests.sim.mutants import Mutant
 
 ROOMY = {"transactors": 2, "shards": 1, "has_upgrade": False, "members": 0, "window": Window()}
 SHORT = ROOMY | {"window": Window(is_memory_short=True)}
-STEPPED = ROOMY | {"has_small_steps": True, "transactors": 4, "turn_s": 0.004}
+STEPPED = ROOMY | {"has_small_steps": True, "transactors": 3, "turn_s": 0.001}
 
 
 def admitted_write_by_write():
@@ -28,13 +30,20 @@ def stamps_lack_versions():
     return patch.object(rehearsal, "_pack", lambda version, *rest: pack(0, *rest))
 
 
-def lookups_pass_the_gate():
-    """A read whose barrier is older than a long entry sees the steps that are applied."""
-    return patch.object(Store, "refuse_lookup", lambda _: None)
+@contextmanager
+def reads_between_steps():
+    """A long entry counts as applied from its first step on, for read barriers and for lookups."""
+    on_read_ready = Engine.on_read_ready
+
+    def hasty(engine, shard, context, index):
+        on_read_ready(engine, shard, context, index - engine.shards[shard].store.is_midway)
+
+    with patch.object(Engine, "on_read_ready", hasty), patch.object(Store, "refuse_lookup", lambda _: None):
+        yield
 
 
 TRANSACTION_MUTANTS = {
-    "lookups pass the gate": Mutant(lookups_pass_the_gate, ("C23",), STEPPED),
+    "reads between two steps": Mutant(reads_between_steps, ("C23",), STEPPED),
     "stamps lack versions": Mutant(stamps_lack_versions, ("C23",), ROOMY | {"transactors": 6}),
     "admitted write by write": Mutant(admitted_write_by_write, ("C23",), SHORT),
     "a script checks only versions": Mutant(only_versions_are_checked, ("C23",), ROOMY),

@@ -81,7 +81,7 @@ class SimCluster:
         self.swarm = with_gateways(self.swarm, Random(f"gateways of {options.seed}"), *options.gateways)
         own = Random(f"wait of {options.seed}")
         self.swarm = replace(self.swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
-        self.swarm = replace(self.swarm, has_small_steps=own.random() < 0.3)
+        self.swarm = replace(self.swarm, has_small_steps=own.random() < 0.45 and self.swarm.turn_s <= 0.001)
         if options.crowd:
             self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]

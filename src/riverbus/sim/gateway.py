@@ -42,7 +42,7 @@ _TIGHT = {
     "FEED_WORK_PER_TURN": 16,
     "BEHIND_READ_BYTES": 1500,
 }
-_SMALL_STEPS = {"STEPPED_FROM_WORK": 2, "STEP_WORK": 1}
+_SMALL_STEPS = {"STEPPED_FROM_WORK": 2, "STEP_WORK": 2}
 _RETRY_S = 0.05  # TCP sends again what has not arrived
 
 

@@ -134,7 +134,7 @@ class Swarm:
     gateway_fault_kinds: tuple[str, ...] = ()
     gateway_fault_pace_s: float = 3.0
     has_tight_feeds: bool = False  # the bounds of feeds are so small that this world's traffic reaches them
-    has_small_steps: bool = False  # nearly every transaction is applied in steps, a command in each
+    has_small_steps: bool = False  # nearly every transaction is applied in steps. Each takes a turn, so turns are short
     crowd: int = 0  # each gateway has one more subscriber, which counts so many times
 
 

@@ -116,7 +116,8 @@ class Prefetcher:
     @property
     def is_advancing(self) -> bool:
         """A long entry is under way, and does not wait for the disk."""
-        return self._steps is not None and not (self._ahead and self._rounds.fetch is not None)
+        fetch = self._rounds.fetch
+        return self._steps is not None and not (self._ahead and fetch is not None and not fetch.job.has_run)
 
     def look_ahead(self) -> None:
         """Probes the next group of entries, once the replica has reached the previous group."""

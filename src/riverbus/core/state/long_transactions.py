@@ -114,7 +114,6 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
     steps: list[Transaction] = []
     rests: set[int] = set()  # the steps that go on with the DEL of the step before
     for part in [part for part in parts if part.commands]:
-        yield NO_LOOKUPS
         first, *others = [part] if head.expected else _pieces(part)
         steps.append(delayed(first, space.time_ms - head.time_ms) if is_script else first)
         rests.update(range(len(steps), len(steps) + len(others)))
