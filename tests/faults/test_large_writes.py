@@ -60,3 +60,21 @@ async def test_200000_commands_with_64_mib_are_one_transaction(tmp_path: Path) -
         assert await executed == [True] * 200_000
         assert seen <= {0, 2}
         await cluster.wait_converged(60)
+
+
+MOVE_ALL = """
+for _, id in ipairs(redis.call('lrange', KEYS[1], 0, -1)) do
+  redis.call('lpop', KEYS[1])
+  redis.call('zadd', KEYS[2], id, id)
+  redis.call('del', 'task:' .. id)
+end
+return redis.call('zcard', KEYS[2])
+"""
+
+
+async def test_a_script_moves_a_backlog_of_10000(tmp_path: Path) -> None:
+    async with running(tmp_path, count=1) as cluster:
+        with client_of(cluster.nodes[0]) as client:
+            client.rpush("from", *range(10_000))
+            assert await asyncio.to_thread(client.eval, MOVE_ALL, 2, "from", "to") == 10_000
+            assert (client.llen("from"), client.zcard("to")) == (0, 10_000)

@@ -21,7 +21,7 @@ from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
 
 _PAUSE_S = (0.0, 0.2)
 _LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
-_LOOKS, _LOOKS_S = 6, 0.04
+_POLLS, _POLLS_S = 6, 0.04
 _KEPT_MAX = 100  # operations whose keys are not deleted yet
 _COUNT = b"XADD {busy}log MAXLEN 5 * f 1\nINCR {busy}count"
 CONTENDERS = ((b"EVAL", _COUNT, b"2", b"{busy}log", b"{busy}count"), (b"EVAL", _COUNT, b"0"), (b"INCR", b"{busy}count"))
@@ -75,10 +75,10 @@ class Transactor(Asking):
         self.world.clock.after(
             self.random.uniform(0.0, 0.005), partial(self._rival.maybe_send, b"PUBLISH", third, b"rival")
         )
-        for _ in range(_LOOKS if self._onlooker is not None else 0):
-            self.world.clock.after(self.random.uniform(0.0, _LOOKS_S), partial(self._look, self._count, self._keys))
+        for _ in range(_POLLS if self._onlooker is not None else 0):
+            self.world.clock.after(self.random.uniform(0.0, _POLLS_S), partial(self._count_early, self._count, self._keys))
 
-    def _look(self, number: int, keys: list[bytes]) -> None:
+    def _count_early(self, number: int, keys: list[bytes]) -> None:
         def on_counted(reply: object) -> None:
             if isinstance(reply, int):
                 self.world.audits.append(Audit(f"{self.name}:{number}", "info", len(keys), reply))

@@ -63,7 +63,7 @@ class Host(Batches, Protocol):
         """Has `apply_rest` called at the end of a turn."""
 
     def on_long_entry(self) -> None:
-        """An entry takes several turns. What looks at the state before it writes has to wait for it from now on."""
+        """An entry takes several turns. What reads the state before it writes has to wait for it from now on."""
 
     def wants_events(self) -> bool: ...
 

@@ -105,7 +105,7 @@ class Warmer:
                 rounds.take(each, self._state.machines[shard].catalog)
 
     def _task(self, uses: list[Use], wake: Wake) -> Task[None]:
-        """`_fetching` for a pipeline: it yields only to wait for `wake`. A handler may look at any shard."""
+        """`_fetching` for a pipeline: it yields only to wait for `wake`. A handler may read any shard."""
 
         def steps() -> Task[None]:
             yield from self._fetching(uses)

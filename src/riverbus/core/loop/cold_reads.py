@@ -35,7 +35,7 @@ class DiskStuck(OSError):
 
 
 class Midway(OSError):
-    """A reader that can't wait has looked at a shard that is halfway through an entry."""
+    """A reader that can't wait has met a shard that is halfway through an entry."""
 
 
 class Gate:
