@@ -30,7 +30,9 @@ def write_values(client: redis.Redis) -> None:
 
 def has_values(client: redis.Redis) -> bool:
     found = [client.get("string"), client.hget("hash", "f"), client.lindex("list", 0)]
-    return [*found, client.xrange("stream")[0][1][b"f"]] == [VALUE] * 4
+    client.xgroup_create("stream", "group", "0")  # unlike XRANGE, its read waits for the disk however slow that is
+    [[_, [(_, fields)]]] = client.xreadgroup("group", "consumer", {"stream": ">"})
+    return [*found, fields[b"f"]] == [VALUE] * 4
 
 
 async def test_the_largest_values_survive_a_backup_and_a_restart(tmp_path: Path) -> None:

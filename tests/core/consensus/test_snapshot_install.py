@@ -27,13 +27,13 @@ SLICES = list(slices_of(STATE))
 
 
 class Follower:
-    """It is the install's replica, the Raft of that, and its snapshots."""
+    """It is the install's replica, the Raft and prefetcher of that, and its snapshots."""
 
     shard = applied_index = 0
-    is_early_paused = False
+    is_early_paused = is_stepping = False
 
     def __init__(self) -> None:
-        self.raft = self
+        self.raft = self.prefetcher = self
         self.said: list[PeerMessage] = []
         self.arrived: deque[bytes] = deque()
         self.file: list[bytes] | None = None

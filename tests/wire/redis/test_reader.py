@@ -124,7 +124,7 @@ def test_a_command_too_large_is_thrown_away_and_refused_and_the_next_one_is_read
     first, refused, last = nouns
     assert first == last == Ping(None)
     assert isinstance(refused, Answered)
-    assert str(refused.reply).startswith(f"ErrorReply(text='ERR {reason}")
+    assert refused.reply.text.startswith(f"ERR {reason}")
     assert protocol.held_bytes == 0
 
 
