@@ -1,16 +1,20 @@
 """Seeded bugs that leave a transaction or a script half done, or do it twice."""
 
+from contextlib import contextmanager
 from unittest.mock import patch
 
+from riverbus.core.engine import Engine
 from riverbus.core.handlers.scripting import commits
 from riverbus.core.handlers.scripting.guests import Guests
 from riverbus.core.state import rehearsal
+from riverbus.core.state.channels.store import Store
 from riverbus.core.state.execute import execute
 from riverbus.sim.swarm import Window
 from tests.sim.mutants import Mutant
 
 ROOMY = {"transactors": 2, "shards": 1, "has_upgrade": False, "members": 0, "window": Window()}
 SHORT = ROOMY | {"window": Window(is_memory_short=True)}
+STEPPED = ROOMY | {"has_small_steps": True, "transactors": 3, "turn_s": 0.001}
 
 
 def admitted_write_by_write():
@@ -42,9 +46,22 @@ def _forwarding(*fault_kinds):
     return ROOMY | {"nodes": 3, "transactors": 12, "fault_kinds": fault_kinds, "fault_pace_s": 0.5, "gateways": 0}
 
 
+@contextmanager
+def reads_between_steps():
+    """A long entry counts as applied from its first step on, for read barriers and for lookups."""
+    on_read_ready = Engine.on_read_ready
+
+    def hasty(engine, shard, context, index):
+        on_read_ready(engine, shard, context, index - engine.shards[shard].store.is_midway)
+
+    with patch.object(Engine, "on_read_ready", hasty), patch.object(Store, "refuse_lookup", lambda _: None):
+        yield
+
+
 TRANSACTION_MUTANTS = {
     "a forwarded script runs twice": Mutant(repeated_request_is_new, ("C23",), _forwarding("reset", "slow_disk")),
     "a forwarded script runs in two terms": Mutant(effects_outlive_their_term, ("C23",), _forwarding("handover")),
+    "reads between two steps": Mutant(reads_between_steps, ("C23",), STEPPED),
     "stamps lack versions": Mutant(stamps_lack_versions, ("C23",), ROOMY | {"transactors": 6}),
     "admitted write by write": Mutant(admitted_write_by_write, ("C23",), SHORT),
     "a script checks only versions": Mutant(only_versions_are_checked, ("C23",), ROOMY),

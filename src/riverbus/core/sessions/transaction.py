@@ -14,7 +14,7 @@ Only an EXEC of a few writes to one shard is like any write: see `names_of_exec`
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from riverbus import limits
@@ -59,7 +59,9 @@ if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
 _FEW = 64
+_WEIGHED_BYTES_PER_US = 48  # by `reply_bytes`, if the reply's items are short
 _QUEUED = Status("QUEUED")
+_RUNS = frozenset((Several, Repeated, RunIds))  # replies to several commands
 
 
 class QueuedTransaction:
@@ -113,7 +115,7 @@ class QueuedTransaction:
 
 
 def _is_too_large(command_count: int, size: int) -> bool:
-    return command_count > limits.TRANSACTION_COMMANDS_MAX or size > limits.SESSION_INFLIGHT_BYTES_MAX
+    return command_count > limits.TRANSACTION_COMMANDS_MAX or size > limits.TRANSACTION_BYTES_MAX
 
 
 class Execution:
@@ -169,7 +171,12 @@ class Execution:
             command = self._queue[0]
             if type(command) is Answered and not command.command:
                 self._queue.popleft()
+                before = self._reply_bytes
                 self.answer(command.reply)
+                session.registry.queue.spend(2 + (self._reply_bytes - before) // _WEIGHED_BYTES_PER_US)
+                if session.registry.queue.left <= 0 and self._queue:
+                    session.want_turn()
+                    return
                 continue
             order = FACTS[type(command)].order
             if not self._may_start(order):
@@ -270,9 +277,11 @@ class Execution:
         self._whole.resolve(reply)
 
 
-def _flattened(items: Iterable[Reply]) -> list[Reply]:
+def _flattened(items: Sequence[Reply]) -> list[Reply]:
     """One reply for each command as the client counts them."""
     flat: list[Reply] = []
+    if _RUNS.isdisjoint(map(type, items)):
+        return list(items)
     for item in items:
         if type(item) is Several:
             flat += _flattened(item.replies)

@@ -20,10 +20,11 @@ from riverbus.core.handlers.reads import version_of
 from riverbus.core.handlers.scripting.attempts import Attempt
 from riverbus.core.handlers.scripting.commits import Commit, Effect, release
 from riverbus.core.handlers.scripting.jobs import SENT_BACK, Guest, Job, ScriptLine
-from riverbus.core.local.state import keyspaces_by_name
+from riverbus.core.local.state import between_entries, keyspaces_by_name
 from riverbus.core.loop.steps import NOTHING, Task
 from riverbus.core.model.levels import STAMPS
 from riverbus.core.model.refusals import NO_INTERPRETER, NO_SCRIPT_RUNS, SCRIPT_CONFLICT
+from riverbus.core.model.sizes import script_bytes_max, script_work_max
 from riverbus.core.ports.interfaces import Cancellable
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.session import Session
@@ -83,8 +84,8 @@ class ScriptBatch:
         self.session = session = jobs[0].session
         self.rehearsal = Rehearsal(keyspaces_by_name(session.registry), 0)
         self.load = Estimate(self.rehearsal.keyspace_to_weigh, session.backend.wall_ms())  # of all jobs, like `size`
-        self.load.work_max = limits.SCRIPT_WORK_MAX
-        self.size, self.size_max = 0, limits.SCRIPT_COMMANDS_BYTES_MAX
+        self.load.work_max = script_work_max(level := session.backend.view.level)
+        self.size, self.size_max = 0, script_bytes_max(level)
         self.shards = set(jobs[0].shards)
         self.is_fresh = True  # it awaits a read index before it reads a shard
         self.attempts: list[Attempt] = []
@@ -167,7 +168,7 @@ class ScriptBatch:
                 yield _SCRIPT_US + _WORK_US * (load.work - work)
             self._current = None
             self._take(attempt)
-        yield from Commit(self).begin()
+        yield from between_entries(self.session.registry, Commit(self).begin())
 
     def wake(self) -> None:
         """The attempt for which it has paused goes on, or has ended."""
