@@ -39,9 +39,7 @@ async def test_the_largest_values_survive_a_backup_and_a_restart(tmp_path: Path)
     async with running(tmp_path, count=1, workers=1) as cluster:
         [node] = cluster.nodes
         await asyncio.to_thread(write_values, client_of(node))
-        await operate(
-            node, "backup", "save", str(tmp_path / "backup")
-        )  # its snapshot flushes the history
+        await operate(node, "backup", "save", str(tmp_path / "backup"))  # its snapshot flushes the history
         await node.kill()
         await node.start()
         await node.wait_ready()

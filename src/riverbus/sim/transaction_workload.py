@@ -76,7 +76,9 @@ class Transactor(Asking):
             self.random.uniform(0.0, 0.005), partial(self._rival.maybe_send, b"PUBLISH", third, b"rival")
         )
         for _ in range(_POLLS if self._onlooker is not None else 0):
-            self.world.clock.after(self.random.uniform(0.0, _POLLS_S), partial(self._count_early, self._count, self._keys))
+            self.world.clock.after(
+                self.random.uniform(0.0, _POLLS_S), partial(self._count_early, self._count, self._keys)
+            )
 
     def _count_early(self, number: int, keys: list[bytes]) -> None:
         def on_counted(reply: object) -> None:
