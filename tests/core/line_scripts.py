@@ -20,7 +20,9 @@ class LineInterpreter:
         queue = RunQueue()
         queue.left = 2**62
         self._lua = Delayed(LuaInterpreter(queue, queue.add, _CODEC, 0), defer)
-        self.stop = self._lua.stop
+
+    def stop(self):
+        return self._lua.stop()
 
     def run(self, script, caller):
         text = script_calling([line] for line in script.text.splitlines())

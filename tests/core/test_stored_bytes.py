@@ -11,7 +11,7 @@ import pytest
 from riverbus.commands import GetEx, SetString, XAdd, XInfoStream
 from riverbus.commands.fields import encode_fields
 from riverbus.core.state.keys.key import PIECE_BYTES, StringKey
-from riverbus.limits import MIB, READ_GROUP_BYTES_MAX
+from riverbus.limits import MIB, OUTBOX_REPLIES_BYTES_MAX, READ_GROUP_BYTES_MAX
 from tests.core.churn import Client, Node
 from tests.faults.churn import request
 
@@ -196,16 +196,24 @@ def test_a_transaction_whose_writes_answer_with_too_many_bytes_is_refused(is_sto
     write = request("SET", "k", LARGE)
     node, client = node_with(write if is_stored else b"")
     begin = request("MULTI") + (b"" if is_stored else write)
-    for count, errors in ((40, 1), (4, 1)):
+    for count, errors in ((OUTBOX_REPLIES_BYTES_MAX // MIB + 1, 1), (4, 1)):
         send(node, client, begin + request("GETEX", "k", "PERSIST") * count + request("EXEC"))
         assert node.counts["errors"] == errors
 
 
 def test_a_transaction_that_reads_too_many_bytes_of_entries_is_refused_as_a_whole() -> None:
     node, client = large_pending(["1-1"])
-    reads = request("XINFO", "STREAM", "s") * 20
+    reads = request("XINFO", "STREAM", "s") * (OUTBOX_REPLIES_BYTES_MAX // MIB // 2 + 1)  # each has the entry twice
     send(node, client, request("MULTI") + request("SET", "k", "v") + reads + request("EXEC"))
     assert node.engine.machines[0].key_bytes(b"k", 0) is None
+
+
+def test_a_transaction_that_pops_more_than_a_reply_holds_pops_nothing() -> None:
+    count = OUTBOX_REPLIES_BYTES_MAX // MIB + 1
+    node, client = node_with(*[request("RPUSH", "list", LARGE)] * count)
+    before = node.engine.machines[0].key_bytes(b"list", 0)
+    send(node, client, request("MULTI") + request("LPOP", "list") * count + request("EXEC"))
+    assert (node.counts["errors"], node.engine.machines[0].key_bytes(b"list", 0)) == (1, before)
 
 
 def test_xdel_of_an_id_that_does_not_exist_copies_nothing() -> None:

@@ -2,7 +2,6 @@
 
 import json
 import sys
-import time
 
 import dramatiq
 import redis
@@ -19,9 +18,9 @@ def dead_worker_of_dramatiq(count=9000, at_once=1000):
     for number in range(count):
         dead.enqueue(dramatiq.Message("default", "job", (number,), {}, {}))
     held = sum(len(dead.do_fetch("default", at_once)) for _ in range(count // at_once))
-    time.sleep(0.1)
-    living = RedisBroker(url=URL, maintenance_chance=1_000_000, heartbeat_timeout=50)
-    living.do_qsize("default")  # every call of this broker looks for dead workers
+    living = RedisBroker(url=URL, maintenance_chance=1_000_000, heartbeat_timeout=1)
+    for _ in range(100):  # every call of this broker looks for workers that have been silent for 1 ms
+        living.do_qsize("default")
     return {"held": held, "back": client.llen("dramatiq:default")}
 
 

@@ -16,7 +16,7 @@ WRITES = [
     *("HINCRBYFLOAT h a 0.25", "HDEL h b", "RPUSH l a b", "LSET l 0 c", "LSET l 7 c", "SADD s a b", "SREM s a"),
     *("ZADD z 1 a", "ZINCRBY z 1.5 a", "ZADD z NX INCR 1 a", "ZINCRBY z inf a", "ZINCRBY z -inf a", "ZREM z a"),
     *("XADD x 1-1 a b", "XADD x 1-1 a b", "XADD x MAXLEN 5 2-* a b", "XADD none NOMKSTREAM * a b", "XADD h * a b"),
-    *("XDEL x 1-1", "XTRIM x MAXLEN 0", "XSETID x 9-9", "XACK x g 1-1"),
+    *("XDEL x 1-1", "XTRIM x MAXLEN 0", "XSETID x 9-9", "XACK x g 1-1", "PFADD p a", "PFADD p a", "PFADD h a"),
 ]
 READS = ["GET k", "HGETALL h", "LRANGE l 0 -1", "SMEMBERS s", "XLEN x", "DBSIZE"]
 

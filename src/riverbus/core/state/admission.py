@@ -24,6 +24,7 @@ from riverbus._native import size_of
 from riverbus.commands import FACTS, Transaction, split_name, touched_by
 from riverbus.core.loop.steps import Made, whole
 from riverbus.core.model.levels import COLLECTIONS, LAZY_FLUSHDB, STAMPS
+from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.state import execute, legacy, replies
 from riverbus.core.state.keys.estimate import WORK, Estimate
@@ -32,8 +33,8 @@ from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, Key, S
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.rehearsal import Overlay, stamp_of
-from riverbus.core.state.replies import Outcome
-from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply
+from riverbus.core.state.replies import Deferred, Outcome
+from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply, reply_bytes
 
 LIMIT_ERRORS = (
     replies.TOO_LONG,
@@ -122,12 +123,18 @@ def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
     return whole(rehearse(space, transaction, [transaction]))
 
 
-def rehearse(space: Keyspace, transaction: Transaction, parts: Sequence[Transaction]) -> Lookups[Reply]:
-    """Like `refusal_of`, whatever the estimate says. `parts` have the transaction's commands, some for each step."""
-    overlay, borrowed = Overlay(space), set[bytes]()
+def rehearse(
+    space: Keyspace, transaction: Transaction, parts: Sequence[Transaction], counts_replies: bool = False
+) -> Lookups[Reply]:
+    """Like `refusal_of`, whatever the estimate says. `parts` have the transaction's commands, some for each step.
+
+    With `counts_replies`, it is also refused if its replies would be too large to send. Else popped values were lost.
+    """
+    overlay, borrowed, room = Overlay(space), set[bytes](), limits.OUTBOX_REPLIES_BYTES_MAX
+    skipped = () if counts_replies else execute.READS
     for part in parts:
         yield part
-        for name in [name for each in part.commands if type(each) not in execute.READS for name in touched_by(each)]:
+        for name in [name for each in part.commands if type(each) not in skipped for name in touched_by(each)]:
             if name not in borrowed:
                 borrowed.add(name)
                 overlay.borrow(name, space)
@@ -140,13 +147,19 @@ def rehearse(space: Keyspace, transaction: Transaction, parts: Sequence[Transact
     for part in parts:
         yield part
         for command in part.commands:
-            if type(command) in execute.READS:
+            if type(command) in skipped:
                 continue
             is_flush = isinstance(command, commands.FlushAll | commands.FlushDatabase)
             if is_flush and unflushed and not transaction.ignores_memory:
                 _count_flush(space, overlay, command, unflushed)
-            if (refusal := _try(space, overlay, command, next(expected, None))) is not None:
-                return refusal
+            if type(command) in execute.READS:
+                outcome: Outcome = execute.query(overlay, command, space.time_ms)
+            else:
+                outcome = _try(space, overlay, command)
+                if (refusal := _judge(space, overlay, outcome, next(expected, None))) is not None:
+                    return refusal
+            if counts_replies and not isinstance(outcome, Deferred) and (room := room - reply_bytes(outcome)) < 0:
+                return REPLY_TOO_LARGE
     if len(parts) > 1:
         yield from _freeing(overlay)
     return None
@@ -163,13 +176,18 @@ def _freeing(overlay: Overlay) -> Lookups[None]:
             yield NO_LOOKUPS
 
 
-def _try(space: Keyspace, overlay: Overlay, command: AnyCommand, digest: int | None) -> Reply:
-    """Carries a write out on the copies. None if the transaction may go on."""
+def _try(space: Keyspace, overlay: Overlay, command: AnyCommand) -> Outcome:
+    """Carries a write out on the copies."""
     if isinstance(command, commands.Publish | commands.PublishOnce | commands.PublishRun):
         overlay.take(command.channel)  # an expired key of that name frees its memory
     outcome = execute.execute(overlay, Transaction((), (command,)) if type(command) is commands.Publish else command)
     if isinstance(command, commands.FlushAll) and command.command == "flushall" and space.level < STAMPS:
         overlay.store.memory_max = space.store.rules.shard_bytes_max  # level 6 forgets the shard's share here
+    return outcome
+
+
+def _judge(space: Keyspace, overlay: Overlay, outcome: Outcome, digest: int | None) -> Reply:
+    """None if the transaction may go on after the write that had this outcome."""
     if overlay.store.cut.refused:
         space.store.cut.refuse()
         return replies.OUT_OF_MEMORY

@@ -118,7 +118,9 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
         steps.append(delayed(first, space.time_ms - head.time_ms) if is_script else first)
         rests.update(range(len(steps), len(steps) + len(others)))
         steps += others
-    if (refusal := (yield from rehearse(space, head, steps))) is not None:
+    # A script has had its replies. A transaction that ignores memory is the rest of one that is done in another shard.
+    counts_replies = not (is_script or head.ignores_memory)
+    if (refusal := (yield from rehearse(space, head, steps, counts_replies))) is not None:
         return refusal
     return together((yield from _carry_out(space, steps, rests)))
 
