@@ -370,6 +370,8 @@ class LinkEnd:
                 other.process.while_running(other._learn_end)
             else:
                 self._flying_bytes -= len(frame)
+                if self.vanished_at > 0:  # a slow lane had this frame, so the silence begins only now
+                    self.vanished_at = now
                 other.process.on_client_bytes(lambda frame=frame: other.on_frame(frame))  # type: ignore[misc]
         if had_backlog and self.is_open and not self.backlog_bytes():
             self.process.on_client_bytes(lambda: None)

@@ -140,6 +140,7 @@ class Asking(Reconnecting):
     def __init__(self, world: SimCluster, name: str, seeds: Random | None = None) -> None:
         super().__init__(world, name, seeds)
         self.awaited: deque[OnReply] = deque()
+        self._sent_at: deque[float] = deque()  # for each of them
         self._asked_at = self._blocks_s = 0.0
 
     def ask(self, then: OnReply, *commands: Sequence[bytes], earlier: OnReply = ignore, blocks_s: float = inf) -> None:
@@ -150,6 +151,7 @@ class Asking(Reconnecting):
         """
         self.awaited += [*[earlier] * (len(commands) - 1), then]
         self._asked_at, self._blocks_s = self.world.clock.now, blocks_s
+        self._sent_at += [self._asked_at] * len(commands)
         self.send(b"".join(command(*words) for words in commands))
 
     def poll(self) -> None:
@@ -165,11 +167,12 @@ class Asking(Reconnecting):
 
     def on_reply(self, reply: object) -> None:
         assert self.awaited, f"a reply that nobody asked for: {reply!r}"
-        self.check_reply(reply, self._asked_at, self._blocks_s)
+        self.check_reply(reply, self._sent_at.popleft(), self._blocks_s, not_before=self._asked_at)
         self.awaited.popleft()(reply)
 
     def on_closed(self) -> None:
         self.awaited.clear()
+        self._sent_at.clear()
 
 
 class Subscribing(Reconnecting):
