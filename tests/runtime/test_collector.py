@@ -6,6 +6,7 @@ import gc
 import platform
 import subprocess
 import sys
+from collections import Counter
 
 import pytest
 
@@ -50,9 +51,10 @@ def test_the_memory_of_one_burst_serves_the_next_without_page_faults() -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def living() -> set[str]:
+def living() -> Counter[str]:
     # By type: isinstance asks the object too, and a lazy one of another library may object.
-    return {type(each).__name__ for each in gc.get_objects() if issubclass(type(each), ClientConnection | Session)}
+    kinds = map(type, gc.get_objects())
+    return Counter(kind.__name__ for kind in kinds if issubclass(kind, ClientConnection | Session))
 
 
 @pytest.mark.uvloop
@@ -61,11 +63,12 @@ async def test_a_client_that_came_subscribed_and_went_is_freed_without_the_colle
     gc.disable()
     try:
         async with serving() as server:
+            before = living()  # a node has a session for the scripts of other nodes
             client = await server.connect()
             client.writer.write(encode_command(b"HELLO", b"3") + encode_command(b"SUBSCRIBE", b"a", b"b"))
             await server.until(lambda: server.node.registry.fanout.receivers(b"b", 0) == 1)
-            assert living() == {"ClientConnection", "Session"}
+            assert living() - before == {"ClientConnection": 1, "Session": 1}
             await client.close()
-            await server.until(lambda: not living())
+            await server.until(lambda: living() == before)
     finally:
         gc.enable()
