@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import platform
 import subprocess
 import sys
+import weakref
 from collections import Counter
 
 import pytest
 
 from riverbus.client.connection import encode_command
 from riverbus.core.sessions.session import Session
+from riverbus.runtime.clients.ports import sockets_of
 from riverbus.runtime.clients.server import ClientConnection
 from tests.runtime.clients.serving import serving
 
@@ -49,6 +52,16 @@ assert resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before < 200
 def test_the_memory_of_one_burst_serves_the_next_without_page_faults() -> None:
     done = subprocess.run([sys.executable, "-c", BURSTS], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_a_closed_loop_is_freed_with_its_sockets() -> None:
+    loop = asyncio.new_event_loop()
+    loop.sockets = sockets_of(loop)  # as through a node's handler of exceptions
+    loop.close()
+    freed = weakref.ref(loop)
+    del loop
+    gc.collect()
+    assert freed() is None
 
 
 def living() -> Counter[str]:

@@ -19,13 +19,14 @@ from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.security import tls
 from riverbus.runtime.security.tls import Certificates, FailureLog
 
-_by_loop: WeakValueDictionary[asyncio.AbstractEventLoop, Sockets] = WeakValueDictionary()
+# By the id of the loop, which the value keeps alive. As a key, the loop would live for ever, and its node with it.
+_by_loop: WeakValueDictionary[int, Sockets] = WeakValueDictionary()
 
 
 def sockets_of(loop: asyncio.AbstractEventLoop) -> Sockets:
     """The one object that polls all ports and clients of this loop. The loop keeps it until it closes."""
-    if (sockets := _by_loop.get(loop)) is None:
-        sockets = _by_loop[loop] = Sockets(loop)
+    if (sockets := _by_loop.get(id(loop))) is None:
+        sockets = _by_loop[id(loop)] = Sockets(loop)
         loop.add_reader(sockets.fileno(), sockets.poll)
     return sockets
 
