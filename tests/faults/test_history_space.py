@@ -81,6 +81,10 @@ async def test_a_disk_full_of_history_recovers_when_half_of_each_segment_is_dele
     async def has_room():
         return await file_bytes() < 0.7 * full_bytes and await node.is_ready()
 
+    async def takes_writes():
+        [reply] = await client.pipeline(transaction=False).xadd("b", {"f": "again"}).execute(raise_on_error=False)
+        return not isinstance(reply, ResponseError)
+
     with small_disk(tmp_path / "disk", 64 * MIB) as disk:
         node.put_data_at(disk / "node")
         async with supervised(cluster), client_of(node) as client:
@@ -90,7 +94,7 @@ async def test_a_disk_full_of_history_recovers_when_half_of_each_segment_is_dele
             assert await client.delete("a") == 1
             await until(has_room, "the space is back", 60)
             assert len(await client.xrange("b")) == length
-            assert await client.xadd("b", {"f": "again"})
+            await until(takes_writes, "a write is taken")  # a compaction that is still running may borrow the room
 
 
 @pytest.mark.needs("mount", "umount")
