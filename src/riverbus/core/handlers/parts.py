@@ -143,7 +143,7 @@ def in_turn(parts: Iterable[tuple[int, Command]], until_below: int = 0) -> Plan:
 # while another is done.
 
 # Without special rules, no other command is refused here.
-CHECKED = frozenset((Answered, *(kind for kind, facts in FACTS.items() if facts.one_shard)))
+_CHECKED = frozenset((Answered, *(kind for kind, facts in FACTS.items() if facts.one_shard)))
 
 
 def admits_whole(session: Session) -> bool:
@@ -159,7 +159,7 @@ def is_across_shards(session: Session, command: Command) -> bool:
 def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply | None:
     """Why one of the commands is refused whatever the keys hold: for its size, by a rule, or for its shards."""
     backend = session.backend
-    for command in commands if backend.view.has_special_rules else (one for one in commands if type(one) in CHECKED):
+    for command in commands if backend.view.has_special_rules else (one for one in commands if type(one) in _CHECKED):
         if isinstance(command, Answered) and command.is_over_limit:
             assert isinstance(command.reply, ErrorReply)
             return command.reply

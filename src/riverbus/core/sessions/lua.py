@@ -136,7 +136,7 @@ class _Run:
 
     def advance(self) -> bool:
         """Goes on until the script ends or has to wait. Returns True if the budget is used up before that."""
-        queue, script = self._interpreter.queue, self._script
+        queue, script, call, answer = self._interpreter.queue, self._script, self._caller.call, self._answer
         command_in_script, _, encoders = self._interpreter.codec
         while (machine := self._machine) is not None:
             if queue.left <= 0:
@@ -147,8 +147,8 @@ class _Run:
             elif self.spent_us:
                 event = machine.resume()
             else:
-                call, seed = script.call, self._interpreter.next_seed()
-                keys, arguments = (None, ()) if call is None else (tuple(call.keys), tuple(call.arguments))
+                asked, seed = script.call, self._interpreter.next_seed()
+                keys, arguments = (None, ()) if asked is None else (tuple(asked.keys), tuple(asked.arguments))
                 event = machine.start(script.text, script.digest, keys, arguments, script.protocol, seed)
             cost_us = machine.cost_us + limits.SCRIPT_CALL_US
             queue.left -= cost_us
@@ -157,7 +157,7 @@ class _Run:
                 self.abort(SCRIPT_TOO_SLOW)
             elif isinstance(event, list):
                 self._is_calling = True
-                self._caller.call(command_in_script(event, script.is_read_only), self._answer)
+                call(command_in_script(event, script.is_read_only), answer)
                 self._is_calling = False
                 if self._reply is NOTHING:
                     break

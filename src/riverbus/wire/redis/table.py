@@ -90,7 +90,7 @@ def parse(args: list[bytes], *, is_authenticated: bool = True) -> Command:
 def command_in_script(args: list[bytes], is_read_only: bool) -> Command:
     """The command that a script calls; EVAL_RO and EVALSHA_RO are read-only. A refusal becomes `Answered`, too."""
     command = command_of(args)
-    if FACTS[type(command)].is_plain and not is_read_only:
+    if args[0] in _FOR_SCRIPTS and type(command) is not Answered and not is_read_only:
         return command
     row = introspection.find_for(ROWS, args)
     if row is None:
@@ -166,5 +166,11 @@ for _one in _TABLE:
     ROWS[_one.name.encode()] = _one
 
 
+_FOR_SCRIPTS = frozenset(
+    spelling
+    for name, row in ROWS.items()
+    if not row.subcommands and "noscript" not in row.flags
+    for spelling in (name, name.upper())
+)
 _LAYOUTS = [(name, row.layout) for name, row in ROWS.items() if row.layout is not None]
 command_of: Parse = Templates(_LAYOUTS, parse, commands.Publish, _TemplateLimits())

@@ -17,7 +17,7 @@ from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.atomic import PARTS, prepared_for_log
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import CHECKED, SEEDED, first_refusal
+from riverbus.core.handlers.parts import SEEDED, first_refusal
 from riverbus.core.handlers.scripting.commits import Effect
 from riverbus.core.handlers.scripting.jobs import SENT_BACK, Answer, Guest, Job
 from riverbus.core.handlers.scripting.sources import fetch, script_of
@@ -39,7 +39,8 @@ _REHEARSED = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, comman
 _REHEARSED -= {commands.ChannelGroupCreate}  # no stamp covers the channel of a name that is apart
 _MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
 _PREPARED = {*SEEDED, *BOUND, commands.XRead, commands.Erase}  # `prepared_for_log` changes no others of these
-_UNCHECKED = _REHEARSED - CHECKED - _MAY_BLOCK  # without special rules, these are rehearsed as they are
+# Without special rules, these are rehearsed as they are. Each has the function that gives its names.
+_UNCHECKED = {kind: FACTS[kind].keys_of for kind in _REHEARSED - _MAY_BLOCK - {commands.Move}}
 _OF_ANY_NODE = (commands.Ping, commands.Time)  # their handlers answer at once, and need no connection
 _COMMAND_BYTES, _ITEM_BYTES = 256, 32  # the encoding of a command, and of each of its keys or ids, at most
 _WRITE = Order.WRITE  # to look up a member of an enum takes as long as a call
@@ -166,7 +167,11 @@ class Attempt:
                 session.on_denied(denial, "lua")
             answer(self._send_back() if self.guest else denial.reply(session.user))  # ACL LOG names the connection
         elif kind in _UNCHECKED and not self._database and not session.backend.view.has_special_rules:
-            self._rehearse(command, answer)
+            names = _UNCHECKED[kind](command)
+            if len(names) == 1 and names[0] in self.used and not (self._uses_published or session.registry.warming):
+                answer(self._reply_to(command, names))  # the key has passed the checks of `_rehearse`
+            else:
+                self._rehearse(command, answer)
         elif kind in _MAY_BLOCK and command.block_ms is not None:
             self.call(command._replace(block_ms=None), answer)  # as in EXEC
         elif kind is commands.Select:
@@ -179,7 +184,7 @@ class Attempt:
         session, kind = self._session, type(command)
         if self.has_ended or session.is_closed:
             answer(self._refuse(_ENDED))
-        elif (kind in CHECKED or session.backend.view.has_special_rules) and (
+        elif (kind is commands.Answered or session.backend.view.has_special_rules) and (
             error := first_refusal(session, [command])
         ):
             answer(self._refuse(error))
@@ -239,7 +244,7 @@ class Attempt:
         """A key that the script has not declared may be of a shard whose read index has to be awaited."""
         batch, backend, names = self._batch, self._session.backend, touched_by(command)
         shards = {backend.shard_of(names[0])} if len(names) == 1 else set(map(backend.shard_of, names))
-        if len(shards) > 1 and "keys" not in command._fields:
+        if len(shards) > 1 and ("keys" not in command._fields or commands.needs_one_shard(command)):
             answer(self._refuse(refusals.CROSS_SHARD))
         elif self.guest is not None and (
             shards != self.job.shards or (len(self.job.commands) > 1 and not self.published.isdisjoint(names))
@@ -248,11 +253,11 @@ class Attempt:
         elif not shards <= batch.shards:
             backend.await_read_index(shards | batch.shards, partial(self._on_read_index, shards, command, answer))
         elif (warming := self._session.registry.warming) is None:
-            answer(self._reply_to(command, names))
+            answer(self._use(names) or self._reply_to(command, names))
         else:
             warming.then(
                 [(name, command) for name in names],
-                lambda: answer(self._reply_to(command, names)),
+                lambda: answer(self._use(names) or self._reply_to(command, names)),
                 lambda error: answer(self._fail(error_reply(error))),
             )
 
@@ -263,16 +268,21 @@ class Attempt:
         else:
             answer(self._refuse(error_reply(error)))
 
-    def _reply_to(self, command: Any, names: Sequence[bytes]) -> Reply:
-        session, batch, kind = self._session, self._batch, type(command)
+    def _use(self, names: Sequence[bytes]) -> ErrorReply | None:
+        """Notes the names, unless the attempt has ended while it waited for them."""
+        session, rehearsal = self._session, self._batch.rehearsal
         if self.has_ended or session.is_closed:
             return self._refuse(_ENDED)
         for name in names:
             if name not in self.used:
                 self.used[name] = session.backend.shard_of(name)
                 self._uses_published |= name in self.published
-        rehearsal, facts, work_before = batch.rehearsal, FACTS[kind], batch.load.work
         rehearsal.time_ms = rehearsal.time_ms or session.backend.time_ms(self.used[names[0]])
+        return None
+
+    def _reply_to(self, command: Any, names: Sequence[bytes]) -> Reply:
+        session, batch, kind = self._session, self._batch, type(command)
+        rehearsal, facts, work_before = batch.rehearsal, FACTS[kind], batch.load.work
         try:
             if kind is XAdd or kind is XTrim:
                 command = with_node_size(session, command)
