@@ -74,6 +74,7 @@ SCRIPT_BATCH_MAX = 256  # scripts in one transaction: a conflict repeats them al
 SCRIPT_BATCH_WORK = 4096  # a batch starts no further script after so much work, which every node applies at once
 SCRIPT_BATCH_BYTES = 1 * MIB  # nor after so many bytes of commands and replies
 SCRIPT_BATCH_S = 0.025  # nor after this time, as writers may wait for its keys
+SCRIPT_ROUND_S = 0.04  # a shard's writes wait so long for a batch that they could undo; more than SCRIPT_BATCH_S
 SCRIPT_PATIENCE_S = 0.05  # scripts wait so long for a slow script or commit that has none of their keys
 SCRIPT_FORWARD_MAX = 64  # pipelined scripts in one request to the leader, where they succeed or are sent back together
 SCRIPT_FORWARD_BYTES_MAX = 1 * MIB  # a script with larger arguments or replies runs at its own node: replies are logged

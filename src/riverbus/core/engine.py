@@ -109,7 +109,7 @@ class Engine(CoreBase):
             self.shards, self.replicas, self.members, links, self.clocks, self.timers, self.disk, touch
         )
         self.mark, self._dirty, self._group_commit = self.turns.mark, self.turns.dirty, self.turns.group_commit
-        self.deadline = self.turns.deadline
+        self.deadline, self._rounds = self.turns.deadline, self.turns.rounds
         self.maintenance = Maintenance(
             settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.unready
         )

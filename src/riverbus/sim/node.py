@@ -27,7 +27,7 @@ from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.sessions.lua import Codec, LuaInterpreter
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import CODES, refusal_at
-from riverbus.limits import COMMIT_WAIT_S, TICK_S
+from riverbus.limits import COMMIT_WAIT_S, SCRIPT_ROUND_S, TICK_S
 from riverbus.messages.peer import Health, PeerMessage, SubscriberCounts, WatchCounts
 from riverbus.sim.clients import RESP2, RESP3
 from riverbus.sim.clock import EPOCH_MS
@@ -252,8 +252,10 @@ class SimNode(SimProcess):
 
     def _after_turn(self, next_at: float | None) -> None:
         assert self.engine is not None
-        is_woken = self.has_turn or (next_at is not None and next_at <= self.monotonic_s() + COMMIT_WAIT_S)
-        if self.engine.turns.dirty and not is_woken:
+        turns = self.engine.turns
+        wait_s = SCRIPT_ROUND_S if turns.dirty <= turns.rounds.open.keys() else COMMIT_WAIT_S
+        is_woken = self.has_turn or (next_at is not None and next_at <= self.monotonic_s() + wait_s)
+        if turns.dirty and not is_woken:
             self._observer.on_wait_without_timer(self.id)
 
     def _check(self, core: Engine | Gateway) -> None:

@@ -97,6 +97,31 @@ def test_scripts_of_all_nodes_run_once_at_the_leader_and_share_its_commits(clust
     assert replica.applied_index - before <= 4
 
 
+@pytest.mark.parametrize("writer", ["leader", "follower"])
+def test_no_script_runs_twice_for_a_plain_write_to_its_key(cluster, writer):
+    replies = []
+    for _ in range(50):
+        replies += [cluster.send(getattr(cluster, writer), ("INCR", "n")), cluster.send(cluster.other, COUNT)]
+        cluster.run(0.0007)
+    cluster.run(0.5)
+    assert sorted(number for [number] in replies) == list(range(1, 101))
+    assert cluster.runs == [50, 0, 0]
+
+
+def test_a_script_does_not_overtake_the_writes_of_its_connection(cluster):
+    assert cluster.do(cluster.leader, *[("INCR", "n"), COUNT] * 10) == list(range(1, 21))
+
+
+def test_a_slow_script_holds_up_no_read_and_writes_only_for_one_round(cluster):
+    cluster.send(cluster.leader, script("WAIT"))
+    assert cluster.run(1.0, lambda: cluster.runs[0])
+    written, read = cluster.send(cluster.leader, ("INCR", "n")), cluster.send(cluster.leader, ("GET", "n"))
+    cluster.run(limits.SCRIPT_ROUND_S * 0.8)
+    assert (written, read) == ([], [None])
+    cluster.run(limits.SCRIPT_ROUND_S)
+    assert written == [1]
+
+
 def test_a_script_has_the_database_and_the_protocol_of_its_client(cluster):
     setup = ("SELECT", "3"), ("HSET", "n", "f", "1"), ("HELLO", "3")
     *_, written, read, error = cluster.do(

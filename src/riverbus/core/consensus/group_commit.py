@@ -26,6 +26,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import Contact, Deadline, leader_fault, missing_majority
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.route import writes_in
+from riverbus.core.consensus.script_rounds import ScriptRounds
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import IS_FIRST, TICKET, UNCHECKED, StaleRights, feed_of, for_level, ticket_of
 from riverbus.core.journal.journal import FOR_LEADER
@@ -147,6 +148,7 @@ class ShardTurns:
 
     def __post_init__(self) -> None:
         self.group_commit = GroupCommit(self._timers, self._touch)
+        self.rounds = ScriptRounds(self._timers, self.mark)
         self.contact = Contact(self._links)
         self.deadline = Deadline(limits.CUT_OFF_S)
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
@@ -216,9 +218,12 @@ class ShardTurns:
         self._holds_forwards = has_forwards and not self._holds_forwards
         if self._holds_forwards:
             self._touch()
+        rounds = self.rounds
         for number in dirty:
             shard = self._shards[number]
-            if not (holds_own if shard.replica.is_leader else self._holds_forwards):
+            if number in rounds.open or (number in rounds.waiting and not (holds_own and shard.replica.is_leader)):
+                self._advance_round(shard)
+            elif not (holds_own if shard.replica.is_leader else self._holds_forwards):
                 self.dirty.remove(number)
                 self._end_one(shard)
         if self._proposed_bytes:
@@ -226,18 +231,33 @@ class ShardTurns:
             self._proposed_bytes = 0
         self._replicas.advance()
 
-    def _end_one(self, shard: Shard) -> None:
+    def _advance_round(self, shard: Shard) -> None:
+        if self.rounds.advance(shard.replica):
+            self.dirty.remove(shard.number)
+            self._end_one(shard, is_own_first=True)
+            if shard.number in self.rounds.waiting:
+                self.mark(shard.number)
+        elif shard.barriers.gathering is not None:  # reads don't wait for scripts
+            self._ask_read_index(shard)
+
+    def _ask_read_index(self, shard: Shard) -> None:
+        shard.barriers.submit(self._timers.now)
+        shard.early.hurry()
+        shard.replica.advance()
+
+    def _end_one(self, shard: Shard, is_own_first: bool = False) -> None:
+        """`is_own_first`: this node's batches go ahead of those of other nodes and of gateways."""
         replica, disk = shard.replica, self._disk
         if shard.route.is_waiting and not replica.is_transferring:
             self._flush_route(shard)
             if shard.route.is_cutting:
                 self.mark(shard.number)
         if shard.barriers.gathering is not None:
-            shard.barriers.submit(self._timers.now)
-            shard.early.hurry()
-            replica.advance()
+            self._ask_read_index(shard)
         if replica.has_submitted and disk.may_propose and (time_ms := self._clocks.stamp(shard.number)) is not None:
             is_screened = replica.prefetcher.catalog.has_cold and replica.is_alone
+            if is_own_first and len(replica.submitted) > 1 and not is_screened:
+                replica.submitted.sort(key=lambda each: each[0] is not None or bool(each[1] & TICKET))
             if (count := shard.screen.passed(time_ms) if is_screened else len(replica.submitted)) is not None:
                 if disk.is_tight:
                     self._proposed_bytes += replica.submitted_bytes

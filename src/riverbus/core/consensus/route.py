@@ -135,7 +135,10 @@ class BaseRoute(ABC):
             self._fail_write(write, Overloaded("too many writes of this node wait to be committed"))
             return False
         self._charged(write, now)
-        if write.plain_count or write.tickets is None or len(write.commands) == 1 or not _is_heavy(write):
+        if write.goes_first and self._queue and now - self._queue[0].submitted_at < 2 * limits.SCRIPT_ROUND_S:
+            write.submitted_at = self._queue[0].submitted_at  # the queue stays in the order of its deadlines
+            self._queue.appendleft(write)
+        elif write.plain_count or write.tickets is None or len(write.commands) == 1 or not _is_heavy(write):
             self._queue.append(write)
         else:  # the blocking writes of several clients, which are too much for one entry
             for part in self._uncharged_parts(write):

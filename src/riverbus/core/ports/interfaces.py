@@ -220,6 +220,12 @@ class Backend(Clock, Protocol):
 
     def leads(self, shard: int) -> bool: ...
 
+    def before_commit(self, shard: int, start: Callable[[], None], arrivals: int) -> bool:
+        """Has scripts started when the shard's next commit is due; `arrivals` are new. False unless this node leads."""
+
+    def hold_writes(self, shard: int) -> Callable[[], None]:
+        """The leader proposes nothing until the result is called, but at most for SCRIPT_ROUND_S."""
+
     def topology(self) -> Topology: ...
 
     def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:

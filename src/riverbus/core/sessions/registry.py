@@ -96,7 +96,7 @@ class Registry(Delivery):
         self.durable = DurableNames(self)
         self.applied = Applied(self, self.durable, self.settings, self.users, self.on_user_changed)
         self.client_memory = ClientMemory()
-        self.script_scheduler = ScriptScheduler(self.spawn, backend)
+        self.script_scheduler = ScriptScheduler(self.spawn, self.queue, backend)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
         self.by_user: dict[str, list[Session]] = {}  # made on demand, and valid until a login or the turn's end

@@ -3,6 +3,8 @@
 The waiting scripts of a lane, which is usually a shard, are one batch. The lane's next batch begins when this one has
 ended, or after SCRIPT_PATIENCE_S. A batch locks the keys and connections of its scripts, and later scripts that need
 one of them wait in order. The locks only avoid conflicts within this node; the log detects all others.
+
+At a shard's leader, scripts gather like writes, and begin when its next commit is due (consensus/script_rounds.py).
 """
 
 from __future__ import annotations
@@ -12,13 +14,16 @@ from itertools import count
 from typing import Any, Protocol
 
 from riverbus import limits
+from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import Task
-from riverbus.core.ports.interfaces import Clock, Interpreter
+from riverbus.core.ports.interfaces import Backend, Interpreter
 
 
 class Schedulable(Protocol):
     locks: tuple[Hashable, ...]  # its connection, and the keys that it is expected to use
     lane: Hashable | None  # None: it needs a batch of its own
+    shards: frozenset[int]
+    reads_first: bool  # it probably needs no commit
 
     @property
     def start_batch(self) -> Callable[[int, list[Any]], None]:
@@ -28,11 +33,12 @@ class Schedulable(Protocol):
 class ScriptScheduler:
     """The runtime provides `interpreter`, which is None where scripts can't run. The engine provides `forwarder`."""
 
-    def __init__(self, spawn: Callable[[Task[None]], None], clock: Clock) -> None:
+    def __init__(self, spawn: Callable[[Task[None]], None], queue: RunQueue, backend: Backend) -> None:
         self.interpreter: Interpreter | None = None
         self.forwarder: Any = None  # opaque here: see core/handlers/scripting/forwarding.py
         self._spawn = spawn
-        self._clock = clock
+        self._queue = queue
+        self._backend = backend
         self._is_due = self._has_timer = False
         self._numbers = count(1)
         self._waiting: list[Schedulable] = []
@@ -42,6 +48,10 @@ class ScriptScheduler:
 
     def add(self, job: Schedulable) -> None:
         self._waiting.append(job)
+        if not job.reads_first and len(job.shards) == 1:
+            [shard] = job.shards
+            if self._backend.before_commit(shard, self._start, 1):
+                return
         if not self._is_due and not (self._has_timer and job.lane in self._busy):
             self._wake()
 
@@ -54,8 +64,16 @@ class ScriptScheduler:
             self._locked.update(dict.fromkeys(keep.locks, batch))
         self._busy = {lane: busy for lane, busy in self._busy.items() if busy[0] != batch}
         self._waiting[:0] = again
-        if self._waiting:
-            self._wake()
+        self._wake_all()
+
+    def _wake_all(self) -> None:
+        for shards in {None if job.reads_first else job.shards: None for job in self._waiting}:
+            if not shards or len(shards) > 1 or not self._backend.before_commit(min(shards), self._start, 0):
+                self._wake()
+
+    def _start(self) -> None:
+        if not self._queue.advance(task := self._dispatch()):
+            self._spawn(task)
 
     def _wake(self) -> None:
         if not self._is_due:
@@ -64,16 +82,15 @@ class ScriptScheduler:
 
     def _on_timer(self) -> None:
         self._has_timer = False
-        if self._waiting:
-            self._wake()
+        self._wake_all()
 
     def _dispatch(self) -> Task[None]:
-        self._is_due, now = False, self._clock.time()
+        self._is_due, now = False, self._backend.time()
         self._busy = {lane: busy for lane, busy in self._busy.items() if busy[1] > now}
         batches = self._form_batches(now + limits.SCRIPT_PATIENCE_S)
         if self._waiting and self._busy and not self._has_timer:
             self._has_timer = True
-            self._clock.schedule(min([until for _, until in self._busy.values()]), self._on_timer)
+            self._backend.schedule(min([until for _, until in self._busy.values()]), self._on_timer)
         for number, jobs in batches.items():
             jobs[0].start_batch(number, jobs)
             yield len(jobs)

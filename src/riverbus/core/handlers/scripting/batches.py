@@ -6,12 +6,13 @@ late, when a job is aborted or refused, and when a job goes into another shard.
 A published message gets its id from the log, so no later XADD to that name could know its own id. Such a batch puts its
 publishes last. It is cut instead if that would reorder the writes of a connection, or if a command could notice it.
 
-A leader runs a batch of one shard without a read index, because its commit proves its reads (commits.py).
+A leader runs a batch of one shard without a read index, because its commit proves its reads (commits.py). The
+shard's other writes wait meanwhile (consensus/script_rounds.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 
 from riverbus import limits
 from riverbus.commands import Command, Eval, Order, Publish, ScriptLoad, keys_of, stored_name
@@ -101,13 +102,14 @@ class ScriptBatch:
         self._is_closed = False  # it starts no further job
         self._began = 0.0
         self._timer: Cancellable | None = None
+        self._release_writes: Callable[[], None] | None = None
 
     @classmethod
     def start(cls, number: int, jobs: list[Job]) -> None:
         batch, backend = cls(number, jobs), jobs[0].session.backend
         is_led = len(batch.shards) == 1 and backend.leads(*batch.shards) and backend.view.level >= STAMPS
         if is_led and not jobs[0].reads_first:
-            batch.is_fresh = False
+            batch.is_fresh, batch._release_writes = False, backend.hold_writes(*batch.shards)
             batch._warm()
         elif batch.shards and False in [job.error is not None or job.session.is_closed for job in jobs]:
             backend.await_read_index(sorted(batch.shards), batch._on_read_index)
@@ -169,6 +171,12 @@ class ScriptBatch:
             self._current = None
             self._take(attempt)
         yield from between_entries(self.session.registry, Commit(self).begin())
+        self._end_round()
+
+    def _end_round(self) -> None:
+        if (release_writes := self._release_writes) is not None:
+            self._release_writes = None
+            release_writes()
 
     def wake(self) -> None:
         """The attempt for which it has paused goes on, or has ended."""
@@ -320,6 +328,7 @@ class ScriptBatch:
     def _finish(self, replies: Sequence[Reply]) -> None:
         """Answers the first jobs. The others run again, and then also lock the keys that they did not declare."""
         self._unwatch()
+        self._end_round()
         jobs, attempts, self.jobs, self.attempts, done = self.jobs, self.attempts, [], [], len(replies)
         self.session.registry.script_scheduler.end(self._number, jobs[done:])
         for attempt in attempts[done:]:

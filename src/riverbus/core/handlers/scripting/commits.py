@@ -240,7 +240,7 @@ class Commit:
             self._batch.refused(refusal)
             return
         client: Client = _Sharers(self._batch) if self._is_shared else session
-        write = Write((transaction,), self._on_submitted, client, shards=(shard,))
+        write = Write((transaction,), self._on_submitted, client, shards=(shard,), goes_first=not self._batch.is_fresh)
         if not transaction.expected and part.work <= limits.SCRIPT_BATCH_WORK:  # the route need not weigh it again
             write.extra_work = max(0, part.work - len(writes))
             write.plain_count, write.size = len(writes) + write.extra_work, size_of(transaction)

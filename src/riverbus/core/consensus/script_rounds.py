@@ -1,0 +1,74 @@
+"""Makes scripts a step of the leader's group commit, so that no write that it knows of conflicts with them.
+
+Scripts gather like writes. When the commit is due, a round begins, in which the shard proposes nothing:
+
+1. its entries in flight are applied;
+2. the scripts run, on the state that the next entry will find;
+3. their transaction goes ahead of the writes that have waited, and all are proposed together.
+
+No client can tell that order from another, as none of these writes is answered yet. Steps 1 and 2 may each take
+SCRIPT_ROUND_S. A round only avoids conflicts: stamps alone make scripts atomic.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from riverbus import limits
+from riverbus.core.consensus.replica import Replica
+from riverbus.core.loop.timers import Timer, Timers
+
+
+class _Round(msgspec.Struct):
+    ends_at: float
+    has_started: bool = False  # its scripts
+    is_running: bool = False
+    timer: Timer | None = None
+
+
+class ScriptRounds:
+    """`waiting` has what starts the scripts of each shard's next round. `mark` asks for a shard's turn."""
+
+    def __init__(self, timers: Timers, mark: Callable[[int], None]) -> None:
+        self.waiting: dict[int, Callable[[], None]] = {}
+        self.open: dict[int, _Round] = {}
+        self._timers = timers
+        self._mark = mark
+
+    def hold(self, shard: int) -> None:
+        """A batch of scripts begins to run. If that is outside of a round, it opens one."""
+        current = self.open.get(shard) or self._begin(shard)
+        current.has_started = current.is_running = True
+        self._mark(shard)
+
+    def release(self, shard: int) -> None:
+        if (current := self.open.get(shard)) is not None:
+            current.is_running = False
+            self._mark(shard)
+
+    def _begin(self, shard: int) -> _Round:
+        self.open[shard] = current = _Round(self._timers.now + limits.SCRIPT_ROUND_S)
+        return current
+
+    def advance(self, replica: Replica) -> bool:
+        """Begins or continues the round of a shard that is in `waiting` or `open`. True if it has ended."""
+        shard = replica.shard
+        current = self.open.get(shard) or self._begin(shard)
+        may_wait = replica.is_leader and self._timers.now < current.ends_at
+        is_settled = replica.proposed_index <= replica.applied_index + len(replica.early)
+        if not current.has_started and (is_settled or not may_wait):
+            self._end(shard)
+            current, may_wait = self._begin(shard), replica.is_leader
+            current.has_started = True
+            self.waiting.pop(shard)()
+        if may_wait and (current.is_running or not current.has_started):
+            current.timer = current.timer or self._timers.schedule(current.ends_at, lambda: self._mark(shard))
+            return False
+        self._end(shard)
+        return True
+
+    def _end(self, shard: int) -> None:
+        if (timer := self.open.pop(shard).timer) is not None:
+            timer.cancel()
