@@ -112,6 +112,25 @@ def test_a_script_does_not_overtake_the_writes_of_its_connection(cluster):
     assert cluster.do(cluster.leader, *[("INCR", "n"), COUNT] * 10) == list(range(1, 21))
 
 
+def test_a_blocked_client_is_served_before_the_pusher_s_next_script(cluster):
+    world, replies = cluster.world, []
+
+    def on_reply(reply):
+        replies.append(reply)
+        if len(replies) == 1:
+            pusher.send(command(b"EVAL", b"LPOP n", b"1", b"n"))
+
+    popped = cluster.send(cluster.leader, ("BLPOP", "n", "0"))
+    cluster.run(0.1)
+    pusher = SimConnection(world.clock, Random(1), cluster.leader, "client:2", on_reply, lambda: None)
+    for number in range(20):  # a large commit, after which the pop lingers for more writes
+        cluster.send(cluster.leader, ("SET", f"key{number}", "1"))
+    pusher.send(command(b"RPUSH", b"n", b"job"))
+    cluster.run(0.1)
+    assert (popped, replies) == ([[b"n", b"job"]], [1, None])
+    assert cluster.runs == [1, 0, 0]
+
+
 def test_a_slow_script_holds_up_no_read_and_writes_only_for_one_round(cluster):
     cluster.send(cluster.leader, script("WAIT"))
     assert cluster.run(1.0, lambda: cluster.runs[0])

@@ -232,11 +232,15 @@ class ShardTurns:
         self._replicas.advance()
 
     def _advance_round(self, shard: Shard) -> None:
-        if self.rounds.advance(shard.replica):
-            self.dirty.remove(shard.number)
+        rounds, number = self.rounds, shard.number
+        if number in rounds.after_pops and number not in rounds.open:
+            self._end_one(shard)
+        if rounds.advance(shard.replica):
+            rounds.after_pops.discard(number)
+            self.dirty.remove(number)
             self._end_one(shard, is_own_first=True)
-            if shard.number in self.rounds.waiting:
-                self.mark(shard.number)
+            if number in rounds.waiting:
+                self.mark(number)
         elif shard.barriers.gathering is not None:  # reads don't wait for scripts
             self._ask_read_index(shard)
 

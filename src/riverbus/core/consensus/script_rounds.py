@@ -6,8 +6,10 @@ Scripts gather like writes. When the commit is due, a round begins, in which the
 2. the scripts run, on the state that the next entry will find;
 3. their transaction goes ahead of the writes that have waited, and all are proposed together.
 
-No client can tell that order from another, as none of these writes is answered yet. Steps 1 and 2 may each take
-SCRIPT_ROUND_S. A round only avoids conflicts: stamps alone make scripts atomic.
+That order is valid, as none of these writes is answered yet. But a blocked client expects to be served before the
+pusher's next command. If a script comes after such a pop of its key, the waiting writes are proposed before step 1.
+
+Steps 1 and 2 may each take SCRIPT_ROUND_S. A round only avoids conflicts: stamps alone make scripts atomic.
 """
 
 from __future__ import annotations
@@ -33,6 +35,7 @@ class ScriptRounds:
 
     def __init__(self, timers: Timers, mark: Callable[[int], None]) -> None:
         self.waiting: dict[int, Callable[[], None]] = {}
+        self.after_pops: set[int] = set()  # shards whose next round begins with a proposal
         self.open: dict[int, _Round] = {}
         self._timers = timers
         self._mark = mark

@@ -220,8 +220,11 @@ class Backend(Clock, Protocol):
 
     def leads(self, shard: int) -> bool: ...
 
-    def before_commit(self, shard: int, start: Callable[[], None], arrivals: int) -> bool:
-        """Has scripts started when the shard's next commit is due; `arrivals` are new. False unless this node leads."""
+    def before_commit(self, shard: int, start: Callable[[], None], arrivals: int, follows_pop: bool) -> bool:
+        """Has scripts started when the shard's next commit is due. False unless this node leads it.
+
+        `arrivals` of them are new. `follows_pop`: they must not overtake the writes that wait now.
+        """
 
     def hold_writes(self, shard: int) -> Callable[[], None]:
         """The leader proposes nothing until the result is called, but at most for SCRIPT_ROUND_S."""

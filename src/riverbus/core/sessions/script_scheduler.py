@@ -46,11 +46,12 @@ class ScriptScheduler:
         self._locks: dict[int, list[Hashable]] = {}  # of each batch
         self._busy: dict[Hashable, tuple[int, float]] = {}  # by lane: its batch, and when others stop waiting for it
 
-    def add(self, job: Schedulable) -> None:
+    def add(self, job: Schedulable, follows_pop: bool = False) -> None:
+        """`follows_pop`: a blocked client's pop of one of its keys is under way."""
         self._waiting.append(job)
         if not job.reads_first and len(job.shards) == 1:
             [shard] = job.shards
-            if self._backend.before_commit(shard, self._start, 1):
+            if self._backend.before_commit(shard, self._start, 1, follows_pop):
                 return
         if not self._is_due and not (self._has_timer and job.lane in self._busy):
             self._wake()
@@ -68,7 +69,7 @@ class ScriptScheduler:
 
     def _wake_all(self) -> None:
         for shards in {None if job.reads_first else job.shards: None for job in self._waiting}:
-            if not shards or len(shards) > 1 or not self._backend.before_commit(min(shards), self._start, 0):
+            if not shards or len(shards) > 1 or not self._backend.before_commit(min(shards), self._start, 0, False):
                 self._wake()
 
     def _start(self) -> None:

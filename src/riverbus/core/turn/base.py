@@ -111,10 +111,12 @@ class CoreBase(ABC):
     def leads(self, shard: int) -> bool:
         return bool(self._replicas) and self._replicas[shard].is_leader
 
-    def before_commit(self, shard: int, start: Callable[[], None], arrivals: int) -> bool:
+    def before_commit(self, shard: int, start: Callable[[], None], arrivals: int, follows_pop: bool) -> bool:
         if not self._replicas or not self._replicas[shard].is_leader:
             return False
         self._rounds.waiting[shard] = start
+        if follows_pop:
+            self._rounds.after_pops.add(shard)
         if arrivals:
             self._group_commit.on_arrival(arrivals)
         if shard not in self._dirty:

@@ -110,7 +110,8 @@ class ScriptLine(Execution):
                     forwarder.add(self)
                 return
             self._scheduled += 1
-            scheduler.add(self.held.popleft())
+            job, claimed = self.held.popleft(), self._session.registry.blocked.claims.newest
+            scheduler.add(job, bool(claimed) and not claimed.keys().isdisjoint(job.locks))
 
     def on_back(self, again: Sequence[Job] = ()) -> None:
         """The jobs that were away are answered, but for those that have to run `again`."""
