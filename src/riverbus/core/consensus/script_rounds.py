@@ -29,6 +29,11 @@ class _Round(msgspec.Struct):
     is_running: bool = False
     timer: Timer | None = None
 
+    def cancel_timer(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+
 
 class ScriptRounds:
     """`waiting` has what starts the scripts of each shard's next round. `mark` asks for a shard's turn."""
@@ -57,21 +62,16 @@ class ScriptRounds:
 
     def advance(self, replica: Replica) -> bool:
         """Begins or continues the round of a shard that is in `waiting` or `open`. True if it has ended."""
-        shard = replica.shard
+        shard, now = replica.shard, self._timers.now
         current = self.open.get(shard) or self._begin(shard)
-        may_wait = replica.is_leader and self._timers.now < current.ends_at
+        may_wait = replica.is_leader and now < current.ends_at
         is_settled = replica.proposed_index <= replica.applied_index + len(replica.early)
         if not current.has_started and (is_settled or not may_wait):
-            self._end(shard)
-            current, may_wait = self._begin(shard), replica.is_leader
-            current.has_started = True
+            current.cancel_timer()
+            current.has_started, current.ends_at, may_wait = True, now + limits.SCRIPT_ROUND_S, replica.is_leader
             self.waiting.pop(shard)()
         if may_wait and (current.is_running or not current.has_started):
             current.timer = current.timer or self._timers.schedule(current.ends_at, lambda: self._mark(shard))
             return False
-        self._end(shard)
+        self.open.pop(shard).cancel_timer()
         return True
-
-    def _end(self, shard: int) -> None:
-        if (timer := self.open.pop(shard).timer) is not None:
-            timer.cancel()

@@ -18,6 +18,8 @@ from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import Task
 from riverbus.core.ports.interfaces import Backend, Interpreter
 
+_NO_LOCKS: frozenset[Hashable] = frozenset()
+
 
 class Schedulable(Protocol):
     locks: tuple[Hashable, ...]  # its connection, and the keys that it is expected to use
@@ -42,8 +44,8 @@ class ScriptScheduler:
         self._is_due = self._has_timer = False
         self._numbers = count(1)
         self._waiting: list[Schedulable] = []
-        self._locked: dict[Hashable, int] = {}  # the batch that has each lock
-        self._locks: dict[int, list[Hashable]] = {}  # of each batch
+        self._locked: set[Hashable] = set()  # by any batch
+        self._locks: dict[int, set[Hashable]] = {}  # of each batch
         self._busy: dict[Hashable, tuple[int, float]] = {}  # by lane: its batch, and when others stop waiting for it
 
     def add(self, job: Schedulable, follows_pop: bool = False) -> None:
@@ -58,11 +60,10 @@ class ScriptScheduler:
 
     def end(self, batch: int, again: Sequence[Schedulable], keep: Schedulable | None = None) -> None:
         """Unlocks a batch, but for the job to `keep`. The jobs that run `again` come before all that wait."""
-        for lock in self._locks.pop(batch):
-            self._locked.pop(lock, None)
+        self._locked -= self._locks.pop(batch)
         if keep is not None:
-            self._locks[batch] = list(keep.locks)
-            self._locked.update(dict.fromkeys(keep.locks, batch))
+            self._locks[batch] = set(keep.locks)
+            self._locked.update(keep.locks)
         self._busy = {lane: busy for lane, busy in self._busy.items() if busy[0] != batch}
         self._waiting[:0] = again
         self._wake_all()
@@ -103,16 +104,17 @@ class ScriptScheduler:
         for job in waiting:
             locks, (number, _) = job.locks, self._busy.get(job.lane, (0, 0.0))
             is_open = not number or (number in batches and len(batches[number]) < limits.SCRIPT_BATCH_MAX)
-            if not (is_open and blocked.isdisjoint(locks) and {None, number}.issuperset(map(locked.get, locks))):
+            own = self._locks.get(number, _NO_LOCKS)
+            if not (is_open and blocked.isdisjoint(locks) and locked.intersection(locks) <= own):
                 self._waiting.append(job)
                 blocked.update(locks)
                 continue
             if not number:
                 number = next(self._numbers)
-                batches[number], self._locks[number] = [], []
+                batches[number], self._locks[number] = [], set()
                 if job.lane is not None:
                     self._busy[job.lane] = number, until
             batches[number].append(job)
-            self._locks[number] += locks
-            locked.update(dict.fromkeys(locks, number))
+            self._locks[number].update(locks)
+            locked.update(locks)
         return batches

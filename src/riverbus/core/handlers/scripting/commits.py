@@ -9,9 +9,11 @@ So a commit proves that the scripts have read the current state. Without effects
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from math import inf
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -43,6 +45,7 @@ _DIVERGED = ErrorReply(
 )
 _OUTDATED = ErrorReply("ERR the scripts have to run again")  # no client sees it
 _DIGEST_US = _STAMP_US = 3
+_COMMAND, _WORK, _IS_UNCERTAIN = map(attrgetter, ("command", "work", "is_uncertain"))  # of an `Effect`
 
 
 class Effect(msgspec.Struct, gc=False):
@@ -67,8 +70,6 @@ class _Part(msgspec.Struct):
     """The effects on one shard. The last two fields are filled in only where stamps are not enough."""
 
     effects: list[Effect] = []
-    commands: list[Command] = []
-    work: int = 0
     is_uncertain: bool = False
     is_strict: bool = False  # some result must match
     digests: tuple[int, ...] = ()
@@ -101,7 +102,7 @@ class Commit:
         self._is_shared = len(batch.attempts) > 1 or bool(batch.guests)
         self._rehearsal = batch.rehearsal
         self._stamps: dict[int, list[tuple[bytes, bytes]]] = {}
-        self._parts: dict[int, _Part] = {}
+        self._parts: dict[int, _Part] = defaultdict(_Part)
         self._ephemeral: list[Command] = []
         self._has_diverged = False
 
@@ -124,24 +125,20 @@ class Commit:
         if batch.has_publishes_last:
             others = (each for each in batch.effects if type(each.command) is not Publish)
             effects = chain(others, (each for each in batch.effects if type(each.command) is Publish))
+        parts, view, shard_of = self._parts, backend.view, backend.shard_of
         for some in slices(effects):
             for effect in some:
                 command = effect.command
-                if backend.view.has_special_rules and ack_of(command, backend.view.rule_of) == NONE:
+                if view.has_special_rules and ack_of(command, view.rule_of) == NONE:
                     self._ephemeral.append(command)
-                elif len(effect.names) == 1 or len(backend.view.shards) == 1:
-                    self._add(backend.shard_of(effect.names[0]), effect)
+                elif len(effect.names) == 1 or len(view.shards) == 1:
+                    parts[shard_of(effect.names[0])].effects.append(effect)
                 else:
                     for shard, piece in by_shard(self._session, command).items():
-                        self._add(shard, effect if piece is command else Effect(piece, piece, work=effect.work))
+                        parts[shard].effects.append(
+                            effect if piece is command else Effect(piece, piece, (), effect.work)
+                        )
             yield len(some)
-
-    def _add(self, shard: int, effect: Effect) -> None:
-        part = self._parts.get(shard) or self._parts.setdefault(shard, _Part())
-        part.effects.append(effect)
-        part.commands.append(effect.command)
-        part.work += effect.work
-        part.is_uncertain |= effect.is_uncertain
 
     def _decide(self) -> Task[None]:
         backend, watched, parts = self._session.backend, self._job.watched or {}, self._parts
@@ -156,6 +153,7 @@ class Commit:
                 backend.await_read_index(self._stamps, self._on_read_index)
             return
         for shard, part in parts.items():
+            part.is_uncertain = any(map(_IS_UNCERTAIN, part.effects))
             if part.is_uncertain or len(keyed | parts.keys()) > 1 or backend.view.levels[shard] < STAMPS:
                 yield from self._note_results(part)
         # Results can diverge in all shards but the first. If that matters in several, the keys are reserved.
@@ -224,9 +222,9 @@ class Commit:
     def _submit_first(self, shard: int) -> Task[None]:
         session, part, stamps = self._session, self._parts.pop(shard, _Part()), self._stamps.get(shard, ())
         watched, time_ms, guests = tuple((self._job.watched or {}).items()), self._rehearsal.time_ms, self._batch.guests
+        writes, work = tuple(map(_COMMAND, part.effects)), sum(map(_WORK, part.effects))
         if guests:
-            part.commands.append(ScriptReplies(tuple([(it.origin, it.number, it.replies) for it in guests])))
-        writes = tuple(part.commands)
+            writes += (ScriptReplies(tuple([(it.origin, it.number, it.replies) for it in guests])),)
         if session.backend.view.levels[shard] >= STAMPS:
             expected = part.digests if part.is_uncertain else ()
             transaction = Transaction(watched, writes, expected, False, tuple(stamps), time_ms if stamps else 0)
@@ -241,8 +239,8 @@ class Commit:
             return
         client: Client = _Sharers(self._batch) if self._is_shared else session
         write = Write((transaction,), self._on_submitted, client, shards=(shard,), goes_first=not self._batch.is_fresh)
-        if not transaction.expected and part.work <= limits.SCRIPT_BATCH_WORK:  # the route need not weigh it again
-            write.extra_work = max(0, part.work - len(writes))
+        if not transaction.expected and work <= limits.SCRIPT_BATCH_WORK:  # the route need not weigh it again
+            write.extra_work = max(0, work - len(writes))
             write.plain_count, write.size = len(writes) + write.extra_work, size_of(transaction)
         session.backend.submit(write)
 
@@ -279,7 +277,7 @@ class Commit:
     def _rest(self, is_checked: bool, ignores_memory: bool = False) -> dict[int, Transaction]:
         rest = {}
         for shard, part in self._parts.items():
-            writes = part.commands if is_checked else [each.called for each in part.effects]
+            writes = [each.command if is_checked else each.called for each in part.effects]
             rest[shard] = Transaction((), tuple(writes), part.digests if is_checked else (), ignores_memory)
         return rest
 
