@@ -23,7 +23,7 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.loop.timers import Timer, Timers
 
 
-class _Round(msgspec.Struct):
+class _ScriptRound(msgspec.Struct):
     ends_at: float
     has_started: bool = False  # its scripts
     is_running: bool = False
@@ -41,7 +41,7 @@ class ScriptRounds:
     def __init__(self, timers: Timers, mark: Callable[[int], None]) -> None:
         self.waiting: dict[int, Callable[[], None]] = {}
         self.after_pops: set[int] = set()  # shards whose next round begins with a proposal
-        self.open: dict[int, _Round] = {}
+        self.open: dict[int, _ScriptRound] = {}
         self._timers = timers
         self._mark = mark
 
@@ -56,8 +56,8 @@ class ScriptRounds:
             current.is_running = False
             self._mark(shard)
 
-    def _begin(self, shard: int) -> _Round:
-        self.open[shard] = current = _Round(self._timers.now + limits.SCRIPT_ROUND_S)
+    def _begin(self, shard: int) -> _ScriptRound:
+        self.open[shard] = current = _ScriptRound(self._timers.now + limits.SCRIPT_ROUND_S)
         return current
 
     def advance(self, replica: Replica) -> bool:
