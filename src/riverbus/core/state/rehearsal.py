@@ -35,7 +35,6 @@ from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.ranking import Ranking
 from riverbus.core.state.channels.store import Store
-from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.execute import ON_STREAMS, WRITES, query
 from riverbus.core.state.idempotency.keys import PublishKeys
@@ -46,7 +45,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.replies import Outcome
-from riverbus.messages import MessageId
+from riverbus.messages import SEQ_MAX, MessageId
 
 Parts = frozenset[bytes | str]  # of a stream; bytes are the name of a group
 ENTRIES: Parts = frozenset({"entries"})
@@ -219,7 +218,8 @@ def stamp_of(space: Keyspace, name: bytes, now_ms: int) -> bytes:
 def _stamp(store: Store, name: bytes, key: Key | None, version: int) -> bytes:
     channel = store.get(name)
     if channel is None:
-        return _pack(version, *unpack(store.tombstones.get(name) or 0), 0, 0, 0)
+        last = store.tombstones.get(name) or 0
+        return _pack(version, last >> 64, last & SEQ_MAX, 0, 0, 0)
     if type(key) is StreamKey:
         revision = max(key.version, key.revision)
         return _pack(version, channel.last_ms, channel.last_seq, channel.length, channel.added, revision)

@@ -43,7 +43,7 @@ class Tombstones:
         return name in self._index_of(name)
 
     def get(self, name: bytes) -> int | None:
-        number = self._index_of(name).get(name)
+        number = self._index_of(name).get(name) if self._count else None
         return None if number is None else self._blocks[number][name]
 
     def add(self, name: bytes, packed_id: int) -> None:
