@@ -50,6 +50,9 @@ STEP_WORK = 1024  # one step of such a transaction: 5 ms to apply, and up to twi
 CACHED_KEYS_MAX = 10_000  # a connection's keys in CLIENT TRACKING; with more, it must forget the oldest
 WATCHED_MAX = 4096  # keys of a connection: each is looked up by WATCH, and again by EXEC on every node
 WATCHED_BYTES_MAX = 5 * MIB  # their names: they are in the operation of EXEC
+# Deleted keys that are remembered for WATCH, in 16 bytes each: 2 MiB for a shard. No partition overflows before some
+# 80,000 names of the shard are written and deleted during one WATCH.
+DELETIONS_PER_PARTITION = 128
 # Each command counts 256 bytes more, and each key or element of a list 32: so 200,000 commands can have 64 MiB.
 TRANSACTION_BYTES_MAX = 128 * MIB
 IDEMPOTENCY_KEY_BYTES_MAX = 256  # kept per key of a window

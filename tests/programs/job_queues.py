@@ -1,6 +1,6 @@
 """The scenario of Celery, RQ, arq or Dramatiq, with its worker. scenario.py describes its input and output.
 
-Nothing here catches an error, and the worker must live to the end. A job adds its number to a list.
+Nothing here retries or catches an error, and the worker must live to the end. A job adds its number to a list.
 """
 
 import asyncio
@@ -8,7 +8,6 @@ import json
 import os
 import subprocess
 import sys
-from functools import partial
 from pathlib import Path
 
 import arq
@@ -59,18 +58,10 @@ WORKERS = {
 }
 
 
-async def enqueue_in_arq(pool, number):
-    """None means that its WATCH has aborted, as it may when another key is deleted (docs/start/programs.md)."""
-    for _ in range(5):
-        if await pool.enqueue_job("arq_job", number) is not None:
-            return
-    raise AssertionError("arq does not take the job")
-
-
 async def enqueuer():
     if NAME == "arq":
         pool = await arq.create_pool(ArqWorker.redis_settings)
-        return partial(enqueue_in_arq, pool)
+        return lambda number: pool.enqueue_job("arq_job", number)
     if NAME == "rq":
         return lambda number: asyncio.to_thread(rq.Queue(connection=client).enqueue, "job_queues.job", number)
     return lambda number: asyncio.to_thread(celery_job.delay if NAME == "celery" else dramatiq_job.send, number)

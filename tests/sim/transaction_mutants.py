@@ -9,6 +9,7 @@ from riverbus.core.handlers.scripting.guests import Guests
 from riverbus.core.state import rehearsal
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.execute import execute
+from riverbus.core.state.keys.deletions import Deletions
 from riverbus.sim.swarm import Window
 from tests.sim.mutants import Mutant
 
@@ -30,6 +31,15 @@ def stamps_lack_versions():
     """Then only streams and channels conflict, and two scripts may count the same number."""
     pack = rehearsal._pack
     return patch.object(rehearsal, "_pack", lambda version, *rest: pack(0, *rest))
+
+
+def deletions_lack_names():
+    """As below level 10, a deletion aborts the WATCH of every missing name in its partition."""
+    return patch("riverbus.core.state.keys.deletions.xxh3_64_digest", lambda _: bytes(8))
+
+
+def deletions_leave_nothing():
+    return patch.object(Deletions, "add", lambda *_: None)
 
 
 def repeated_request_is_new():
@@ -63,6 +73,8 @@ TRANSACTION_MUTANTS = {
     "a forwarded script runs in two terms": Mutant(effects_outlive_their_term, ("C23",), _forwarding("handover")),
     "reads between two steps": Mutant(reads_between_steps, ("C23",), STEPPED),
     "stamps lack versions": Mutant(stamps_lack_versions, ("C23",), ROOMY | {"transactors": 6}),
+    "deletions lack names": Mutant(deletions_lack_names, ("C23",), ROOMY),
+    "deletions leave nothing": Mutant(deletions_leave_nothing, ("C23",), ROOMY),
     "admitted write by write": Mutant(admitted_write_by_write, ("C23",), SHORT),
     "a script checks only versions": Mutant(only_versions_are_checked, ("C23",), ROOMY),
 }

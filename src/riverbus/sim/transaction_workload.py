@@ -3,6 +3,7 @@
 Each operation makes three new keys of one shard, and then the client counts them. The first counts how often it took
 effect. The second is large, so where memory is short, that is where it runs out. The third is mostly a stream, to whose
 name a rival publishes meanwhile.
+Some transactions watch a missing name. Before their MULTI a key comes and goes: that one, or another of its partition.
 While they count, all clients also contend for one counter, by pipelines of scripts and plain writes.
 Where transactions are applied in steps, an onlooker counts the keys again and again while they are made.
 """
@@ -12,10 +13,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import partial
+from itertools import count
+from zlib import crc32
 
 import hiredis
 
-from riverbus.core.model.levels import ALL_OR_NOTHING
+from riverbus.core.model.levels import ALL_OR_NOTHING, NAMED_DELETIONS
+from riverbus.core.model.slots import PARTITIONS
 from riverbus.sim.checkers import Audit, Result, Violation
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
@@ -27,6 +31,9 @@ _POLLS, _POLLS_S = 6, 0.04
 _KEPT_MAX = 100  # operations whose keys are not deleted yet
 _COUNT = script_calling([b"XADD {busy}log MAXLEN 5 * f 1".split(), b"INCR {busy}count".split()])
 CONTENDERS = ((b"EVAL", _COUNT, b"2", b"{busy}log", b"{busy}count"), (b"EVAL", _COUNT, b"0"), (b"INCR", b"{busy}count"))
+# Two endings of one length. After any common start, they give names of one partition.
+_WATCHED = b"w000000"
+_NEIGHBOUR = next(end for n in count(1) if (crc32(end := b"w%06d" % n) ^ crc32(_WATCHED)) % PARTITIONS == 0)
 
 
 class Transactor(Asking):
@@ -58,10 +65,10 @@ class Transactor(Asking):
         elif len(self._kept) > (0 if self._needs_room else _KEPT_MAX):
             self._needs_room = False
             self.ask(ignore, (b"MULTI",), *((b"DEL", key) for key in self._kept.popleft()), (b"EXEC",))
-        elif self.connection.node.core.registry.backend.view.level >= ALL_OR_NOTHING:
-            self._write()
+        elif (level := self.connection.node.core.registry.backend.view.level) >= ALL_OR_NOTHING:
+            self._write(level)
 
-    def _write(self) -> None:
+    def _write(self, level: int) -> None:
         self._count += 1
         self._result = "info"
         self._keys = first, second, third = [f"{{{self.name}:{self._count}}}{at}".encode() for at in range(3)]
@@ -74,7 +81,11 @@ class Transactor(Asking):
             [(b"MULTI",), script, (b"EXEC",)],
             [(b"MSET", first, b"1", second, value, third, b"1")],
         ]
-        self.ask(self._on_written, *self.random.choice(forms))
+        form = self.random.choice(forms)
+        if form[0] == (b"MULTI",) and self._count % 2:
+            self._ask_watching(form, first, level)
+        else:
+            self.ask(self._on_written, *form)
         self.world.clock.after(
             self.random.uniform(0.0, 0.005), partial(self._rival.maybe_send, b"PUBLISH", third, b"rival")
         )
@@ -82,6 +93,20 @@ class Transactor(Asking):
             self.world.clock.after(
                 self.random.uniform(0.0, _POLLS_S), partial(self._count_early, self._count, self._keys)
             )
+
+    def _ask_watching(self, transaction: list[tuple[bytes, ...]], start: bytes, level: int) -> None:
+        is_touched, name, replies = self._count % 8 == 7, f"{self.name}:{self._count}", list[object]()
+        passing = start + (_WATCHED if is_touched else _NEIGHBOUR)
+
+        def on_executed(reply: object) -> None:
+            if reply is None and not is_touched and level >= NAMED_DELETIONS:
+                self.world.noticed.append(Violation("C23", name, "it was aborted, though its watched name had no key"))
+            elif isinstance(reply, list) and is_touched and replies[:2] == [b"OK", b"OK"]:
+                self.world.noticed.append(Violation("C23", name, "it was done, though its watched name had had a key"))
+            self._on_written(reply)
+
+        before = (b"WATCH", start + _WATCHED), (b"SET", passing, b"1"), (b"DEL", passing)
+        self.ask(on_executed, *before, *transaction, earlier=replies.append)
 
     def _count_early(self, number: int, keys: list[bytes]) -> None:
         def on_counted(reply: object) -> None:
@@ -92,7 +117,9 @@ class Transactor(Asking):
             self._onlooker.ask(on_counted, (b"EXISTS", *keys))
 
     def _on_written(self, reply: object) -> None:
-        if not isinstance(reply, hiredis.ReplyError):
+        if reply is None:
+            self._result = "fail"
+        elif not isinstance(reply, hiredis.ReplyError):
             self._result = "ok"
         elif result_of(reply) == "fail":
             self._result, self._needs_room = "fail", "OOM" in str(reply)

@@ -102,7 +102,7 @@ def test_a_damaged_backup_leaves_nothing_behind(tmp_path: Path) -> None:
 
 def test_an_edited_backup_with_right_checksums_is_refused_where_a_number_can_not_be() -> None:
     machine = some_state(1, 5)
-    machine.keyspace.forgotten[300] = 5
+    machine.keyspace.deletions.forgotten[300] = 5
     [framed] = slices_of(machine)
     encoded = msgspec.msgpack.encode
     payload = framed[FRAME.size :].replace(encoded((300, 5)), encoded((300, -1)))

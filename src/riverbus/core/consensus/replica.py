@@ -369,6 +369,7 @@ class Replica:
             if self.early and self.early[0].term != term:
                 self._rewind(index - 1)
             if self.early:
+                self.machine.early_count -= 1
                 host.on_committed(self, index, self.early.popleft().applied)
             elif stepped is not None:
                 host.on_applied(self, index, stepped)
@@ -423,6 +424,7 @@ class Replica:
             self._rewind(self.applied_index)
             return False
         self.early.append(_new(Early, (self.term, applied, before)))
+        self.machine.early_count += 1
         self._host.on_applied(self, index, applied)
         return True
 
@@ -476,6 +478,6 @@ class Replica:
         return Electorate((voters, outgoing) if outgoing else (voters,), learners)
 
     def invariants(self) -> None:
-        assert self.machine.applied_index == self.applied_index + len(self.early)
+        assert self.machine.applied_index - self.applied_index == len(self.early) == self.machine.early_count
         assert self.is_leader or not self.submitted
         assert self.is_leader == (self.leader == self.node)

@@ -14,7 +14,7 @@ from riverbus.commands import Command, Order
 from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.loop.cold_reads import fetching, without_blocking
 from riverbus.core.loop.steps import NOTHING, Made, Steps, Task
-from riverbus.core.ports.queries import KeyVersion
+from riverbus.core.ports.queries import KeyHasChanged, KeyVersion
 from riverbus.core.sessions.long_replies import lookups
 from riverbus.core.sessions.session import Session
 from riverbus.messages import Reply, Several, Status
@@ -83,8 +83,12 @@ def query(session: Session, key: bytes, command: Command) -> Reply:
 
 
 def version_of(session: Session, key: bytes) -> int:
-    """For WATCH: a number that changes with the key."""
+    """What WATCH notes of a key."""
     return session.backend.query(session.backend.shard_of(key), KeyVersion(key))
+
+
+def has_changed(session: Session, key: bytes, version: int) -> bool:
+    return session.backend.query(session.backend.shard_of(key), KeyHasChanged(key, version))
 
 
 # --- about the whole server. If the node has workers or edges, later commands wait ------------------------------------

@@ -49,6 +49,7 @@ BITS_AND_ALGEBRA = 10  # adds SETRANGE, bitmaps, HyperLogLogs, and the algebra o
 UNREAD_ATTEMPTS = 10  # from this level on, XAUTOCLAIM need not read a large entry from disk to know that it exists
 REPAIRS = 10  # adds a peer's copy of the state for a damaged replica, and refusals in a lone node's log
 LAZY_FLUSHDB = 10  # from this level on, FLUSHDB hides the keys of a large shard, and later entries free them
+NAMED_DELETIONS = 10  # from this level on, deletions of other keys do not abort the WATCH of a missing key
 LARGE_WRITES = 10  # adds transactions that are applied in steps, and raises limits (core/model/sizes.py)
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"

@@ -45,9 +45,16 @@ class LookUp(Query[None]):
 
 
 class KeyVersion(Query[int]):
-    """A number that changes with the key, for WATCH."""
+    """What WATCH notes of a key."""
 
     key: bytes
+
+
+class KeyHasChanged(Query[bool]):
+    """Has the key changed, come or gone since `KeyVersion` gave this version?"""
+
+    key: bytes
+    version: int
 
 
 class StoredKey(NamedTuple):

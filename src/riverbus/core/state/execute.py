@@ -79,7 +79,7 @@ def _read_at_once(array: LazyArray) -> Reply:
 
 def has_conflict(space: Keyspace, command: Transaction) -> bool:
     """Has a watched key changed?"""
-    return any(space.version(name, space.time_ms) != version for name, version in command.watched)
+    return any(space.has_changed(name, version, space.time_ms) for name, version in command.watched)
 
 
 def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:

@@ -64,6 +64,7 @@ class StateMachine:
         self.catalog = self.store.catalog
         self.keyspace = Keyspace(self.store)
         self.applied_index = applied_index
+        self.early_count = 0  # the applied entries that are not committed yet; the replica counts them
         self.time_ms = 0
         self.running_hash = bytes(16)
         self._sizes_before: dict[int, tuple[int, int]] = {}  # of the databases, while an entry is applied in part
@@ -172,8 +173,11 @@ class StateMachine:
         return READS[type(command)](self.keyspace, command, now_ms if now_ms > self.time_ms else self.time_ms)
 
     def version(self, name: bytes, now_ms: int) -> int:
-        """A number that changes with the key: for WATCH, and the `watched` of a Transaction."""
-        return self.keyspace.version(name, max(now_ms, self.time_ms))
+        """What WATCH notes, for the `watched` of a Transaction. Early entries may be lost, so they don't count."""
+        return self.keyspace.version(name, max(now_ms, self.time_ms), self.applied_index - self.early_count)
+
+    def has_changed(self, name: bytes, version: int, now_ms: int) -> bool:
+        return self.keyspace.has_changed(name, version, max(now_ms, self.time_ms))
 
     def is_stream(self, name: bytes) -> bool:
         return isinstance(self.keyspace.see(name, self.time_ms), StreamKey)

@@ -119,7 +119,7 @@ class Quarantine:
         if not self.damage:
             return ""
         found = [self._damage_of(name) for name, _ in uses_of([op])]
-        if type(op) is Transaction:  # the version of a missing key is that of the last deletion in its partition
+        if type(op) is Transaction:  # the WATCH of a missing key depends on the deletions in its partition
             partitions = [crc32(name) % PARTITIONS for name, version in op.watched if not version % 2]
             found += [self._expiry or self._partitions.get(each, "") for each in partitions]
         return next(filter(None, found), "")

@@ -40,6 +40,7 @@ from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.execute import ON_STREAMS, WRITES, query
 from riverbus.core.state.idempotency.keys import PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
+from riverbus.core.state.keys.deletions import Deletions
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.key import CollectionKey, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -114,7 +115,6 @@ class Overlay(Keyspace):
 
     store: _Channels
     partitions: Any
-    forgotten: Any
     index = 1
     is_admitted = wants_events = False
     is_small = True
@@ -122,11 +122,12 @@ class Overlay(Keyspace):
     expired = work = digest = cataloged = _other_bytes = 0
     publish_keys: Any = cached_property(lambda _: PublishKeys())
     sequences: Any = cached_property(lambda _: Sequences())
+    deletions: Any = cached_property(lambda _: Deletions())
 
     def __init__(self, real: Keyspace) -> None:
         self.store = _Channels(real.store)
         self.time_ms = real.time_ms
-        self.partitions, self.forgotten, self.others = defaultdict(dict), {}, {}
+        self.partitions, self.others = defaultdict(dict), {}
         self.flushed, self.changes = [], []
         self.count = 0
         self._expiries = Expiries()
@@ -171,6 +172,9 @@ class Overlay(Keyspace):
             self.leave(key)
         for log_name in (name, APART_PREFIX + name):
             self.store.partitions[0].pop(log_name, None)
+
+    def _note_deletion(self, key: Key) -> None:
+        """Nobody watches a copy."""
 
     def _reclaim(self, memory: int) -> bool:
         while memory > self.store.room:

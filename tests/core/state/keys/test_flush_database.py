@@ -71,7 +71,7 @@ def test_the_keys_are_gone_at_once_and_are_freed_later_without_events():
         shard.tick(100)
         assert (shard.applied.changes, shard.applied.expired_keys, shard.applied.has_flushed) == ([], 0, False)
     assert (space.count, shard.machine.store.messages, space.store.database_flushes) == (1, 0, {})
-    assert (shard.ask(GetString(OTHER)), shard.machine.version(b"k1", 0)) == (b"stays", missing)
+    assert (shard.ask(GetString(OTHER)), shard.machine.has_changed(b"k1", missing, 0)) == (b"stays", False)
 
 
 def test_the_old_level_removes_the_keys_in_the_entry():

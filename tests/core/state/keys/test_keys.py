@@ -244,14 +244,11 @@ class Keyspace(RuleBasedStateMachine):
                 return sorted(found)
 
     @invariant()
-    def a_version_changes_with_its_key(self) -> None:
+    def watch_notices_each_change_and_nothing_else(self) -> None:
         for name in NAMES:
             version = self.shard.machine.version(name, self.shard.at_ms)
             before, changes = self.versions.get(name, (version, self.changes[name]))
-            if self.changes[name] != changes:
-                assert version != before
-            elif name in self.model:
-                assert version == before
+            assert self.shard.machine.has_changed(name, before, self.shard.at_ms) == (self.changes[name] != changes)
             self.versions[name] = (version, self.changes[name])
 
 

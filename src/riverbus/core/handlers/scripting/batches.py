@@ -16,7 +16,7 @@ from collections.abc import Hashable, Mapping, Sequence
 from riverbus import limits
 from riverbus.commands import Command, Eval, Order, Publish, ScriptLoad, keys_of, stored_name
 from riverbus.core.delivery.replies import PendingReply, error_reply
-from riverbus.core.handlers.reads import version_of
+from riverbus.core.handlers.reads import has_changed
 from riverbus.core.handlers.scripting.attempts import Attempt
 from riverbus.core.handlers.scripting.commits import Commit, Effect, release
 from riverbus.core.handlers.scripting.jobs import SENT_BACK, Guest, Job, ScriptLine
@@ -145,7 +145,7 @@ class ScriptBatch:
         self._unwatch()
         registry, watched = self.session.registry, self.jobs[0].watched
         try:
-            has_conflict = watched and any(version_of(self.session, key) != then for key, then in watched.items())
+            has_conflict = watched and any(has_changed(self.session, key, then) for key, then in watched.items())
         except OSError as error:
             self._finish([aborted(registry.reads.report(error).text)])
             return

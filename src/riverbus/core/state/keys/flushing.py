@@ -7,11 +7,9 @@ write that needs their room. Sweeps free those in the catalog. Until then they a
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.store import DatabaseFlush
 from riverbus.core.state.keys.key import Key, StreamKey
 
@@ -24,7 +22,7 @@ KEY_STEPS, STREAM_STEPS = 6, 24  # to remove one
 
 def flush_lazily(space: Keyspace, database: int) -> None:
     space.store.database_flushes[database] = DatabaseFlush(space.index, *space.stored_sizes(database))
-    space.forgotten, space.flush_index = array("Q", [space.index]) * PARTITIONS, space.index
+    space.flush_index = space.index
 
 
 def remove_flushed(space: Keyspace) -> bool:

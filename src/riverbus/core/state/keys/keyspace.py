@@ -4,8 +4,8 @@ Time is that of the entries. From its `expire_ms` on a key does not exist, thoug
 command that names it frees it; otherwise a sweep at the end of an entry does. All replicas free keys in the order of
 (time, name), and emit an `expired` event for each.
 
-A `version` is the index of the entry that last changed the key. For a name without a key it is that of the last
-deletion in its partition: EXEC may be aborted once too often, but never too seldom.
+A key's `version` is the index of the entry that last changed it. Deleted keys leave theirs behind (deletions.py). Below
+level 10 only the index of the last deletion in each partition is kept, so that aborts the WATCH of any missing name.
 
 FLUSHALL replaces the partitions by empty ones, and later entries free the old keys, a bounded part each. Until then the
 messages of their streams are hidden, and they go before any command works on their name. No snapshot begins meanwhile.
@@ -14,14 +14,13 @@ Streams in the catalog (disk_keys.py) stay hidden until a sweep names them. FLUS
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Collection, Iterable
 from zlib import crc32
 
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.core.access.replicated import AclState
-from riverbus.core.model.levels import ALL_OR_NOTHING, STAMPS
+from riverbus.core.model.levels import ALL_OR_NOTHING, NAMED_DELETIONS, STAMPS
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import Event
@@ -30,6 +29,7 @@ from riverbus.core.state.channels.store import Store
 from riverbus.core.state.cursors import Cursors
 from riverbus.core.state.idempotency.keys import Producers, PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
+from riverbus.core.state.keys.deletions import Deletions
 from riverbus.core.state.keys.disk_keys import DiskKeys
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.flushing import remove_flushed
@@ -55,7 +55,7 @@ class Keyspace:
     def __init__(self, store: Store) -> None:
         self.store = store
         self.partitions: list[dict[bytes, Key]] = [{} for _ in range(PARTITIONS)]
-        self.forgotten = array("Q", bytes(8 * PARTITIONS))  # the index of the last deletion in each partition
+        self.deletions = Deletions()
         self.publish_keys = PublishKeys()
         self.sequences = Sequences()
         self.cursors = Cursors()  # the offsets of durable subscribers
@@ -144,10 +144,20 @@ class Keyspace:
             return None
         return key
 
-    def version(self, name: bytes, now_ms: int) -> int:
-        """The key's version for WATCH. It is odd if the key exists."""
-        key = self.see(name, now_ms)
-        return 2 * self.forgotten[crc32(name) % PARTITIONS] if key is None else 2 * key.version + 1
+    def version(self, name: bytes, now_ms: int, index: int) -> int:
+        """What WATCH notes when the log is applied up to `index`. It is odd if the key exists."""
+        if (key := self.see(name, now_ms)) is not None:
+            return 2 * key.version + 1
+        return 2 * (index if self.level >= NAMED_DELETIONS else self.deletions.last_version(name))
+
+    def has_changed(self, name: bytes, version: int, now_ms: int) -> bool:
+        """Has the name's key changed, come or gone since WATCH noted this version?"""
+        if version % 2 or self.level < NAMED_DELETIONS:
+            return self.version(name, now_ms, 0) != version
+        if self.see(name, now_ms) is not None:
+            return True
+        unfreed = self.store.find_key(name, self.partitions, self.cataloged)  # expired, or deleted by FLUSHDB
+        return 2 * (self.deletions.last_version(name) if unfreed is None else unfreed.version) > version
 
     def length_of(self, channel: Channel) -> int:
         """Counts the channel's messages that are not too old."""
@@ -326,19 +336,24 @@ class Keyspace:
         self.touch(key)
         self._unfile(key)
         self.count -= 1
+        self._note_deletion(key)
         if self.store.database_flushes and (flush := self.store.flush_of(key)):
             flush.keys -= 1
             flush.expiring -= key.expire_ms != NO_EXPIRY
             if not flush.keys:
                 del self.store.database_flushes[split_name(key.name)[0]]
-        else:
-            self.forgotten[crc32(key.name) % PARTITIONS] = self.index
-            if isinstance(key, StreamKey):
-                self.changes.append(("g", "del", key.name))
+        elif isinstance(key, StreamKey):
+            self.changes.append(("g", "del", key.name))
         if self.others:
             self.count_in_database(key.name, -1, -(key.expire_ms != NO_EXPIRY))
         if key.expire_ms != NO_EXPIRY:
             self._expiries.leave(key, self._find_resident)
+
+    def _note_deletion(self, key: Key) -> None:
+        if self.store.level >= NAMED_DELETIONS:
+            self.deletions.add(key.name, key.version)
+        else:
+            self.deletions.forget(crc32(key.name) % PARTITIONS, self.index)
 
     # --- all of them --------------------------------------------------------------------------------------------------
 
@@ -347,7 +362,7 @@ class Keyspace:
         self.partitions = [{} for _ in range(PARTITIONS)]
         for number, partition in enumerate(old):
             if partition or self.cataloged:
-                self.forgotten[number] = self.index
+                self.deletions.forget(number, self.index)
         self.flushed += filter(None, old)
         self.store.flushes += 1
         self.store.database_flushes, self.flush_index = {}, self.index

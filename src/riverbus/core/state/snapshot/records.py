@@ -1,7 +1,7 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
     KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
-    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*,
+    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
@@ -23,6 +23,7 @@ from msgspec.structs import astuple
 
 from riverbus._native import Deque, Table
 from riverbus.commands import DurableTarget, Hook
+from riverbus.commands.bounds import Count
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.model.levels import LEVEL, fault_of
 from riverbus.core.model.membership import Membership
@@ -54,10 +55,11 @@ from riverbus.messages import MessageId
 
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
-COLLECTION, ELEMENTS = 60, 61
+COLLECTION, ELEMENTS, DELETIONS = 60, 61, 62
 PRESENCE, HOOKS = 28, 29
 COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they occur only at levels that those refuse
 RECORDS = (*range(KEYSPACE, HOOKS + 1), COUNTED, SEEN, WEB_OFFSETS, SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS)
+RECORDS += (DELETIONS,)
 ITEMS_PER_RECORD = 512
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
 _KINDS = {kind.type_name: kind for kind in (HashKey, SetKey, SortedSetKey, ListKey)}
@@ -73,6 +75,12 @@ class _Keyspace(NamedTuple):
     publish_keys: int
     forgotten: tuple[tuple[int, int], ...]  # (partition, index) where the index is not 0
     stretches: int = 0
+
+
+class _Deletions(NamedTuple):
+    partition: int
+    versions: list[Count]
+    digests: bytes
 
 
 class _Cluster(NamedTuple):
@@ -160,7 +168,7 @@ _decode_elements = Decoder(tuple[bytes | float, ...]).decode
 
 def keyspace_records(space: Keyspace) -> Iterator[Record]:
     """The records of all but the keys, as it is now. What may be long is frozen here, and encoded as it is read."""
-    forgotten = tuple((number, index) for number, index in enumerate(space.forgotten) if index)
+    forgotten = tuple((number, index) for number, index in enumerate(space.deletions.forgotten) if index)
     cluster, flushes = _Cluster(space.level, space.membership), space.store.database_flushes
     hooks, web_clients = space.hooks, space.web_clients
     waiting = _parts(tuple(hooks.waiting.items()), at_least_one=True) if hooks.next_number > 1 else ()
@@ -181,6 +189,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         COUNTED: map(_encode, _parts(tuple(space.presence.counted.items()))),
         SEEN: [_encode(tuple(hooks.sequences.items()))] if hooks.sequences else [],
         WEB_OFFSETS: map(_encode, map(partial(_WebOffsets, web_clients.opened, floors), offsets)),
+        DELETIONS: (_encode(_Deletions(at, list(some), digests)) for at, some, digests in space.deletions.frozen()),
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
 
@@ -299,6 +308,8 @@ class KeyspaceRestore:
             self._space.hooks.sequences.update(decode(payload, type=tuple[tuple[int, int], ...]))
         elif kind == WEB_OFFSETS:
             self._space.web_clients.restore(*decode(payload, type=_WebOffsets))
+        elif kind == DELETIONS:
+            self._space.deletions.restore(*decode(payload, type=_Deletions))
         else:
             self._take_of_key(kind, payload)
 
@@ -343,7 +354,7 @@ class KeyspaceRestore:
         for number, index in self._announced.forgotten:
             if not 0 <= number < PARTITIONS:
                 raise ValueError(f"partition {number}")
-            self._space.forgotten[number] = index
+            self._space.deletions.forgotten[number] = index
 
     def _take_publish_keys(self, payload: bytes) -> None:
         for digest, time_ms, ms, seq in decode(payload, type=tuple[_UsedItem, ...]):

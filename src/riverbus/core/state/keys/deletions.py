@@ -1,0 +1,78 @@
+"""The keys that were deleted lately, so that EXEC knows whether a missing name had a key after its WATCH.
+
+A deleted key leaves a digest of its name and its version: the index of the entry that wrote it last. The name had a key
+after a WATCH if that version is above the index of the WATCH.
+
+Each partition keeps the highest versions, one for each name. `forgotten` is the highest that it has dropped, and a
+WATCH from before that index must abort. So keys that are older than a WATCH never abort it, however many are deleted.
+What is kept does not depend on the order of deletions.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_right
+from collections.abc import Sequence
+from zlib import crc32
+
+from xxhash import xxh3_64_digest
+
+from riverbus import limits
+from riverbus.core.model.slots import PARTITIONS
+
+_DIGEST_BYTES = 8
+
+
+class Deletions:
+    def __init__(self) -> None:
+        self.forgotten = array("Q", bytes(8 * PARTITIONS))
+        # By partition: rising versions, all above `forgotten`, and the digests in the same order.
+        self._recent: dict[int, tuple[array[int], bytearray]] = {}
+
+    def add(self, name: bytes, version: int) -> None:
+        number = crc32(name) % PARTITIONS
+        if version <= self.forgotten[number]:
+            return
+        if number not in self._recent:
+            self._recent[number] = array("Q"), bytearray()
+        (versions, digests), digest = self._recent[number], xxh3_64_digest(name)
+        if (at := _position(digests, digest)) is not None:
+            version = max(version, versions.pop(at))
+            del digests[at * _DIGEST_BYTES : (at + 1) * _DIGEST_BYTES]
+        versions.insert(at := bisect_right(versions, version), version)
+        digests[at * _DIGEST_BYTES : at * _DIGEST_BYTES] = digest
+        if len(versions) > limits.DELETIONS_PER_PARTITION:
+            self.forgotten[number] = versions[0]
+            count = bisect_right(versions, versions[0])
+            del versions[:count], digests[: count * _DIGEST_BYTES]
+
+    def forget(self, number: int, index: int) -> None:
+        """The present entry, at `index`, deletes keys of a partition without naming them."""
+        self.forgotten[number] = index
+        self._recent.pop(number, None)
+
+    def last_version(self, name: bytes) -> int:
+        """No deleted key of this name had a higher version."""
+        number = crc32(name) % PARTITIONS
+        if (recent := self._recent.get(number)) and (at := _position(recent[1], xxh3_64_digest(name))) is not None:
+            return recent[0][at]
+        return self.forgotten[number]
+
+    def frozen(self) -> list[tuple[int, array[int], bytes]]:
+        recent = sorted(self._recent.items())
+        return [(number, versions[:], bytes(digests)) for number, (versions, digests) in recent if versions]
+
+    def restore(self, number: int, versions: Sequence[int], digests: bytes) -> None:
+        """`forgotten` is restored already. Raises ValueError."""
+        if not 0 <= number < PARTITIONS or number in self._recent or len(digests) != _DIGEST_BYTES * len(versions):
+            raise ValueError(f"the deletions of partition {number} do not add up")
+        if not versions or versions[0] <= self.forgotten[number] or sorted(versions) != list(versions):
+            raise ValueError(f"the deletions of partition {number} are not in order")
+        self._recent[number] = array("Q", versions), bytearray(digests)
+
+
+def _position(digests: bytearray, digest: bytes) -> int | None:
+    at = digests.find(digest)
+    while at > 0 and at % _DIGEST_BYTES:
+        at = digests.find(digest, at + 1)
+    return None if at < 0 else at // _DIGEST_BYTES
