@@ -20,7 +20,7 @@ from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Job, Log
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.admission import Lookups
 from riverbus.core.state.channels.catalog import Catalog
-from riverbus.core.state.entries import ENTRY, DamagedEntry, Entry, UnknownEntry, decode_entry, is_long
+from riverbus.core.state.entries import ENTRY, DamagedEntry, Entry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
@@ -228,10 +228,10 @@ class Prefetcher:
 
     # --- an entry that takes several turns ----------------------------------------------------------------------------
 
-    def takes_steps(self, index: int, data: bytes) -> bool:
+    def takes_steps(self, index: int) -> bool:
         """If damage is known, a long entry is applied like any other, at once."""
         is_at_risk = self.halt or index in self._failures or self.catalog.quarantine is not None
-        return self._steps is not None or (is_long(data) and not is_at_risk)
+        return self._steps is not None or not is_at_risk
 
     def step(self, index: int, data: bytes, wants_events: bool) -> AppliedEntry | None:
         """Takes the entry's next step, or starts a job for it. None: there are more. Raises BrokenState."""
@@ -251,12 +251,11 @@ class Prefetcher:
         return None
 
     def _has_fetched(self, time_ms: int) -> bool:
-        rounds, store = self._rounds, self._machine.store
+        rounds = self._rounds
         if not self._finish():
             return False
-        store.is_midway = False  # a step with lookups follows a pause behind the gate
-        fetch = None if rounds.are_over else probe(self._machine.keyspace, self._ahead, time_ms, rounds.count)
-        store.is_midway = True
+        with self._machine.store.between_steps():
+            fetch = None if rounds.are_over else probe(self._machine.keyspace, self._ahead, time_ms, rounds.count)
         if fetch is None:
             rounds.end()
         else:

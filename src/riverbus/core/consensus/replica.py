@@ -26,7 +26,7 @@ from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
 from riverbus.core.consensus.tickets import TICKET
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.results import AppliedEntry
-from riverbus.core.state.entries import BATCH, FIRST_OP_AT, LONG_OP, encode_entry
+from riverbus.core.state.entries import encode_entry, is_long, is_long_batch
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import NotAccepted, Overloaded
 from riverbus.messages.peer import Proposed, Rejected
@@ -209,7 +209,7 @@ class Replica:
             self._wants_clock_entry = False
         start = size = 0
         for at, (_, _, batch) in enumerate(submitted):
-            weight = limits.ENTRY_BYTES_TARGET if batch.startswith(LONG_OP, BATCH.size) else len(batch)
+            weight = limits.ENTRY_BYTES_TARGET if is_long_batch(batch) else len(batch)
             if size and size + weight > limits.ENTRY_BYTES_TARGET:
                 self._propose_entry(time_ms, submitted[start:at])
                 start, size = at, 0
@@ -348,7 +348,7 @@ class Replica:
             stepped = None
             if self.is_stalled:
                 break
-            if data.startswith(LONG_OP, FIRST_OP_AT) and not self.early and self.prefetcher.takes_steps(index, data):
+            if is_long(data) and not self.early and self.prefetcher.takes_steps(index):
                 if (stepped := self._step(index, data)) is None:
                     break
             elif may_read and not self.prefetcher.is_ready(index, data):

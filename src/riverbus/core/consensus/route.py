@@ -15,7 +15,6 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from types import GeneratorType
 from typing import Protocol
 
 import msgspec
@@ -23,6 +22,7 @@ import msgspec
 from riverbus import limits
 from riverbus._native import Run, size_of
 from riverbus.commands import Command, LongTransaction, Receivers, Transaction, count_of
+from riverbus.core.consensus import cutting
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
 from riverbus.core.consensus.replica import Replica
@@ -33,7 +33,6 @@ from riverbus.core.model.levels import LARGE_WRITES, LEVEL, RESENDS, UPGRADE_IS_
 from riverbus.core.model.rules import MEMORY
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.ports.writes import Client, Write, hand_out, payloads_of, split
-from riverbus.core.state import long_transactions
 from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_batch, encode_batch
 from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.operations import refusal_at
@@ -181,7 +180,7 @@ class BaseRoute(ABC):
     @property
     def is_cutting(self) -> bool:
         """The first write in the queue is a long transaction, of which each call of `next_batch` encodes a part."""
-        return bool(self._queue) and self.why == FOR_ROUND and type(self._queue[0].long) is GeneratorType
+        return bool(self._queue) and self.why == FOR_ROUND and cutting.has_parts_left(self._queue[0])
 
     def send_again(self) -> None:
         """A link may have lost what is in flight. Below the level RESENDS a leader could take it twice."""
@@ -275,16 +274,9 @@ class BaseRoute(ABC):
 
     def _is_cut(self, write: Write) -> bool:
         """Encodes the next part of the first write in the queue, a long transaction. True if all were encoded."""
-        if not isinstance(write.long, GeneratorType):
-            return True
-        try:
-            next(write.long)
-        except StopIteration as end:
-            write.long, write.size = end.value, sum(map(len, end.value.parts))
-            return True
-        except (ValueError, OverflowError, OSError) as error:
-            self._fail_write(self._queue.popleft(), BusError(f"the command cannot be replicated: {error}"))
-        return False
+        if (error := cutting.encode_next_part(write)) is not None:
+            self._fail_write(self._queue.popleft(), error)
+        return not cutting.has_parts_left(write)
 
     def _is_replaced(self, client: Client) -> bool:
         """Judges the first write in the queue again. True if that is refused, or is split to be judged in parts."""
@@ -521,12 +513,7 @@ class Route(BaseRoute):
         return max(0, estimate.work - excess - len(write.commands))
 
     def _make_long(self, write: Write) -> None:
-        [transaction, *others] = write.commands
-        if type(transaction) is Transaction and not others and self._level >= LARGE_WRITES:
-            replica = self._replica
-            estimate = Estimate(lambda _: replica.machine.keyspace, is_cautious=True)
-            write.long = long_transactions.cut(transaction, estimate, frees_space)
-            write.grace_s = limits.LONG_WRITE_GRACE_S if len(transaction.commands) > limits.SHORT_WORK_MAX else 0.0
+        cutting.make_long(write, self._replica)
 
     def on_held(self, term: int, index: int) -> None:
         """A majority has the entries up to `index` in memory, as the leader of `term` has them."""

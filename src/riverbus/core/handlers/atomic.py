@@ -18,7 +18,7 @@ from riverbus import commands, limits
 from riverbus.commands import FACTS, Command, Order, Publish, is_plain, names_keys
 from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import admits_whole, bounded, by_shard, foreseen_in_steps, new_estimate, steps_of
+from riverbus.core.handlers.parts import admits_whole, bounded, by_shard, foreseen_refusal, new_estimate, steps_of
 from riverbus.core.handlers.tails import starts_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.loop.steps import Task
@@ -165,7 +165,7 @@ def _admitted(session: Session, operations: list[Operation]) -> Task[Planned]:
     if len(operations) < 2:
         return operations or None
     first, *later = operations
-    if refusal := (yield from foreseen_in_steps(session, [(each.shard, each.transaction) for each in later])):
+    if refusal := (yield from foreseen_refusal(session, [(each.shard, each.transaction) for each in later])):
         return aborted(refusal.text)
     return [
         first,
@@ -198,7 +198,7 @@ def _refusal_of_publishes(session: Session, queued: Sequence[Command]) -> Task[E
                 parts.setdefault(session.backend.shard_of(command.channel), []).append(command)
         yield QUANTUM_US // 4
     transactions = [(shard, commands.Transaction((), tuple(some))) for shard, some in parts.items()]
-    refusal = yield from foreseen_in_steps(session, transactions)
+    refusal = yield from foreseen_refusal(session, transactions)
     return None if refusal is None else aborted(refusal.text)
 
 

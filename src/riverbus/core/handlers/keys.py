@@ -35,7 +35,7 @@ from riverbus.core.handlers.parts import (
 from riverbus.core.handlers.read_batches import Read
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of, machine_of, read_time_ms
-from riverbus.core.loop.steps import Steps
+from riverbus.core.loop.steps import Steps, whole
 from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
 from riverbus.core.model.refusals import CLAIM_TOO_LARGE, CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.ports.queries import KeyCount, LongRead
@@ -200,11 +200,11 @@ def mset(session: Session, command: commands.MSet) -> Reply:
         return write_to(session, *next(iter(parts.items())))
     if command.command == "msetnx":
         return CROSS_SHARD
-    whole = [(shard, commands.Transaction((), (part,))) for shard, part in parts.items()]
-    if (no := foreseen_refusal(session, whole)) is not None:
+    checked = [(shard, commands.Transaction((), (part,))) for shard, part in parts.items()]
+    if (no := whole(foreseen_refusal(session, checked))) is not None:
         return no
     if admits_whole(session):
-        parts = {shard: transaction._replace(ignores_memory=True) for shard, transaction in whole}
+        parts = {shard: transaction._replace(ignores_memory=True) for shard, transaction in checked}
     return write_by_plan(session, command, together(parts))
 
 
@@ -239,8 +239,8 @@ def flush_database(session: Session, command: commands.FlushDatabase) -> Reply:
     if not has_databases(session):
         return flush_all(session, commands.FlushAll("flushdb"))
     if session.backend.view.level >= LAZY_FLUSHDB:
-        whole = command._replace(is_whole=True)
-        return write_by_plan(session, command, together(dict.fromkeys(session.backend.view.shards, whole)))
+        flush = command._replace(is_whole=True)
+        return write_by_plan(session, command, together(dict.fromkeys(session.backend.view.shards, flush)))
 
     def plan() -> Plan:
         """Each shard goes on until its cursor is 0 again. It must not meet what is written behind it."""

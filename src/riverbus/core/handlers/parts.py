@@ -178,26 +178,17 @@ def long_name_refusal(session: Session, commands: Iterable[Command]) -> ErrorRep
     return ErrorReply(f"ERR {NO_LONG_NAMES_YET}") if is_long else None
 
 
-def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]]) -> ErrorReply | None:
-    """Why a shard would refuse its part, by the state of this node's replica."""
+def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]]) -> Task[ErrorReply | None]:
+    """Why a shard would refuse its part, by the state of this node's replica. Only a long part takes steps."""
+    machines = partial(machines_of, session.registry)
     for shard, command in parts:
         if (refusal := long_name_refusal(session, [command])) is not None:
             return refusal
-        space = machines_of(session.registry)[shard].keyspace
+        space = machines()[shard].keyspace
         if space.level < LEVEL and (too_new := refusal_at(space.level, command)) is not None:
             return error_reply(too_new)
-        if isinstance(error := refusal_of(space, command), ErrorReply):
-            return error
-    return None
-
-
-def foreseen_in_steps(session: Session, parts: Iterable[tuple[int, Transaction]]) -> Task[ErrorReply | None]:
-    """Like `foreseen_refusal`, for parts that may be long."""
-    machines = partial(machines_of, session.registry)
-    for shard, command in parts:
-        space = machines()[shard].keyspace
         if len(command.commands) <= limits.STEPPED_FROM_WORK or space.level < LEVEL:
-            error: Reply = foreseen_refusal(session, [(shard, command)])
+            error = refusal_of(space, command)
         else:
             steps = rehearse(space, command, [Transaction((), tuple(some)) for some in steps_of(command.commands)])
             error = None

@@ -129,6 +129,7 @@ def rehearse(
     """Like `refusal_of`, whatever the estimate says. `parts` have the transaction's commands, some for each step.
 
     With `counts_replies`, it is also refused if its replies would be too large to send. Else popped values were lost.
+    Deferred replies, such as those of XREADGROUP, are not counted: to make them, every replica might read its disk.
     """
     overlay, borrowed, room = Overlay(space), set[bytes](), limits.OUTBOX_REPLIES_BYTES_MAX
     skipped = () if counts_replies else execute.READS

@@ -39,8 +39,7 @@ IN_MEMORY = 1 << 48  # in a batch's seq: it has only publishes that are answered
 OF_GATEWAY = 1 << 49  # in a batch's seq: its origin is a gateway. Applying it is no different
 CODEC = BatchCodec(Publish, ENCODERS, DECODERS, explain, STORED_NAME_BYTES_MAX)
 
-LONG_OP = bytes((3, CODES[LongTransaction]))  # how its operation begins
-FIRST_OP_AT = ENTRY.size + BATCH.size
+_LONG_OP = bytes((3, CODES[LongTransaction]))  # how its operation begins
 
 _CHECKED_MAX = 32
 _CHECKED_BYTES_MAX = 256 * 1024  # of one batch
@@ -105,12 +104,14 @@ def decode_entry(data: bytes) -> Entry:
     return Entry(time_ms, batches)
 
 
+def is_long_batch(data: bytes, at: int = 0) -> bool:
+    """True if the batch that begins there has a `LongTransaction`, and nothing else. It reads only the headers."""
+    return data.startswith(_LONG_OP, at + BATCH.size) and BATCH.unpack_from(data, at)[3] == 1
+
+
 def is_long(data: bytes) -> bool:
-    """True if the entry has a `LongTransaction`, and nothing else. It reads only the headers."""
-    if not data.startswith(LONG_OP, FIRST_OP_AT):
-        return False
-    version, _, batch_count = ENTRY.unpack_from(data)
-    return (version, batch_count, BATCH.unpack_from(data, ENTRY.size)[3]) == (ENTRY_VERSION, 1, 1)
+    """True if the entry has such a batch, and no other."""
+    return is_long_batch(data, ENTRY.size) and ENTRY.unpack_from(data)[::2] == (ENTRY_VERSION, 1)
 
 
 def is_in_memory(data: bytes) -> bool:

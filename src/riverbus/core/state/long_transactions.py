@@ -1,4 +1,4 @@
-"""Transactions with too much work for one turn. The route cuts them into parts, and replicas take one step a turn.
+"""Transactions with too much work for one turn. Replicas take one step a turn; consensus/cutting.py makes the parts.
 
 The first part has all fields but the stamps and the commands. The others have some of those each, about STEP_WORK.
 A replica decodes the parts, compares the stamps, rehearses the commands, and then carries them out. The rehearsal is
@@ -13,62 +13,17 @@ and does not stop the node. All replicas agree on that: their level says which c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-
 from riverbus import limits
 from riverbus.commands import Del, LongTransaction, Transaction
-from riverbus.core.loop.steps import Task, whole
+from riverbus.core.loop.steps import whole
 from riverbus.core.state.admission import NO_LOOKUPS, Lookups, delayed, is_stale, rehearse
 from riverbus.core.state.execute import execute_each, has_conflict
-from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.operations import AnyCommand, DamagedEntry, UnknownEntry, decode_transaction, encode_part
+from riverbus.core.state.operations import AnyCommand, DamagedEntry, UnknownEntry, decode_transaction
 from riverbus.core.state.replies import Outcome, together
 from riverbus.messages import NULL_ARRAY, ErrorReply
 
 MALFORMED = ErrorReply("ERR a part of the transaction cannot be read")
-
-
-# --- into the log -----------------------------------------------------------------------------------------------------
-
-
-def cut(
-    transaction: Transaction, estimate: Estimate, frees_space: Callable[[Transaction], bool]
-) -> Task[LongTransaction]:
-    """Encodes a part in each step. Raises ValueError if they are too large for the log."""
-    encoded, frees, room = [], True, limits.OPERATION_BYTES_MAX - limits.KIB
-    for part in _parts_of(transaction, estimate):
-        encoded.append(encode_part(part))
-        frees = frees and frees_space(part)
-        if (room := room - len(encoded[-1]) - 8) < 0:
-            raise ValueError(f"it has more than {limits.OPERATION_BYTES_MAX} bytes, which is the limit")
-        yield limits.QUANTUM_US
-    return LongTransaction(tuple(encoded), frees)
-
-
-def _parts_of(transaction: Transaction, estimate: Estimate) -> Iterator[Transaction]:
-    yield transaction._replace(commands=(), stamps=())
-    for at in range(0, len(transaction.stamps), limits.STEP_WORK):
-        yield Transaction((), (), stamps=transaction.stamps[at : at + limits.STEP_WORK])
-    commands, taken = iter(transaction.commands), list[AnyCommand]()
-
-    def fill(_: None) -> None:
-        estimate.note_ahead()
-        for command in commands:
-            taken.append(command)
-            if not estimate.add((command,)):
-                return
-
-    left = len(transaction.commands)
-    while left:
-        estimate.work, estimate.work_max = 0, limits.STEP_WORK - 1
-        estimate.keyspace_of(b"").store.catalog.guess(fill, None)  # a command that reads cold messages ends the part
-        yield Transaction((), tuple(taken))
-        left -= len(taken)
-        taken.clear()
-
-
-# --- out of the log ---------------------------------------------------------------------------------------------------
 
 
 def decode(command: LongTransaction) -> Lookups[list[Transaction]]:

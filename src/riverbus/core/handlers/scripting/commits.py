@@ -20,7 +20,7 @@ from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands import COLLECTIONS, FACTS, READ, Command, Publish, ScriptReplies, Transaction, level_of
 from riverbus.core.delivery.replies import error_reply
-from riverbus.core.handlers.parts import admits_whole, by_shard, foreseen_in_steps
+from riverbus.core.handlers.parts import admits_whole, by_shard, foreseen_refusal
 from riverbus.core.handlers.scripting.jobs import Job
 from riverbus.core.local.state import between_entries, machine_of
 from riverbus.core.loop.steps import Task, slices
@@ -236,7 +236,7 @@ class Commit:
                 self._batch.conflicted()
                 return
             transaction = Transaction((*watched, *versions), writes, part.digests)
-        if self._parts and (refusal := (yield from foreseen_in_steps(session, self._rest(is_checked=False).items()))):
+        if self._parts and (refusal := (yield from foreseen_refusal(session, self._rest(is_checked=False).items()))):
             self._batch.refused(refusal)
             return
         client: Client = _Sharers(self._batch) if self._is_shared else session

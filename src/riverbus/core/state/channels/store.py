@@ -13,6 +13,7 @@ forgotten; `floor` is the highest id among the forgotten ones. Disk channels are
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from heapq import heappush
 from typing import Any, Protocol, TypeVar
 from zlib import crc32
@@ -251,6 +252,15 @@ class Store(ChannelStore):
             self.is_midway = True
             yield step
             self.is_midway = False
+
+    @contextmanager
+    def between_steps(self) -> Iterator[None]:
+        """Allows the lookups that prepare the next step of `gated`."""
+        was_midway, self.is_midway = self.is_midway, False
+        try:
+            yield
+        finally:
+            self.is_midway = was_midway
 
     def refuse_lookup(self) -> None:
         """Raises NotYet or Midway, unless the caller only guesses."""
