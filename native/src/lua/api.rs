@@ -255,8 +255,8 @@ impl Lua {
     }
 
     /// Pushes the compiled script, or the error.
-    pub fn compile(self, text: &[u8]) -> bool {
-        unsafe { luaL_loadbuffer(self, text.as_ptr(), text.len(), c"@user_script".as_ptr()) == 0 }
+    pub fn compile(self, text: &[u8], name: &CStr) -> bool {
+        unsafe { luaL_loadbuffer(self, text.as_ptr(), text.len(), name.as_ptr()) == 0 }
     }
 
     /// The line at which the innermost Lua function is.

@@ -1,14 +1,14 @@
 //! All that a script can reach. It is read-only, so a script leaves nothing behind for the next one.
 //!
-//! A script can't load code, change an environment, or make a userdata. So there are no finalizers either.
+//! A script can't load bytecode, change an environment, or make a userdata. So there are no finalizers either.
 
-use std::ffi::c_int;
+use std::ffi::{c_int, CStr};
 
 use super::api::{Function, Lua, Type, ALL_RESULTS, GLOBALS};
 use super::host::host;
 use super::{bit, buffer, cjson, cmsgpack, packing, redis};
 
-const REMOVED: [&str; 8] = ["dofile", "getfenv", "load", "loadfile", "loadstring", "newproxy", "print", "setfenv"];
+const REMOVED: [&str; 7] = ["dofile", "getfenv", "load", "loadfile", "newproxy", "print", "setfenv"];
 
 extern "C" {
     fn luaopen_base(lua: Lua) -> c_int;
@@ -42,7 +42,7 @@ pub fn install(lua: Lua) -> *mut cjson::Settings {
         lua.push_nil();
         lua.set_field(name);
     }
-    lua.set_functions(&[("pcall", pcall), ("collectgarbage", collectgarbage)]);
+    lua.set_functions(&[("pcall", pcall), ("collectgarbage", collectgarbage), ("loadstring", loadstring)]);
     let libraries: [(_, &[(_, Function)]); 3] =
         [("bit", bit::FUNCTIONS), ("cmsgpack", cmsgpack::FUNCTIONS), ("struct", packing::FUNCTIONS)];
     for (name, functions) in libraries {
@@ -98,6 +98,30 @@ extern "C" fn pcall(lua: Lua) -> c_int {
         lua.replace(1);
     }
     lua.top()
+}
+
+/// Lua's own keeps the chunk's whole name, by default its text, and reads all of that for each error without a pause.
+extern "C" fn loadstring(lua: Lua) -> c_int {
+    const NAME_BYTES_MAX: usize = 256; // an error shows less
+    let text = lua.check_string(1);
+    let name = if lua.type_of(2) == Type::Nil { text } else { lua.check_string(2) };
+    let mut terminated = [0; NAME_BYTES_MAX + 1];
+    let length = name.len().min(NAME_BYTES_MAX);
+    terminated[..length].copy_from_slice(&name[..length]);
+    // Pushing a string lets the collector take its step, as it takes none in the parser.
+    lua.push_string(b"");
+    lua.pop(1);
+    lua.push_nil(); // the first result of a failure
+    let mut is_compiled = false;
+    // The parser does not anchor the chunk's name (CVE-2025-49844).
+    lua.without_collector(|| {
+        is_compiled = lua.compile(text, CStr::from_bytes_until_nul(&terminated).unwrap_or_default());
+    });
+    if is_compiled {
+        1
+    } else {
+        2
+    }
 }
 
 /// The options that tune or stop the collector do nothing: they would outlast the script.

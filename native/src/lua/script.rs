@@ -73,7 +73,7 @@ fn push_compiled(lua: Lua, text: &[u8], digest: &[u8]) -> bool {
     }
     lua.pop(1);
     let shebang = if text.starts_with(b"#!") { span(text, |byte| byte != b'\n') } else { 0 };
-    let is_compiled = lua.compile(&text[shebang..]);
+    let is_compiled = lua.compile(&text[shebang..], c"@user_script");
     if is_compiled && !digest.is_empty() {
         lua.push_string(digest);
         lua.push_copy(-2);

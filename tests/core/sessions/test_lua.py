@@ -27,6 +27,25 @@ def test_scripts_beyond_the_budget_of_a_turn_go_on_in_the_run_queue(lua):
     assert {caller.result for caller in callers} == {"k"}
 
 
+@pytest.mark.parametrize(
+    ("text", "result"),
+    [
+        ("return loadstring('return ... + #ARGV')(41)", ":41"),
+        (f'return loadstring("return {GET}")()', "k"),
+        ("return select('#', loadstring(''))", ":1"),
+        ("local f, why = loadstring('(', '=mine') return tostring(f) .. why:sub(1, 7)", "nilmine:1:"),
+        ("return select(2, loadstring('x x')):match('%b[]') == '[string \"x x\"]'", ":1"),
+        (r"return select(2, loadstring('\27LuaQ')):match('unexpected')", "unexpected"),
+        ("return select(2, loadstring(('('):rep(1e4) .. 'x')):match('levels')", "levels"),
+        ("return select(2, pcall(loadstring('x = 1'))):match('readonly')", "readonly"),
+        ("return select(2, pcall(loadstring, {})):match('expected')", "expected"),
+        ("for i = 1, 2e4 do loadstring('local a') end return collectgarbage('count') < 1000", ":1"),
+    ],
+)
+def test_loadstring_compiles_only_text(lua, text, result):
+    assert lua.result(text) == result
+
+
 def test_concurrent_scripts_share_no_state(lua):
     text = f"""ARGV.mine = ARGV[1] math.randomseed(ARGV[1])
         cjson.encode_number_precision(ARGV[1]) redis.setresp(2 + ARGV[1] % 2)

@@ -41,6 +41,8 @@ SLOW = {
     "sha1hex": LONG + "for _ = 1, 1e3 do redis.sha1hex(s) end",
     "cjson": LONG + "s = (' '):rep(#s) .. '1' for _ = 1, 1e4 do cjson.decode(s) end",
     "struct": "local s = ('x'):rep(2^20) for _ = 1, 1e3 do struct.size(s) end",
+    "loadstring": "local s = ('a = a + 1 '):rep(1e5) for _ = 1, 1e3 do loadstring(s) end",
+    "errors of a loaded text": LONG + "local f = loadstring('error(1) --' .. s) while true do pcall(f) end",
     "the compiler's jump lists": "local a if a then " + "elseif a then " * 60_000 + "end",
 }  # fmt: skip
 DOUBLING = "local t = {} for _ = 1, 40 do t = {t, t, t, t, ('x'):rep(2^12)} end "
