@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from riverbus._native import Volume
 from riverbus.commands import MarkRestore
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.rules import Rules, rules_to_bytes
 from riverbus.core.state.backup import BackupWriter, Header, Section
 from riverbus.core.state.entries import encode_entry
@@ -47,15 +48,20 @@ def slices_of(machine: StateMachine) -> Iterator[bytes]:
             yield piece
 
 
-def torn(machine: StateMachine) -> StateMachine:
-    """The same state in a cluster that was restored from a backup, and now leaves that cluster, too."""
+def torn(machine: StateMachine, level: int = LEVEL) -> StateMachine:
+    """The same state in a cluster that was restored from a backup, and now leaves that cluster, too.
+
+    `level` is the newest that the release knows which does that.
+    """
     restore = Restore(Rules(), machine.catalog.archive.volume)
     for piece in slices_of(machine):
         restore.feed(piece)
     copy = restore.finish()
     copy.leave_cluster()
+    copy.store.level = level
     copy.apply(copy.applied_index + 1, entry_of(1_000_000, MarkRestore()))
     copy.leave_cluster()
+    copy.store.level = level
     return copy
 
 

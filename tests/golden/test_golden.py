@@ -133,8 +133,7 @@ def test_a_stored_backup_has_the_state_of_its_log_before_and_after_a_tear(backup
         reader = BackupReader(file)
         assert reader.header == HEADER.with_guards(GUARDS if replayed.level >= KNOWN_GUARDS else None)
         found = [(machine.level, state_of(machine)) for _, machine in states(reader)]
-    left = torn(replayed)
-    left.store.level = found[1][0]  # who leaves its cluster is at the newest level that this release knew
+    left = torn(replayed, found[1][0])
     assert [slices for _, slices in found] == [state_of(machine) for machine in (replayed, left)]
 
 
