@@ -26,7 +26,7 @@ from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
 from riverbus.core.consensus.tickets import TICKET
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.results import AppliedEntry
-from riverbus.core.state.entries import BATCH, FIRST_OP_AT, LONG_OP, encode_entry
+from riverbus.core.state.entries import encode_entry, is_long, is_long_batch
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import NotAccepted, Overloaded
 from riverbus.messages.peer import Proposed, Rejected
@@ -209,7 +209,7 @@ class Replica:
             self._wants_clock_entry = False
         start = size = 0
         for at, (_, _, batch) in enumerate(submitted):
-            weight = limits.ENTRY_BYTES_TARGET if batch.startswith(LONG_OP, BATCH.size) else len(batch)
+            weight = limits.ENTRY_BYTES_TARGET if is_long_batch(batch) else len(batch)
             if size and size + weight > limits.ENTRY_BYTES_TARGET:
                 self._propose_entry(time_ms, submitted[start:at])
                 start, size = at, 0
@@ -348,7 +348,7 @@ class Replica:
             stepped = None
             if self.is_stalled:
                 break
-            if data.startswith(LONG_OP, FIRST_OP_AT) and not self.early and self.prefetcher.takes_steps(index, data):
+            if is_long(data) and not self.early and self.prefetcher.takes_steps(index):
                 if (stepped := self._step(index, data)) is None:
                     break
             elif may_read and not self.prefetcher.is_ready(index, data):
@@ -369,6 +369,7 @@ class Replica:
             if self.early and self.early[0].term != term:
                 self._rewind(index - 1)
             if self.early:
+                self.machine.early_count -= 1
                 host.on_committed(self, index, self.early.popleft().applied)
             elif stepped is not None:
                 host.on_applied(self, index, stepped)
@@ -423,6 +424,7 @@ class Replica:
             self._rewind(self.applied_index)
             return False
         self.early.append(_new(Early, (self.term, applied, before)))
+        self.machine.early_count += 1
         self._host.on_applied(self, index, applied)
         return True
 
@@ -476,6 +478,6 @@ class Replica:
         return Electorate((voters, outgoing) if outgoing else (voters,), learners)
 
     def invariants(self) -> None:
-        assert self.machine.applied_index == self.applied_index + len(self.early)
+        assert self.machine.applied_index - self.applied_index == len(self.early) == self.machine.early_count
         assert self.is_leader or not self.submitted
         assert self.is_leader == (self.leader == self.node)
