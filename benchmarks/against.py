@@ -19,7 +19,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks import application_loads, latency, pages, pause, pipelines, publish_channels, publish_none
+from benchmarks import application_loads, pages, pause, pipelines, publish_channels, publish_none
 from benchmarks.harness import Budget, processor_time, steal_since
 from benchmarks.load import Option, consume, generate
 from benchmarks.peers import (
@@ -34,6 +34,7 @@ from benchmarks.peers import (
 )
 
 TURN = Budget(pairs=6, seconds=0.5, warmup_seconds=0.1, is_quick=False)
+IN_MEMORY = '[[channel]]\nmatch = "*"\ndurability = "memory"\n'
 Figures = dict[str, float]  # by unit. Of a rate, which ends in /s, more is better
 Load = Callable[[Cluster, Budget], Figures]
 Start = Callable[[Checkout], contextlib.AbstractContextManager[Cluster]]
@@ -144,7 +145,7 @@ LOADS: dict[Start, dict[str, Load]] = {  # by the servers that they need
         "groups": partial(_group, groups=50, consumers=50, count=1, entries=80),
         **{name: partial(_pipeline, form=form) for name, form in pipelines.FORMS.items()},
     },
-    partial(riverbus_cluster, config=latency.IN_MEMORY): {
+    partial(riverbus_cluster, config=IN_MEMORY): {
         "memory-latency": partial(_deliver, rate=10_000),
         "memory-lone": _publish,
         "memory-many": partial(_publish, connections=50),
@@ -207,7 +208,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="benchmarks.against", description=__doc__)
     parser.add_argument("checkout", type=Path)
     parser.add_argument("loads", nargs="*", metavar="LOAD", default=known, help=", ".join(known))
-    parser.add_argument("--rates", action="store_true", help="only loads that have a throughput row in the results")
+    parser.add_argument("--rates", action="store_true", help="only the loads of throughput, with the default settings")
     parser.add_argument("--starts", type=int, default=2, help="how often the servers are started")
     parser.add_argument("--pairs", type=int, default=TURN.pairs, help="after each start; at least 2")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="for the other's nodes")

@@ -14,15 +14,16 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks import pages, peers
-from benchmarks.harness import FULL, BenchmarkError, Budget
+from benchmarks.harness import SUSTAINED, BenchmarkError, Budget
 from benchmarks.load import Option, consume, interactive, talking_to
 from benchmarks.peers import CHANNEL, DELIVERED, Cluster
 from riverbus.client.connection import encode_command
 
-GROUPS, GROUP_ENTRIES = 50, 600
+GROUPS = 50
+GROUP_RATE = 120  # entries of a run for each of its seconds
 NAMES = 5_000
-SMALL, LARGE = 100, 1_000_000  # members of a collection
-_BATCH = 500  # members in one command, or commands in one pipeline, while a server is filled
+MEMBERS = 100  # of a collection
+_BATCH = 500  # commands in one pipeline, while a server is filled
 # native/traffic.c overwrites the markers in these four with numbers.
 _MEMBER = "%%%%%%%"
 NAME = f"{CHANNEL}.@@@@"
@@ -70,7 +71,6 @@ class Traffic:
     writers: int = 51
     pipeline: int = 1
     patience_seconds: float = 30
-    members: int = SMALL
     prefill: str = ""  # a command that is sent for each NAME beforehand
 
     @contextmanager
@@ -85,7 +85,7 @@ class Traffic:
         if servers[0].ca is not None:
             options |= {"ca": str(servers[0].ca), "user": peers.USER, "password": peers.PASSWORD}
         if self.prefill:
-            _fill(servers[0], (named(self.prefill, number) for number in range(budget.scaled(NAMES))), _BATCH)
+            _fill(servers[0], (named(self.prefill, number) for number in range(budget.scaled(NAMES))))
         with interactive(
             "traffic",
             protocol=protocol,
@@ -94,7 +94,7 @@ class Traffic:
             replies=len(self.commands),
             payload=PAYLOAD,
             names=budget.scaled(NAMES),
-            members=self.members,
+            members=MEMBERS,
             writers=self.writers,
             pipeline=self.pipeline,
             patience=self.patience_seconds,
@@ -111,42 +111,17 @@ ROOMS = Traffic((f"PUBLISH {NAME} {PAYLOAD}",), "subscribe")
 SET = Traffic((f"SET {NAME} {PAYLOAD} EX 60",), writers=50)
 SET_PIPELINED = Traffic(SET.commands, writers=50, pipeline=64)
 MINID = Traffic((f"XADD {NAME} MINID ~ 1 * data {PAYLOAD}",), writers=50, pipeline=64)
-PLAIN_SET = Traffic((f"SET {NAME} {PAYLOAD}",), writers=50)
 GET = Traffic((f"GET {NAME}",), writers=50, prefill=f"SET {NAME} {PAYLOAD}")
 HSET = Traffic((f"HSET {NAME} {_MEMBER} {PAYLOAD}",), writers=50)
 ZADD = Traffic((f"ZADD {NAME} {_MEMBER} {PAYLOAD}",), writers=50)
 RPUSH = Traffic((f"RPUSH {NAME} {PAYLOAD}",), writers=50)
 
 
-@dataclass(frozen=True, slots=True)
-class InCollection:
-    """Pipelines to a collection that keeps its size: HSET and ZADD change a member, and one LPOP undoes the pushes."""
-
-    command: str
-    members: int
-    pipeline: int = 64
-
-    @contextmanager
-    def __call__(self, servers: list[Cluster], budget: Budget) -> Iterator[Run]:
-        members, start = budget.scaled(self.members), f"{self.command} {CHANNEL}"
-        words, undo = (1, [f"LPOP {CHANNEL} {self.pipeline}"]) if self.command == "RPUSH" else (2, [])
-        batches = (range(members)[first : first + _BATCH] for first in range(0, members, _BATCH))
-        _fill(servers[0], (start + "".join(f" {number:07}" * words for number in batch) for batch in batches), 4)
-        writes = [start + f" {_MEMBER}" * words] * self.pipeline
-        with Traffic((*writes, *undo), writers=50, members=members)(servers, budget) as run:
-
-            def count_writes(seconds: float) -> Result:
-                pipelines, rate = run(seconds)
-                return Result(pipelines * self.pipeline, rate * self.pipeline)
-
-            yield count_writes
-
-
 def bytes_per_hash(server: Cluster, budget: Budget) -> float:
     """The growth of resident memory for each of many hashes like a presence record."""
     count, before = budget.scaled(200_000), pages.resident_bytes(server.pid)
     record = "HSET user:{0:07} name user-{0:07} room room-{0:07} status online seen 1700000000"
-    _fill(server, map(record.format, range(count)), _BATCH)
+    _fill(server, map(record.format, range(count)))
     return max(1, pages.resident_bytes(server.pid) - before) / count
 
 
@@ -155,9 +130,9 @@ def named(command: str, number: int) -> str:
     return command.replace(NAME, f"{CHANNEL}.{number:04}")
 
 
-def _fill(server: Cluster, commands: Iterator[str], pipelined: int) -> None:
+def _fill(server: Cluster, commands: Iterator[str]) -> None:
     with socket.create_connection(("127.0.0.1", server.leader), 30) as link, link.makefile("rb") as replies:
-        while some := list(itertools.islice(commands, pipelined)):
+        while some := list(itertools.islice(commands, _BATCH)):
             link.sendall(b"".join(encode_command(*command.encode().split()) for command in some))
             for _ in some:
                 if not (reply := replies.readline()).startswith((b":", b"+")):
@@ -204,9 +179,11 @@ def groups(servers: list[Cluster], _: Budget) -> Iterator[Run]:
     port, count, runs = servers[0].leader, GROUPS, itertools.count()
 
     def run(seconds: float) -> Result:
-        entries = max(2, round(GROUP_ENTRIES * seconds / FULL.seconds))
+        entries = max(2, round(GROUP_RATE * seconds))
         where: dict[str, Option] = {"publish_port": port, "consume_ports": [port], "stream": f"{CHANNEL}.{next(runs)}"}
-        return Result(entries * count, consume(FULL, entries=entries, groups=count, consumers=count, count=1, **where))
+        return Result(
+            entries * count, consume(SUSTAINED, entries=entries, groups=count, consumers=count, count=1, **where)
+        )
 
     yield run
 

@@ -6,7 +6,7 @@ name on its own connection, and payloads of 200 B. Every message must reach its 
 Beside each rate stands what a message costs: the CPU time of all server processes, and the Python calls on the nodes'
 main threads. Calls are counted by cProfile without builtins, in a short pass after the timed one.
 
-This command writes files only with `--record`. Exit code 1: a row has an error or is below its floor.
+This command writes no files. Exit code 1: a row has an error or is below its floor.
 """
 
 from __future__ import annotations
@@ -25,24 +25,20 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks import application_loads as loads
-from benchmarks import peers, report, worker_loads
+from benchmarks import peers, report
 from benchmarks.costs import Profiler, cpu_seconds, print_profile
 from benchmarks.harness import FULL, QUICK, Budget, Row, Samples, interleave, scratch_directory
 from benchmarks.peers import CENTRIFUGO, NATS, REDIS, THIS, Checkout, Cluster
 
-BUDGET = replace(FULL, seconds=2.5, warmup_seconds=1.0)
-PROFILE_SECONDS = 1.0
+PROFILE_SECONDS = 0.5
 CALLS = "Python calls"
 _CPU = ("CPU us", "user us", "generator us")  # per message, in the order of CpuSeconds
 _RATE = "rate"
 _DURABLE_REDIS = f"{REDIS}, fsync always"
 _VOLATILE_REDIS = f"{REDIS}, no disk"
 _DURABLE_SECURED_REDIS = f"{_DURABLE_REDIS}, TLS and a user"
-_VOLATILE_SECURED_REDIS = f"{_VOLATILE_REDIS}, TLS and a user"
 _ONE_SHARD = "1 shard"
 _AT_LEADER = "all at the leader"
-_OWN_SET = "Riverbus' SET"
-_SMALL = f"{loads.SMALL} members"
 
 Start = Callable[[Checkout], AbstractContextManager[list[Cluster]]]
 
@@ -68,13 +64,10 @@ _PEERS: dict[str, Start] = {
     _DURABLE_REDIS: _redis(is_durable=True),
     _VOLATILE_REDIS: _redis(is_durable=False),
     _DURABLE_SECURED_REDIS: _redis(is_durable=True, is_secured=True),
-    _VOLATILE_SECURED_REDIS: _redis(is_durable=False, is_secured=True),
     NATS: lambda _: _listed(peers.nats_cluster(NATS, republishes=True)),
     CENTRIFUGO: lambda _: _listed(peers.centrifugo()),
     _ONE_SHARD: _three_nodes,
     _AT_LEADER: _three_nodes,
-    _OWN_SET: _one_node,
-    _SMALL: _one_node,
 }
 
 
@@ -87,8 +80,6 @@ class Case:
     peer: str = _DURABLE_REDIS
     start: Start = _one_node
     peer_load: loads.Load | None = None  # if it differs
-    time_share: float = 1  # of the budget's seconds
-    calls: tuple[float, float] | None = None  # the floor and the aim of a second row: Python calls for a message
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,29 +91,7 @@ class MemoryCase:
     peer: str = _VOLATILE_REDIS
 
 
-@dataclass(frozen=True, slots=True)
-class WorkersCase:
-    """The node's CPU time for a message with workers, as a share of that without."""
-
-    text: str
-    load: loads.Load
-    floor: float
-    aim: float
-    workers: int = 2
-    peer: str = "without workers"
-
-
-AnyCase = Case | MemoryCase | WorkersCase
-
-
-def _against_set(command: str, load: loads.Load) -> Case:
-    return Case(f"{command}, 50 clients, one by one", load, 0.8, 1, _OWN_SET, peer_load=loads.PLAIN_SET, time_share=0.6)
-
-
-def _against_small(command: str) -> Case:
-    large, small = loads.InCollection(command, loads.LARGE), loads.InCollection(command, loads.SMALL)
-    text = f"{command} in a collection of {loads.LARGE:,}, pipelines of 64"
-    return Case(text, large, 0.5, 0.8, _SMALL, peer_load=small, time_share=0.6)
+AnyCase = Case | MemoryCase
 
 
 def _job_queue(name: str) -> Case:
@@ -130,11 +99,10 @@ def _job_queue(name: str) -> Case:
 
 
 CASES: dict[str, AnyCase] = {
-    "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 0.8, 1.4, calls=(40, 20)),
+    "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 0.8, 1.4),
     "tokens-tls": Case(
         "tokens, TLS and a restricted user", loads.TOKENS, 0.7, 1.3, _DURABLE_SECURED_REDIS, _secured_node
     ),
-    "tokens-workers": WorkersCase("tokens, 2 workers: the node's CPU time a message", loads.TOKENS, 0.7, 0.4),
     "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.5, 1),
     "queue-lone": Case("a queue's script of 10 calls on shared keys, 1 caller", loads.LONE_QUEUE, 0.3, 0.6),
     "queue": Case("a queue's script of 10 calls on shared keys, 50 callers", loads.QUEUE, 0.25, 0.6),
@@ -150,44 +118,21 @@ CASES: dict[str, AnyCase] = {
     "bullmq": _job_queue("BullMQ"),
     "bull": _job_queue("Bull"),
     "asynq": _job_queue("asynq"),
-    "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.6, 0.9, _VOLATILE_REDIS, calls=(10, 5)),
-    "rooms-tls": Case(
-        "rooms, TLS and a restricted user", loads.ROOMS, 0.55, 0.9, _VOLATILE_SECURED_REDIS, _secured_node
-    ),
+    "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.6, 0.9, _VOLATILE_REDIS),
     "rooms-cluster": Case("rooms, 3 nodes", loads.ROOMS, 1.6, 2.5, NATS, _three_nodes),
     "rooms-shards": Case("rooms, 3 nodes, 8 shards", loads.ROOMS, 0.6, 0.8, _ONE_SHARD, _eight_shards),
     "set": Case("SET EX, 50 clients, one by one", loads.SET, 0.85, 1.2),
     "get": Case("GET, 50 clients, one by one", loads.GET, 0.8, 1),
     "set-pipelined": Case("SET EX, 50 clients, pipelines of 64", loads.SET_PIPELINED, 0.25, 0.5),
-    "minid": Case("XADD MINID to 5,000 streams, 50 clients, pipelines of 64", loads.MINID, 0.4, 1),
     "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 0.6, 1, start=_three_nodes),
     "events": Case("3 nodes, POST /events", loads.events, 0.35, 0.7, CENTRIFUGO, _three_nodes),
     "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.35, 0.7),
-    "hset": _against_set("HSET", loads.HSET),
-    "zadd": _against_set("ZADD", loads.ZADD),
-    "rpush": _against_set("RPUSH", loads.RPUSH),
-    "hset-large": _against_small("HSET"),
-    "zadd-large": _against_small("ZADD"),
-    "rpush-large": _against_small("RPUSH"),
     "hash-memory": MemoryCase("memory of a hash of 4 short fields", loads.bytes_per_hash, 0.25, 0.5),
 }
 
 
 def measure(budget: Budget) -> list[Row]:
-    budget = BUDGET if budget is FULL else budget
-    return [row for name, case in CASES.items() for row in with_calls(name, compare(case, budget))]
-
-
-def with_calls(name: str, row: Row) -> list[Row]:
-    """The row of this case, and one for its Python calls if they have bounds. That one needs no peer."""
-    case = CASES[name]
-    if not isinstance(case, Case) or case.calls is None:
-        return [row]
-    floor, aim = case.calls
-    text = f"{name}: {CALLS} a message"
-    calls = Row("applications", text, "calls", judged="ours", is_more_better=False, floor=floor, aim=aim)
-    count = row.details.get(CALLS)
-    return [row, calls.take([count], []) if isinstance(count, float) else replace(calls, error=row.error)]
+    return [compare(case, budget) for case in CASES.values()]
 
 
 def compare(
@@ -202,10 +147,7 @@ def compare(
     peer_names = [case.peer] if has_peer else []
     if isinstance(case, MemoryCase):
         row = _memory_row(case, budget, checkout, peer_names)
-    elif isinstance(case, WorkersCase):
-        row = _workers_row(case, budget, checkout, peer_names, shows_profile)
     else:
-        budget = replace(budget, seconds=budget.seconds * case.time_share)
         row = _rate_row(case, budget, checkout, peer_names, shows_profile)
     return replace(row, floor=case.floor, aim=case.aim) if has_peer else replace(row, peer_name="")
 
@@ -219,23 +161,6 @@ def _memory_row(case: MemoryCase, budget: Budget, checkout: Checkout, peer_names
     pairs = interleave(partial(sample, _one_node), lambda name: sample(_PEERS[name]), peer_names, once)
     pairs.peers.setdefault(case.peer, Samples())
     return pairs.fill(Row("applications", case.text, "B", case.peer, is_more_better=False), "bytes")
-
-
-def _workers_row(
-    case: WorkersCase, budget: Budget, checkout: Checkout, peer_names: list[str], shows_profile: bool
-) -> Row:
-    """Its details are the CPU time of all processes, and the rates."""
-
-    def sample(workers: int, is_profiled: bool = False) -> dict[str, float]:
-        with worker_loads.riverbus(workers, is_profiled=is_profiled, checkout=checkout) as server:
-            return worker_loads.application(case.load)(server, budget)
-
-    pairs = interleave(partial(sample, case.workers, shows_profile), lambda _: sample(0), peer_names, budget)
-    row = Row("applications", case.text, "us", case.peer, judged="share", is_more_better=False)
-    shown = {worker_loads.ALL: _CPU[0], worker_loads.RATE: "messages/s"}
-    for prefix, samples in (("", pairs.ours), ("peer's ", pairs.peers.setdefault(case.peer, Samples()))):
-        row.details |= {prefix + shown[name]: statistics.median(samples[name]) for name in shown if name in samples}
-    return pairs.fill(row, worker_loads.NODE)
 
 
 def _rate_row(case: Case, budget: Budget, checkout: Checkout, peer_names: list[str], shows_profile: bool) -> Row:
@@ -289,16 +214,13 @@ def _costs_table(rows: dict[str, Row]) -> Table:
 def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="benchmarks.applications", description=__doc__)
     parser.add_argument("rows", nargs="*", metavar="ROW", default=list(CASES), help=", ".join(CASES))
-    parser.add_argument("--seconds", type=float, default=BUDGET.seconds, help="of each sample (%(default)s)")
-    parser.add_argument("--pairs", type=int, default=BUDGET.pairs, help="samples of each system (%(default)s)")
+    parser.add_argument("--seconds", type=float, default=FULL.seconds, help="of each sample (%(default)s)")
+    parser.add_argument("--pairs", type=int, default=FULL.pairs, help="samples of each system (%(default)s)")
     parser.add_argument("--checkout", type=Path, default=THIS.tree, help="run the nodes of this built checkout")
     parser.add_argument("--no-peer", action="store_true", help="measure only Riverbus")
     parser.add_argument("--profile", action="store_true", help="print the nodes' profile for each row")
     parser.add_argument("--quick", action="store_true", help="a smoke test, which fails on errors only")
-    parser.add_argument("--record", action="store_true", help="write these rows to docs/benchmarks; the others stay")
     options = parser.parse_intermixed_args(arguments)
-    if options.record and (options.quick or options.no_peer or options.checkout.resolve() != THIS.tree):
-        parser.error("--record takes full runs of this tree with their peers: no --quick, --no-peer or --checkout")
     if unknown := [name for name in options.rows if name not in CASES]:
         parser.error(f"no row is called {', '.join(unknown)}; there are {', '.join(CASES)}")
     if options.pairs < 1 or not 0 < options.seconds <= 60:
@@ -310,7 +232,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
 
 def main(arguments: list[str] | None = None) -> int:
     options = _parse(arguments)
-    budget = QUICK if options.quick else replace(BUDGET, pairs=options.pairs, seconds=options.seconds)
+    budget = QUICK if options.quick else replace(FULL, pairs=options.pairs, seconds=options.seconds)
     checkout = Checkout(options.checkout.resolve())
     console = Console(width=None if sys.stdout.isatty() else 180)
     rows: dict[str, Row] = {}
@@ -321,13 +243,9 @@ def main(arguments: list[str] | None = None) -> int:
                 CASES[name], budget, checkout, has_peer=not options.no_peer, shows_profile=options.profile
             )
     finally:
-        judged = [each for name, row in rows.items() for each in with_calls(name, row)]
-        report.show(judged, console)
+        report.show(list(rows.values()), console)
         console.print("", _costs_table(rows))
-        if options.record and judged:
-            report.save(judged, report.RESULTS, keeps_other_rows=True)
-            console.print(f"written to {report.RESULTS}")
-    return 1 if any(row.fails(budget) for row in judged) else 0
+    return 1 if any(row.fails(budget) for row in rows.values()) else 0
 
 
 if __name__ == "__main__":

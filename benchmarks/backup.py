@@ -15,7 +15,7 @@ import statistics
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from benchmarks.harness import FULL, child, processor_time, scratch_directory, steal_since
+from benchmarks.harness import SUSTAINED, child, processor_time, scratch_directory, steal_since
 from benchmarks.load import Times, generate
 from benchmarks.peers import THIS, Cluster, riverbus_node, riverbus_nodes
 
@@ -37,7 +37,7 @@ def one_node() -> Iterator[list[Cluster]]:
 
 def fill(nodes: list[Cluster], mebibytes: int) -> None:
     outcome = generate(
-        FULL,
+        SUSTAINED,
         publish_ports=[node.leader for node in nodes],
         connections=CHANNELS,
         channels=CHANNELS,
@@ -55,7 +55,7 @@ def offer(what: str, ports: list[int], rate: int, publishers: int, goes_on: Call
     before, periods = processor_time(), list[Times]()
     while not periods or goes_on(len(periods)):
         outcome = generate(
-            FULL, publish_ports=ports, connections=publishers, channels=publishers, rate=rate, bytes=100, warmup=0
+            SUSTAINED, publish_ports=ports, connections=publishers, channels=publishers, rate=rate, bytes=100, warmup=0
         ).must_be_complete()
         assert outcome.ack_times is not None
         periods.append(outcome.ack_times)

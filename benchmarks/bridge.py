@@ -13,7 +13,7 @@ import contextlib
 import sys
 from collections.abc import Iterator
 
-from benchmarks.harness import FULL, child, processor_time, scratch_directory, steal_since, wait_until
+from benchmarks.harness import SUSTAINED, child, processor_time, scratch_directory, steal_since, wait_until
 from benchmarks.load import generate
 from benchmarks.peers import redis_server, riverbus_node, riverbus_nodes
 
@@ -37,7 +37,7 @@ def bridge(redis: int, riverbus: list[int]) -> Iterator[int]:
 def offer(what: str, publish: int, subscribe: int, rate: int) -> None:
     before = processor_time()
     outcome = generate(
-        FULL,
+        SUSTAINED,
         publish_ports=[publish],
         subscribe_ports=[subscribe],
         connections=PUBLISHERS,

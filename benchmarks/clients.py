@@ -40,7 +40,6 @@ TOGETHER = 256  # messages that are published at once, and all answered before t
 MESSAGES = 30_000  # of one case
 CASES = {
     "many": f"publish, {TOGETHER} in each call",
-    "each": f"publish, {TOGETHER} calls at once",
     "spread": f"publish, {TOGETHER} calls at once, each to another channel",
     "receive": "receive",
 }
@@ -71,9 +70,11 @@ def measure(budget: Budget) -> list[Row]:
     for case, text in CASES.items():
         for name in pairs.peers:
             row = Row("clients", f"Python: {text}", "messages/s", name)
+            row.details = {
+                "CPU us": pairs.ours.get(f"{case} cost"),
+                f"{name}'s CPU us": pairs.peers[name].get(f"{AGAINST[case]} cost"),
+            }
             rows.append(pairs.fill(row, f"{case} rate", f"{AGAINST[case]} rate"))
-            row = Row("clients", f"Python: {text}, processor time", "us/message", name, is_more_better=False)
-            rows.append(pairs.fill(row, f"{case} cost", f"{AGAINST[case]} cost"))
     return rows
 
 
@@ -145,8 +146,8 @@ async def riverbus_client(port: int, case: str) -> AsyncIterator[tuple[Publish, 
     async with riverbus.connect(f"redis://127.0.0.1:{port}") as bus:
         if case == "many":
             yield lambda size: bus.publish_many(CHANNEL, [PAYLOAD] * size), None
-        elif case in ("each", "spread"):
-            names = [CHANNEL if case == "each" else f"{CHANNEL}.{at}" for at in range(TOGETHER)]
+        elif case == "spread":
+            names = [f"{CHANNEL}.{at}" for at in range(TOGETHER)]
             yield lambda size: asyncio.gather(*[bus.publish(name, PAYLOAD) for name in names[:size]]), None
         else:
             async with bus.subscribe(CHANNEL) as messages:

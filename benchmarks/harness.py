@@ -17,8 +17,9 @@ import statistics
 import subprocess
 import tempfile
 import time
+import traceback
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -26,10 +27,19 @@ NATIVE = Path(__file__).parent / "native"
 PEERS = Path(__file__).parent.parent / ".venv-peers" / "bin"  # the peers' current releases: `make peers`
 START_SECONDS_MAX = 30.0
 STOP_SECONDS_MAX = 10.0
+RETAKES_MAX = 1  # of void samples in one comparison, so that a noisy machine prolongs a run by a sixth at most
 
 
 class BenchmarkError(Exception):
     """A measurement that cannot be made or is void; its text goes into the row."""
+
+
+def described(error: Exception) -> str:
+    """The text for a row. An error that nobody has foreseen also gets its traceback printed."""
+    if isinstance(error, BenchmarkError):
+        return str(error)
+    traceback.print_exception(error)
+    return f"{type(error).__name__}: {error}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +57,8 @@ class Budget:
         return count // 50 if self.is_quick else count
 
 
-FULL = Budget(pairs=3, seconds=5.0, warmup_seconds=1.5, is_quick=False, steal_max=5.0)
+FULL = Budget(pairs=3, seconds=2.0, warmup_seconds=0.7, is_quick=False, steal_max=5.0)
+SUSTAINED = replace(FULL, seconds=5.0, warmup_seconds=1.5)  # a period of the load beside a backup or the like
 QUICK = Budget(pairs=1, seconds=0.3, warmup_seconds=0.2, is_quick=True)
 
 
@@ -69,7 +80,6 @@ class Row:
     is_more_better: bool = True  # of `ours` and `peer`
     floor: float | None = None  # none: shown for orientation, and not judged
     aim: float | None = None
-    aim_ours: float | None = None  # the aim asks this much of `ours` too
     samples_ours: list[float] = field(default_factory=list)
     samples_peer: list[float] = field(default_factory=list)
     steal_percent: float | None = None
@@ -93,9 +103,7 @@ class Row:
 
         if not reaches(self.floor):
             return "below floor"
-        if self.aim is None or not reaches(self.aim):
-            return "floor"
-        return "aim" if self.aim_ours is None or (self.ours or 0.0) >= self.aim_ours else "floor"
+        return "aim" if self.aim is not None and reaches(self.aim) else "floor"
 
     def fails(self, budget: Budget) -> bool:
         """A quick run's figures are noise, so only its errors count."""
@@ -134,7 +142,7 @@ class Pairs:
     void_samples: int = 0
 
     def add(self, samples: Samples, measure: Measure, budget: Budget) -> None:
-        """A void sample is taken again, until as many were void as are wanted in all. Then the quietest try counts."""
+        """A void sample is taken again, while retakes are left. The quietest try counts."""
         if samples.error:
             return
         tries: list[tuple[float, dict[str, float]]] = []
@@ -142,11 +150,11 @@ class Pairs:
             before = processor_time()
             try:
                 figures = measure()
-            except BenchmarkError as error:
-                samples.error = str(error)
+            except Exception as error:  # noqa: BLE001 - the other samples go on
+                samples.error = described(error)
                 return
             tries.append((steal_since(before), figures))
-            if tries[-1][0] <= budget.steal_max or self.void_samples == budget.pairs * (1 + len(self.peers)):
+            if tries[-1][0] <= budget.steal_max or self.void_samples == RETAKES_MAX:
                 break
             self.void_samples += 1
         steal, figures = min(tries, key=lambda each: each[0])

@@ -16,16 +16,14 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
-from pathlib import Path
 
 from rich.console import Console
 
-from benchmarks import applications, report
-from benchmarks.harness import FULL, QUICK, BenchmarkError, Budget, Row, scratch_directory
+from benchmarks import report
+from benchmarks.harness import QUICK, SUSTAINED, BenchmarkError, Budget, Row, scratch_directory
 from benchmarks.history_stores import JETSTREAM, PATIENCE_S, PAYLOAD_BYTES, Batch, JetStream, Redis, Riverbus, Store
 from benchmarks.load import generate
-from benchmarks.peers import REDIS, THIS, Checkout, resp_call
-from benchmarks.run import RESULTS
+from benchmarks.peers import REDIS, resp_call
 
 STREAMS = 2_000_000
 BURSTS = (2, 22)  # consecutive messages to each short stream, in the first load and in the second
@@ -158,33 +156,18 @@ def measure(budget: Budget, streams: int) -> list[Row]:
     ]
 
 
-def against(before: Checkout, budget: Budget) -> Iterator[Row]:
-    """Two application loads, in turns with a checkout that has all history in memory."""
-    for name, floor, aim in (("rooms", 0.95, 1.0), ("tokens", 0.75, 0.9)):
-        rates: dict[Checkout, list[float]] = {THIS: [], before: []}
-        for checkout in [before, THIS] * budget.pairs:
-            one = applications.compare(applications.CASES[name], replace(budget, pairs=1), checkout, has_peer=False)
-            rates[checkout] += one.samples_ours
-        text = f"{name}, with history on disk enabled"
-        yield Row("history", text, "messages/s", "history in memory", floor=floor, aim=aim).take(*rates.values())
-
-
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.history", description=__doc__)
     parser.add_argument("--streams", type=int, default=STREAMS, help="fewer make less data, and write no results")
-    parser.add_argument("--before", type=Path, help="a built checkout of level 8, to compare rates with")
     parser.add_argument("--quick", action="store_true", help="a smoke test, which fails on errors only")
     options = parser.parse_args(arguments)
     if options.streams <= 0 or options.streams % 1000:
         parser.error("--streams must be a multiple of 1000")
-    if options.before and not Checkout(options.before).is_built:
-        parser.error(f"{options.before} is not a built checkout: run `make setup` there")
-    budget, streams = (QUICK, 1000) if options.quick else (FULL, options.streams)
+    budget, streams = (QUICK, 1000) if options.quick else (SUSTAINED, options.streams)
     rows = measure(budget, streams)
-    rows += against(Checkout(options.before.resolve()), budget) if options.before else ()
     report.show(rows, Console(width=None if sys.stdout.isatty() else 180))
     if streams == STREAMS:
-        report.save(rows, RESULTS)
+        report.save_history(report.entries_of(rows, report.machine()))
     return 1 if any(row.fails(budget) for row in rows) else 0
 
 

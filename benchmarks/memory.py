@@ -37,14 +37,8 @@ class Case:
 
 
 CASES = [
-    Case("one a time, 100 B", 1, 1_000_000, 1, 100, UNLIMITED),
-    Case("one a time, 100 B, window full and moving", 1, 1_000_000, 1, 100, 300_000),
-    Case("one a time over 1,000 channels, 100 B", 1000, 500, 1, 100, UNLIMITED),
-    Case("the same, windows full and moving", 1000, 900, 1, 100, 300),
-    Case("runs of 16, 100 B", 1, 1_000_000, 16, 100, UNLIMITED),
-    Case("runs of 256, 100 B", 1, 1_000_000, 256, 100, UNLIMITED),
+    Case("one a time over 1,000 channels, 100 B, windows full and moving", 1000, 900, 1, 100, 300),
     Case("one a time, 1 KiB", 1, 200_000, 1, 1024, UNLIMITED),
-    Case("one a time, 5 KiB", 1, 50_000, 1, 5 * 1024, UNLIMITED),
     Case("one a time, 32 KiB", 1, 10_000, 1, 32 * 1024, UNLIMITED),
     Case("a channel with one message of 100 B", 300_000, 1, 1, 100, UNLIMITED),
 ]
@@ -100,10 +94,10 @@ def main() -> None:
         print(json.dumps(rows, indent=2))
         return
     print(f"bytes over the payload for each retained message (100 B: at most {FLOOR_BYTES}, aim {AIM_BYTES})\n")
-    print(f"{'case':45} {'messages':>9} {'resident':>9} {'estimate':>9} {'gc objects/channel':>19}")
+    print(f"{'case':62} {'messages':>9} {'resident':>9} {'estimate':>9} {'gc objects/channel':>19}")
     for row in rows:
         figures = f"{row['over_payload_resident']:>9} {row['over_payload_estimated']:>9}"
-        print(f"{row['name']:45} {row['retained']:>9} {figures} {row['collector_objects_per_channel']:>19}")
+        print(f"{row['name']:62} {row['retained']:>9} {figures} {row['collector_objects_per_channel']:>19}")
 
 
 if __name__ == "__main__":

@@ -53,7 +53,7 @@ class Costs:
         entries = [each for each in json.loads((directory / "results.json").read_text())["rows"] if not each["error"]]
         rows = {each["details"][ROW]: each for each in entries if ROW in each["details"]}
         if missing := {"broadcast", "rooms", "frames", "crowd"} - rows.keys():
-            raise BenchmarkError(f"no costs of {', '.join(sorted(missing))}: `python -m benchmarks.run workers`")
+            raise BenchmarkError(f"no costs of {', '.join(sorted(missing))}: `make bench`")
         crowd, frames = rows["crowd"]["details"], rows["frames"]
         return cls(
             delivery=rows["broadcast"]["details"][loads.WORKERS],

@@ -1,7 +1,7 @@
 """What does one node need for a steady 10,000 messages of 100 B a second: processor time, and time to acknowledge?
 
 Against Streams of redis-server with appendfsync always. Both get XADD in an open loop, and both answer when the message
-is on their disk. The processor time is that of the whole machine without the load generator, as in latency.py.
+is on their disk. The processor time is that of the whole machine without the load generator.
 """
 
 from __future__ import annotations

@@ -27,7 +27,6 @@ from benchmarks.harness import (
     START_SECONDS_MAX,
     BenchmarkError,
     child,
-    compiled,
     find_program,
     free_ports,
     scratch_directory,
@@ -49,7 +48,6 @@ NATS = "JetStream R3, no fsync"  # as it comes
 CENTRIFUGO = "Centrifugo"
 REDIS = "redis-server"
 VALKEY = "valkey-server"
-RELAYS = {"bare C relay": 0, "bare C relay, rounds of 0.7 ms": 700}  # microseconds between two rounds, at least
 # The only user of a secured server. The names of the loads match the second pattern of each kind.
 USER, PASSWORD = "application", "of-this-measurement-only"
 RIGHTS = f"~cache:* ~{CHANNEL}.* &news.* &{CHANNEL}.* +@read +@write +@pubsub +@connection -@dangerous"
@@ -133,17 +131,6 @@ def resp_call(port: int, *arguments: str, ca: Path | None = None) -> str:
             connection.sendall(encode_command(*map(str.encode, command)))
             line = stream.readline().decode().strip()
         return stream.read(int(line[1:])).decode() if line.startswith("$") else line
-
-
-@contextlib.contextmanager
-def bare_relay(name: str, payload_bytes: int) -> Iterator[Cluster]:
-    """native/relay.c, by its name in RELAYS. It takes publishes of one size to CHANNEL, and nothing else."""
-    with scratch_directory() as directory:
-        port, log = free_ports(3), directory / "log"
-        arguments = (compiled("relay"), directory, port, CHANNEL, payload_bytes, RELAYS[name])
-        with child([str(each) for each in arguments], log) as process:
-            wait_until(lambda: resp_call(port, "PING") == "+PONG", name, process, log)
-            yield Cluster("resp", port, [port + 2], process.pid)
 
 
 # --- NATS JetStream ---------------------------------------------------------------------------------------------------

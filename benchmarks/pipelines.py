@@ -4,8 +4,7 @@ The other benchmarks send one plain command again and again. An application caps
 several fields, and has a stream or a channel for each room. A pipeline of redis-py is a MULTI by default.
 Here one client sends 256 such commands to the node that leads, and reads all replies before it sends the next ones.
 
-XADD is compared with one redis-server with appendfsync always. Redis writes no PUBLISH to its disk, so those forms are
-compared with Riverbus' own plain pipeline.
+Two forms of XADD are compared with one redis-server with appendfsync always. against.py has all forms.
 """
 
 from __future__ import annotations
@@ -22,7 +21,6 @@ NAMES = 100  # streams or channels in turn
 _FIELDS = "user {at} type chat text {payload}"
 _CAPPED = f"MAXLEN ~ 1000 * {_FIELDS}"
 _PUBLISH = "PUBLISH channel.{name} {payload}"
-_PLAIN = "publish"
 _TIMEOUT_S = 30
 
 
@@ -34,19 +32,18 @@ class Form(NamedTuple):
     length: int = 256
 
 
-ADDS = {
+FORMS = {
     "fields": Form("XADD with three fields", f"XADD stream * {_FIELDS}"),
     "streams": Form(f"the same, to {NAMES} streams in turn", f"XADD stream.{{name}} * {_FIELDS}"),
     "capped": Form("XADD with three fields and MAXLEN ~ 1000", f"XADD stream {_CAPPED}"),
     "capped-streams": Form(f"XADD with MAXLEN, to {NAMES} streams in turn", f"XADD stream.{{name}} {_CAPPED}"),
     "capped-multi": Form("XADD with MAXLEN, in a MULTI", f"XADD stream {_CAPPED}", is_multi=True),
-}
-PUBLISHES = {
+    "publish": Form("the plain pipeline", _PUBLISH),
     "multi": Form(f"PUBLISH to {NAMES} channels in turn, in a MULTI", _PUBLISH, is_multi=True),
     "database": Form(f"PUBLISH to {NAMES} channels in turn, after SELECT 1", _PUBLISH, database=1),
     "long": Form(f"PUBLISH to {NAMES} channels in turn, 10,000 in the pipeline", _PUBLISH, length=10_000),
 }
-FORMS = {**ADDS, _PLAIN: Form("the plain pipeline", _PUBLISH), **PUBLISHES}
+COMPARED = ("capped-streams", "capped-multi")
 
 
 def acked_rate(port: int, budget: Budget, form: Form) -> float:
@@ -80,18 +77,19 @@ def _ask(connection: socket.socket, request: bytes, lines: int) -> None:
 
 
 def measure(budget: Budget) -> list[Row]:
+    def figures(port: int) -> dict[str, float]:
+        return {case: acked_rate(port, budget, FORMS[case]) for case in COMPARED}
+
     def peer(name: str) -> dict[str, float]:
         with redis_server(name, is_durable=True) as port:
-            return {case: acked_rate(port, budget, form) for case, form in ADDS.items()}
+            return figures(port)
 
     def ours() -> dict[str, float]:
         with riverbus_cluster() as cluster:
-            return {case: acked_rate(cluster.leader, budget, form) for case, form in FORMS.items()}
+            return figures(cluster.leader)
 
-    def row(case: str, beside: str) -> Row:
-        return Row("pipelines", f"3 nodes, pipelines: {FORMS[case].text}", "acked/s", beside)
-
-    pairs, plain = interleave(ours, peer, (REDIS,), budget), FORMS[_PLAIN].text
-    pairs.peers[plain] = pairs.ours
-    adds = [pairs.fill(row(case, REDIS), case) for case in ADDS]
-    return adds + [pairs.fill(row(case, plain), case, _PLAIN) for case in PUBLISHES]
+    pairs = interleave(ours, peer, (REDIS,), budget)
+    return [
+        pairs.fill(Row("pipelines", f"3 nodes, pipelines: {FORMS[case].text}", "acked/s", REDIS), case)
+        for case in COMPARED
+    ]

@@ -1,9 +1,10 @@
-"""How many publishes of 100 B a second does a cluster of three acknowledge, if each goes to another channel?
+"""How many publishes of 100 B a second does a cluster of three acknowledge, to many channels and to one?
 
 A backend sends each event to the channel of a user or a room, so no two messages in a row have the same one. Here the
 publishers go round 100 channels, at the node that leads. One subscriber at another node takes all of them, and the
-publishers wait if it is 5,000 messages behind. Against NATS JetStream with a stream of three replicas on file, with and
-without its fsync, and a push consumer.
+publishers wait if it is 5,000 messages behind. Before that, one publisher sends to one channel without a subscriber,
+which is the most that a cluster takes. Against NATS JetStream with a stream of three replicas on file, with and without
+its fsync, and a push consumer.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ from benchmarks.peers import (
 
 CHANNELS = 100
 BEHIND_MAX = 5_000
-CASES = {"50 publishers, 1 in flight each": (50, 1), "1 publisher, 256 in flight": (1, 256)}
+PUBLISHERS = 50
+WINDOW = 256
+_MANY = f"3 nodes, {PUBLISHERS} publishers to {CHANNELS} channels, one subscriber to all, 100 B"
+_PIPELINED = f"3 nodes, 1 publisher, {WINDOW} in flight, 100 B"
 
 
 def acked_rate(cluster: Cluster, budget: Budget, publishers: int, window: int) -> float:
@@ -47,11 +51,14 @@ def acked_rate(cluster: Cluster, budget: Budget, publishers: int, window: int) -
 
 def measure(budget: Budget) -> list[Row]:
     def figures(cluster: Cluster) -> dict[str, float]:
-        return {case: acked_rate(cluster, budget, *load) for case, load in CASES.items()}
+        lone = generate(budget, protocol=cluster.protocol, publish_ports=[cluster.leader], window=WINDOW, bytes=100)
+        if cluster.protocol == "nats":
+            push_consumer(cluster)
+        many = acked_rate(cluster, budget, PUBLISHERS, window=1)
+        return {_PIPELINED: lone.must_be_complete().acked_rate, _MANY: many}
 
     def peer(name: str) -> dict[str, float]:
         with nats_cluster(name) as cluster:
-            push_consumer(cluster)
             return figures(cluster)
 
     def ours() -> dict[str, float]:
@@ -59,9 +66,10 @@ def measure(budget: Budget) -> list[Row]:
             return figures(cluster)
 
     pairs = interleave(ours, peer, (NATS_SYNCED, NATS), budget)
+    bounds = {(_MANY, NATS_SYNCED): (1.5, 2), (_MANY, NATS): (0.8, 1), (_PIPELINED, NATS_SYNCED): (2, 4)}
     rows = []
-    for case in CASES:
-        question = f"3 nodes, {CHANNELS} channels in turn, one subscriber to all: {case}"
-        for name, floor, aim in ((NATS_SYNCED, 1.5, 2), (NATS, 0.8, 1)):
-            rows.append(pairs.fill(Row("publish_channels", question, "acked/s", name, floor=floor, aim=aim), case))
+    for load in (_MANY, _PIPELINED):
+        for name in pairs.peers:
+            floor, aim = bounds.get((load, name), (None, None))
+            rows.append(pairs.fill(Row("publish_channels", load, "acked/s", name, floor=floor, aim=aim), load))
     return rows

@@ -1,8 +1,8 @@
-"""Results as people and programs read them: results.json (kept over partial runs), results.md, results.png.
+"""Results as people and programs read them: results.json, results.md, results.png, and the README's table.
 
-A partial run replaces the rows of the benchmarks that it ran; every row carries when it was measured and on what.
+They are one set of figures, of one commit on one machine.
 Floors and aims are for developers: the terminal and results.json have them, and the manual has only the results.
-`python -m benchmarks.report` writes results.md and results.png again from results.json, without measuring.
+`python -m benchmarks.report` writes the others again from results.json, without measuring.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import platform
+import re
 import subprocess
 import sys
 import time
@@ -21,31 +22,56 @@ from pathlib import Path
 from typing import Any
 
 from rich.console import Console
+from rich.markup import escape
 from rich.table import Table
 
 from benchmarks.harness import FULL, BenchmarkError, Row, find_program
 
-RESULTS = Path(__file__).parent.parent / "docs" / "benchmarks"
+TREE = Path(__file__).parent.parent
+RESULTS = TREE / "docs" / "benchmarks"
+README = TREE / "README.md"
 _STYLES = {"aim": "green", "floor": "yellow", "below floor": "bold red", "error": "bold red", "shown": "dim"}
 _COLUMNS = ("question", "Riverbus", "peer", "ratio", "floor", "aim", "verdict")
-_MEASURED = "Measured {measured}, on {cores} cores: {cpu}."
+_MEASURED = (
+    "Measured on {measured} at commit {riverbus}, on {cores} cores ({cpu}) with {memory} of memory. Linux {kernel}, "
+    "Python {python}, Redis {redis-server}, Valkey {valkey-server}, NATS {nats-server}."
+)
+_HEADLINE = re.compile(r"(?<=<!-- benchmarks.report -->\n).*?(?=<!-- end -->)", re.DOTALL)
+# The README's rows: how each one's text begins, and what the README calls it. The first of its peers is shown.
+HEADLINES = {
+    "rooms: ": "1 node, `PUBLISH` to 5,000 channels with a subscriber each",
+    "rooms, 3 nodes": "the same with 3 nodes",
+    "tokens: ": "1 node, `XADD` and `EXPIRE` to 5,000 blocked readers",
+    "BullMQ": "3 nodes, BullMQ's jobs with a concurrency of 20",
+    "3 nodes, POST /events": "3 nodes, `POST /events`",
+    "3 nodes, 1 publisher, 256 in flight": "3 nodes, one publisher with 256 in flight",
+    "1 node, 1 publisher with 1,024 in flight to 100 ": "1 node, 100 subscribers, 1,024 in flight",
+}
+
+Entry = dict[str, Any]  # a row as results.json has it
 
 
 def machine() -> dict[str, str]:
     """What the figures depend on."""
     return {
-        "measured": time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime()),
+        "measured": time.strftime("%Y-%m-%d", time.gmtime()),
         "cores": str(os.cpu_count()),
         "cpu": _field("/proc/cpuinfo", "model name"),
         "memory": _field("/proc/meminfo", "MemTotal"),
         "kernel": platform.release(),
         "python": platform.python_version() + (" of the distribution" if sys.base_prefix == "/usr" else ""),
-        "redis-server": _version("redis-server").split(" sha=")[0].removeprefix("Redis server "),
-        "valkey-server": _version("valkey-server").split(" sha=")[0].removeprefix("Valkey server "),
+        "redis-server": _version("redis-server").split(" sha=")[0].removeprefix("Redis server v="),
+        "valkey-server": _version("valkey-server").split(" sha=")[0].removeprefix("Valkey server v="),
         "nats-server": _version("nats-server").removeprefix("nats-server: "),
-        "centrifugo": _version("centrifugo"),
-        "riverbus": _output("git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty"),
+        "riverbus": _commit(),
     }
+
+
+def _commit() -> str:
+    """Changed docs don't make it dirty: a run writes some itself."""
+    git = ("git", "-C", str(TREE))
+    changed = _output(*git, "status", "--porcelain", "--", "src", "native", "benchmarks") not in ("?", "absent")
+    return _output(*git, "rev-parse", "--short=8", "HEAD") + "-dirty" * changed
 
 
 def _field(path: str, name: str) -> str:
@@ -58,7 +84,7 @@ def _field(path: str, name: str) -> str:
 
 def _version(program: str) -> str:
     try:
-        return _output(find_program(program, ""), "version" if program == "centrifugo" else "--version")
+        return _output(find_program(program, ""), "--version")
     except BenchmarkError:
         return "absent"
 
@@ -79,9 +105,9 @@ def show(rows: Sequence[Row], console: Console) -> None:
         table.add_column(column, justify="left" if column in ("question", "verdict") else "right")
     for row in rows:
         style = _STYLES[row.verdict]
-        table.add_row(*_figures(row), _bound(row, row.floor), _aim(row), f"[{style}]{row.verdict}[/{style}]")
+        table.add_row(*_figures(row), _bound(row, row.floor), _bound(row, row.aim), f"[{style}]{row.verdict}[/{style}]")
         if row.error:
-            table.add_row(f"[red]  {row.error}[/red]")
+            table.add_row(f"[red]  {escape(row.error)}[/red]")
     console.print(table)
 
 
@@ -89,11 +115,6 @@ def _figures(row: Row) -> list[str]:
     peer = f"{_number(row.peer)} {row.peer_name}" if row.peer_name else ""
     ratio = "" if row.ratio is None else f"{row.ratio:.3g} of it" if row.judged == "share" else f"{row.ratio:.2f}x"
     return [row.figure, f"{_number(row.ours)} {row.unit}", peer, ratio]
-
-
-def _aim(row: Row) -> str:
-    aim = _bound(row, row.aim)
-    return f"{aim}, {_number(row.aim_ours)}" if row.aim_ours else aim
 
 
 def _bound(row: Row, bound: float | None) -> str:
@@ -113,43 +134,55 @@ def _number(value: float | None) -> str:
 # --- files ------------------------------------------------------------------------------------------------------------
 
 
-def recorded(directory: Path) -> list[dict[str, Any]]:
+def recorded(directory: Path) -> list[Entry]:
     path = directory / "results.json"
     return json.loads(path.read_text())["rows"] if path.exists() else []
 
 
-def save(rows: Sequence[Row], directory: Path, keeps_other_rows: bool = False) -> None:
-    """The rows replace all those of their benchmarks, or with `keeps_other_rows` only their own earlier results."""
-    directory.mkdir(parents=True, exist_ok=True)
+def entries_of(rows: Iterable[Row], on: dict[str, str]) -> list[Entry]:
+    return [asdict(row) | {"verdict": row.verdict, "on": on} for row in rows]
+
+
+def save(rows: Sequence[Row], directory: Path, on: dict[str, str]) -> None:
+    """The rows replace all results."""
+    _write(entries_of(rows, on), directory)
+
+
+def amend(rows: Sequence[Row], directory: Path, on: dict[str, str]) -> None:
+    """The rows replace those of their benchmarks. Raises BenchmarkError if others are of another commit or machine."""
     measured = {row.benchmark for row in rows}
-    on = machine()
-    entries = [entry for entry in recorded(directory) if keeps_other_rows or entry["benchmark"] not in measured]
-    identity = itemgetter("benchmark", "figure", "peer_name")
-    places = {identity(entry): at for at, entry in enumerate(entries)}
-    for entry in (asdict(row) | {"verdict": row.verdict, "on": on} for row in rows):
-        if identity(entry) in places:
-            entries[places[identity(entry)]] = entry
-        else:
-            entries.append(entry)
-    order = {name: at for at, name in enumerate(NAMES)}
-    entries.sort(key=lambda entry: order.get(entry["benchmark"], len(order)))
+    others = [entry for entry in recorded(directory) if entry["benchmark"] not in measured]
+    if any(entry["on"] | {"measured": on["measured"]} != on for entry in others):
+        raise BenchmarkError("the other results are of another commit or machine: run all benchmarks, or use --out")
+    _write(others + entries_of(rows, others[0]["on"] if others else on), directory)
+
+
+def _write(entries: list[Entry], directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    entries.sort(key=lambda entry: NAMES.index(entry["benchmark"]))
     (directory / "results.json").write_text(json.dumps({"rows": entries}, indent=1) + "\n")
     _publish(entries, directory)
 
 
-def _publish(entries: Sequence[dict[str, Any]], directory: Path) -> None:
+def _publish(entries: Sequence[Entry], directory: Path) -> None:
     (directory / "results.md").write_text(markdown(entries))
+    if directory == RESULTS:
+        README.write_text(_HEADLINE.sub(lambda _: f"\n{headlines(entries)}\n", README.read_text()))
     _plot(entries, directory / "results.png")
+
+
+def save_history(entries: Sequence[Entry]) -> None:
+    """history.py is no part of a whole run, so its results have their own file."""
+    made = "Made by `python -m benchmarks.history`; do not edit. See the [method](README.md#history-on-disk)."
+    lines = ["# History on disk", "", made, *_where_and_when(entries), "", *_results(entries)]
+    (RESULTS / "history.md").write_text("\n".join(lines) + "\n")
 
 
 TITLES = {
     "applications": "Application loads",
-    "publish_pipelined": "One publisher with a pipeline",
-    "publish_many": "Many publishers",
-    "publish_channels": "Many channels",
-    "streams_add": "Adding to a stream",
+    "publish_channels": "Publishing to a cluster",
     "streams_group": "Consumer groups",
-    "pipelines": "Other pipelines",
+    "pipelines": "Pipelines of XADD",
     "fanout": "Fan-out",
     "publish_none": "Durability none",
     "latency": "Latency",
@@ -160,41 +193,74 @@ TITLES = {
     "clients": "The Python client",
     "pages": "Browsers",
     "workers": "Workers",
-    "history": "History on disk",
 }
-NAMES = tuple(name for name in TITLES if name != "history")  # those of `make bench`
+NAMES = tuple(TITLES)
 
 
-def _row(entry: dict[str, Any]) -> Row:
+def _row(entry: Entry) -> Row:
     return Row(**{name: value for name, value in entry.items() if name not in ("verdict", "on")})
 
 
-def markdown(entries: Sequence[dict[str, Any]]) -> str:
+def markdown(entries: Sequence[Entry]) -> str:
     lines = [
         "# Benchmark results",
         "",
         "Made by `make bench`; do not edit. The [method](README.md) describes each load. Unless it says otherwise,",
-        f"figures are medians of {FULL.pairs} or more interleaved pairs, with servers and load generator on the same",
+        f"figures are medians of {FULL.pairs} interleaved pairs, with servers and load generator on the same",
         "cores. A ratio above 1 means that Riverbus is better. *Of it* marks a cost as a share of the peer's, where",
         "less is better. [results.json](results.json) has every sample, and a [chart](results.png) the ratios.",
+        *_where_and_when(entries),
     ]
     for benchmark, group in groupby(entries, itemgetter("benchmark")):
-        section = list(group)
-        lines += ["", f"## {TITLES.get(benchmark, benchmark)}", "", _MEASURED.format_map(section[0]["on"]), ""]
-        lines += _table(("load", "Riverbus", "peer", "ratio"), map(_result, _by_load(section)), "---:")
-    lines += ["", "## Where and when", ""]
-    lines += [f"- {', '.join(names)}: {text}" for text, names in _machines(entries).items()]
+        lines += ["", f"## {TITLES[benchmark]}", "", *_results(list(group))]
     lines += ["", "## Costs and other details", ""]
     details = ([row.figure, _details(row)] for row in map(_row, entries) if _details(row))
     return "\n".join(lines + _table(("load", "details"), details, "---")) + "\n"
 
 
+def headlines(entries: Sequence[Entry]) -> str:
+    """The README's table: HEADLINES, and the row with the worst ratio of all."""
+    rows = [row for row in map(_row, entries) if row.ratio and not row.error]
+    chosen = {}
+    for start, text in HEADLINES.items():
+        if found := [row for row in rows if row.figure.startswith(start)]:
+            chosen[text] = found[0]
+    if rows:
+        worst = min(rows, key=_advantage)
+        text = next((text for text, row in chosen.items() if row is worst), worst.figure)
+        chosen.pop(text, None)
+        chosen[f"the worst of all results: {text}"] = worst
+    cells = ([text, *_figures(row)[1:]] for text, row in chosen.items())
+    where = "Servers and load generator shared {cores} cores ({cpu}).".format_map(entries[0]["on"])
+    return "\n".join([*_table(("load", "Riverbus", "peer", "ratio"), cells, "---:"), "", where, ""])
+
+
+def _advantage(row: Row) -> float:
+    """Above 1, Riverbus is better."""
+    assert row.ratio
+    return 1 / row.ratio if row.judged == "share" else row.ratio
+
+
+def _where_and_when(entries: Sequence[Entry]) -> list[str]:
+    texts = dict.fromkeys(_MEASURED.format_map(entry["on"]) for entry in entries)
+    return [line for text in texts for line in ("", text)]
+
+
+def _results(entries: Sequence[Entry]) -> list[str]:
+    return _table(("load", "Riverbus", "peer", "ratio"), map(_result, _by_load(entries)), "---:")
+
+
 def _table(head: Sequence[str], rows: Iterable[Sequence[str]], alignment: str) -> list[str]:
     rule = ["---", *[alignment] * (len(head) - 1)]
-    return ["| " + " | ".join(cells) + " |" for cells in (head, rule, *rows)]
+    return ["| " + " | ".join(map(_cell, cells)) + " |" for cells in (head, rule, *rows)]
 
 
-def _by_load(entries: Sequence[dict[str, Any]]) -> Iterable[list[Row]]:
+def _cell(text: str) -> str:
+    """An error may quote a log."""
+    return " ".join(text.split()).replace("|", "\\|")
+
+
+def _by_load(entries: Sequence[Entry]) -> Iterable[list[Row]]:
     """A load that is compared with several peers has a `Row` for each."""
     loads: dict[str, list[Row]] = {}
     for row in map(_row, entries):
@@ -218,28 +284,14 @@ def _detail(value: object) -> str:
     return ", ".join(_number(item) if isinstance(item, int | float) else str(item) for item in values)
 
 
-def _machines(entries: Sequence[dict[str, Any]]) -> dict[str, list[str]]:
-    """Descriptions of machine and time, each with the benchmarks that ran there."""
-    result: dict[str, list[str]] = {}
-    for entry in entries:
-        names = result.setdefault(", ".join(f"{key} {value}" for key, value in entry["on"].items()), [])
-        if (title := TITLES.get(entry["benchmark"], entry["benchmark"])) not in names:
-            names.append(title)
-    return result
-
-
-def _plot(entries: Sequence[dict[str, Any]], path: Path) -> None:
+def _plot(entries: Sequence[Entry], path: Path) -> None:
     """The ratios to the peers, as bars from 1 on a logarithmic axis."""
     import matplotlib as mpl
 
     mpl.use("agg")
     from matplotlib import pyplot, ticker
 
-    ratios = [
-        (f"{row.figure} / {row.peer_name}", 1 / row.ratio if row.judged == "share" else row.ratio)
-        for row in map(_row, entries)
-        if row.ratio
-    ]
+    ratios = [(f"{row.figure} / {row.peer_name}", _advantage(row)) for row in map(_row, entries) if row.ratio]
     figure, panel = pyplot.subplots(figsize=(13, 1.2 + 0.18 * len(ratios)))
     for at, (_, ratio) in enumerate(ratios):
         panel.barh(at, ratio - 1, left=1, height=0.7, color="tab:blue" if ratio >= 1 else "tab:orange")

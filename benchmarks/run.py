@@ -1,8 +1,8 @@
 """`python -m benchmarks.run [--quick] [--out DIR] [NAME ...]`, which is what `make bench` calls.
 
-Runs the named benchmarks, or all, and prints one table. A full run writes docs/benchmarks/; a quick one (seconds each)
-only shows that all works: its figures are noise, it writes nothing unless told where, and it fails on errors only.
-With `workers`, a full run also updates the model in docs/operate/sizing.md (model.py).
+Runs the named benchmarks, or all, and prints one table. A run of all replaces the results in docs/benchmarks/, the
+README's table, and the model in docs/operate/sizing.md. One of some amends them, at their commit and machine only.
+A quick run only shows that all works: its figures are noise, it writes only where told, and it fails on errors only.
 Exit code 1: a row has an error or, in a full run, is below its floor.
 """
 
@@ -18,10 +18,28 @@ from pathlib import Path
 from rich.console import Console
 
 from benchmarks import model, report
-from benchmarks.harness import FULL, QUICK, Row
+from benchmarks.harness import FULL, QUICK, BenchmarkError, Budget, Row, described
 from benchmarks.report import RESULTS
 
 MODULES = {"memory": "retained"}  # benchmarks/memory.py is a program of its own
+
+
+def measure(name: str, budget: Budget) -> list[Row]:
+    """A sample that fails spoils only its own rows. If anything else does, one row has the error."""
+    try:
+        rows: list[Row] = importlib.import_module(f"benchmarks.{MODULES.get(name, name)}").measure(budget)
+    except Exception as error:  # noqa: BLE001 - the other benchmarks go on
+        return [Row(name, report.TITLES[name], "", error=described(error))]
+    return rows
+
+
+def record(rows: list[Row], directory: Path, on: dict[str, str], is_whole: bool) -> str:
+    """Returns what was written."""
+    try:
+        (report.save if is_whole else report.amend)(rows, directory, on)
+    except BenchmarkError as error:
+        return f"nothing is written, because {error}"
+    return f"written to {directory}" + (f"; {model.update()}" if directory == RESULTS else "")
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -38,19 +56,16 @@ def main(arguments: list[str] | None = None) -> int:
     console = Console(width=None if sys.stdout.isatty() else 180)
     directory = options.out or (None if options.quick else RESULTS)
     rows: list[Row] = []
+    on = report.machine()
     try:
         for name in options.names or report.NAMES:
             started = time.monotonic()
-            module = importlib.import_module(f"benchmarks.{MODULES.get(name, name)}")
-            rows += module.measure(budget)
+            rows += measure(name, budget)
             console.print(f"{name}: {time.monotonic() - started:.0f} s")
-    finally:  # a whole run takes an hour, so one that is ended early keeps the benchmarks that it has finished
+    finally:  # a run that is ended early keeps the benchmarks that it has finished
         report.show(rows, console)
         if rows and directory is not None:
-            report.save(rows, directory)
-            if directory == RESULTS and any(row.benchmark == "workers" for row in rows):
-                console.print(model.update(directory))
-            console.print(f"written to {directory}")
+            print(record(rows, directory, on, is_whole=not options.names))
     return 1 if any(row.fails(budget) for row in rows) else 0
 
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import urllib.request
 from collections.abc import Callable
+from dataclasses import replace
 
 from benchmarks.harness import BenchmarkError, Budget, Row, interleave
 from benchmarks.load import generate
@@ -21,7 +22,8 @@ RETAINED = 2**20
 SIZE = 1024
 RATE = 10_000
 FILL_SECONDS_MAX = 240
-MEASURED_SECONDS = 10.0  # of a full run; 1 GiB takes a disk some seconds
+MEASURED_SECONDS = 11.0  # of a full run; 1 GiB takes a disk some seconds
+PAIRS_MAX = 2
 _PEER = "redis-server, which forks"
 CONFIG = """
 [limits]
@@ -68,7 +70,7 @@ def measure(budget: Budget) -> list[Row]:
         with redis_server(snapshots="1 1") as port:
             return figures(port, 1, lambda: int(_info(port, "stats")["total_forks"]))
 
-    pairs = interleave(ours, peer, (_PEER,), budget)
+    pairs = interleave(ours, peer, (_PEER,), replace(budget, pairs=min(budget.pairs, PAIRS_MAX)))
     figure = f"worst pause, snapshots of {retained:,} x 1 KiB at {RATE:,} publishes/s"
     row = Row("snapshot", figure, "ms", _PEER, judged="ours", is_more_better=False, floor=20)
     pairs.fill(row, "pause")

@@ -17,7 +17,7 @@ from benchmarks.costs import Profiler, children_of, print_profile, process_secon
 from benchmarks.harness import BenchmarkError, Budget, scratch_directory
 from benchmarks.load import Interactive, Option, generate
 from benchmarks.load import pages as browsers
-from benchmarks.peers import THIS, Checkout, Cluster, riverbus_node
+from benchmarks.peers import THIS, Cluster, riverbus_node
 
 NODE, WORKERS, ALL = "node us", "workers us", "all us"
 RATE = "a second"
@@ -83,10 +83,10 @@ def _each(spent: list[float], count: int, seconds: float) -> Figures:
 
 
 @contextmanager
-def riverbus(workers: int, config: str = "", is_profiled: bool = False, checkout: Checkout = THIS) -> Iterator[Server]:
+def riverbus(workers: int, config: str = "", is_profiled: bool = False) -> Iterator[Server]:
     with scratch_directory() as directory:
         profiler = Profiler(directory) if is_profiled else None
-        with riverbus_node(config, profiler.attached_to(checkout) if profiler else checkout, workers) as node:
+        with riverbus_node(config, profiler.attached_to(THIS) if profiler else THIS, workers) as node:
             pids = [node.pid, *children_of(node.pid)]
             if len(pids) != 1 + workers:
                 raise BenchmarkError(f"a node with {workers} workers has {len(pids)} processes")
@@ -142,16 +142,6 @@ def broadcast(server: Server, budget: Budget) -> Figures:
         _complete(crowd.do("publish", 1, 0, 0))
         figures = _delivered(server, crowd, count, events, pages.SINGLE_RATE)
     return figures | {KIB: max(1, after - before) / count / 1024, TOTAL_MIB: after / 2**20}
-
-
-def stream(server: Server, budget: Budget) -> Figures:
-    """The load of pages.py with many events to some pages. A server may write several events at once."""
-    count = budget.scaled(pages.SOME)
-    warmup, events = (int(pages.RATE * seconds) + 1 for seconds in (budget.warmup_seconds, budget.seconds))
-    with pages.audience_of(server.cluster, count, warmup + 2 * events, pages.BACKENDS) as crowd:
-        crowd.do("open")
-        _complete(crowd.do("publish", warmup, pages.RATE, 0))
-        return _delivered(server, crowd, count, events, pages.RATE)
 
 
 def _delivered(server: Server, crowd: Interactive, count: int, events: int, rate: int) -> Figures:

@@ -3,7 +3,7 @@
 Few cores can't show many workers at work, so the figure is each process' CPU time for a message. One node with workers
 takes turns with one without, or with Centrifugo, under the same load. The loads are in worker_loads.py.
 
-This command writes no files; `benchmarks.run workers` does. Exit code 1: a row has an error or is below its floor.
+This command writes no files. Exit code 1: a row has an error or is below its floor.
 """
 
 from __future__ import annotations
@@ -18,13 +18,12 @@ from functools import partial
 
 from rich.console import Console
 
-from benchmarks import application_loads, applications, pages, peers, report
+from benchmarks import application_loads, peers, report
 from benchmarks import worker_loads as loads
 from benchmarks.harness import FULL, QUICK, Budget, Pairs, Row, Samples, interleave
 from benchmarks.peers import CENTRIFUGO
 from benchmarks.worker_loads import ALL, CROWD_WORKERS, KIB, NODE, Figures, Load, Server
 
-BUDGET = applications.BUDGET
 WORKERS = 2
 ROW = "row"  # the detail by which model.py finds a row
 _ALONE, _ONE_WORKER = "without workers", "with 1 worker"
@@ -72,18 +71,17 @@ def _with_details(row: Row, pairs: Pairs, *shown_elsewhere: str) -> Row:
     return row
 
 
-def _offloaded(text: str, load: Load, floor: float, aim: float, run: Run, workers: int | None = None) -> list[Row]:
-    workers = run.workers if workers is None else workers
-    pairs, text = run.compare(load, _ALONE, workers), f"{text}, {workers} worker{'s' * (workers != 1)}"
+def _offloaded(text: str, load: Load, floor: float, aim: float, floor_of_all: float | None, run: Run) -> list[Row]:
+    pairs, text = run.compare(load, _ALONE), f"{text}, {run.workers} worker{'s' * (run.workers != 1)}"
     node = _share(pairs, NODE, f"{text}: the node's CPU time a message", floor, aim)
-    together = _share(pairs, ALL, f"{text}: all processes' CPU time a message", 1.4, 1.1)
+    together = _share(pairs, ALL, f"{text}: all processes' CPU time a message", floor_of_all, 1.1)
     return [_with_details(node, pairs, NODE, ALL), together]
 
 
-def _more_workers(text: str, load: Load, workers: int, floor: float | None, aim: float | None, run: Run) -> list[Row]:
-    pairs = run.compare(load, _ONE_WORKER, workers)
-    row = _share(pairs, NODE, f"{text}, {workers} workers: the node's CPU time a message", floor, aim)
-    return [_with_details(row, pairs, NODE, ALL)]
+def _frames(run: Run) -> list[Row]:
+    pairs = run.compare(loads.lone, _ONE_WORKER, CROWD_WORKERS)
+    text = f"lone messages for every worker, {CROWD_WORKERS} workers: the node's CPU time a message"
+    return [_with_details(_share(pairs, NODE, text, None, None), pairs, NODE, ALL)]
 
 
 def _deliveries(pairs: Pairs, text: str, run: Run) -> Row:
@@ -99,11 +97,6 @@ def _broadcast(run: Run) -> list[Row]:
         pairs, KIB, f"memory that each of {count:,} idle WebSockets adds, {run.workers} workers", 1, 0.3, KIB
     )
     return [_deliveries(pairs, f"single events to {count:,} WebSockets", run), memory]
-
-
-def _stream(run: Run) -> list[Row]:
-    text = f"{pages.RATE:,} events/s to {run.budget.scaled(pages.SOME):,} WebSockets"
-    return [_deliveries(run.compare(loads.stream, CENTRIFUGO), text, run)]
 
 
 def _crowd(run: Run) -> list[Row]:
@@ -125,18 +118,12 @@ def _crowd(run: Run) -> list[Row]:
     return rows
 
 
-_rooms = loads.application(application_loads.ROOMS)
-_events = loads.application(application_loads.events)
 CASES: dict[str, Callable[[Run], list[Row]]] = {
-    "fanout": partial(_offloaded, f"fan-out to {loads.SUBSCRIBERS:,}", loads.fan_out, 0.1, 0.02),
-    "rooms": partial(_offloaded, "rooms", _rooms, 0.4, 0.2),
-    "events": partial(_offloaded, "POST /events", _events, 0.4, 0.15),
-    "rooms-1": partial(_offloaded, "rooms", _rooms, 0.4, 0.2, workers=1),
-    "events-1": partial(_offloaded, "POST /events", _events, 0.4, 0.15, workers=1),
-    "rooms-4": partial(_more_workers, "rooms", _rooms, 4, 1.4, 1.1),
-    "frames": partial(_more_workers, "lone messages for every worker", loads.lone, CROWD_WORKERS, None, None),
+    "fanout": partial(_offloaded, f"fan-out to {loads.SUBSCRIBERS:,}", loads.fan_out, 0.1, 0.02, 1.4),
+    "rooms": partial(_offloaded, "rooms", loads.application(application_loads.ROOMS), 0.4, 0.2, 1.4),
+    "tokens": partial(_offloaded, "tokens", loads.application(application_loads.TOKENS), 0.7, 0.4, None),
+    "frames": _frames,
     "broadcast": _broadcast,
-    "stream": _stream,
     "crowd": _crowd,
 }
 
@@ -148,7 +135,7 @@ def rows_of(name: str, run: Run) -> list[Row]:
 
 
 def measure(budget: Budget) -> list[Row]:
-    run = Run(BUDGET if budget is FULL else budget)
+    run = Run(budget)
     return [row for name in CASES for row in rows_of(name, run)]
 
 
@@ -163,8 +150,8 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="benchmarks.workers", description=__doc__)
     parser.add_argument("rows", nargs="*", metavar="ROW", default=list(CASES), help=", ".join(CASES))
     parser.add_argument("--workers", type=int, default=WORKERS, help="unless the row has its own number (%(default)s)")
-    parser.add_argument("--seconds", type=float, default=BUDGET.seconds, help="of each sample (%(default)s)")
-    parser.add_argument("--pairs", type=int, default=BUDGET.pairs, help="samples of each system (%(default)s)")
+    parser.add_argument("--seconds", type=float, default=FULL.seconds, help="of each sample (%(default)s)")
+    parser.add_argument("--pairs", type=int, default=FULL.pairs, help="samples of each system (%(default)s)")
     parser.add_argument("--profile", action="store_true", help="print the profiles of the node and of its workers")
     parser.add_argument("--quick", action="store_true", help="a smoke test, which fails on errors only")
     options = parser.parse_intermixed_args(arguments)
@@ -177,7 +164,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
 
 def main(arguments: list[str] | None = None) -> int:
     options = _parse(arguments)
-    budget = QUICK if options.quick else replace(BUDGET, pairs=options.pairs, seconds=options.seconds)
+    budget = QUICK if options.quick else replace(FULL, pairs=options.pairs, seconds=options.seconds)
     run = Run(budget, options.workers, options.profile)
     console = Console(width=None if sys.stdout.isatty() else 180)
     rows: list[Row] = []

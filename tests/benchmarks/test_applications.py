@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from benchmarks import applications
-from benchmarks.application_loads import GET, MINID, NAME, NAMES, PAYLOAD, ROOMS, TOKENS, InCollection
-from benchmarks.harness import QUICK, BenchmarkError, Row
+from benchmarks.application_loads import GET, MINID, NAME, NAMES, PAYLOAD, ROOMS, TOKENS
+from benchmarks.harness import QUICK, BenchmarkError
 from benchmarks.peers import CHANNEL, redis_node, resp_call, riverbus_node
 from tests.benchmarks.test_quick import missing
 
@@ -35,14 +35,7 @@ def test_a_row_is_printed_with_its_peer_costs_and_profile(capsys):
 def test_every_row_is_measured(name):
     row = applications.compare(applications.CASES[name], QUICK)
     assert row.ratio or row.error.startswith(tuple(missing("redis-server", "nats-server", "centrifugo"))), row.error
-    assert (row.ours if row.unit in ("B", "us") else row.details[applications.CALLS]) > 0
-
-
-@pytest.mark.parametrize(("command", "length"), [("HSET", "HLEN"), ("ZADD", "ZCARD"), ("RPUSH", "LLEN")])
-def test_a_collection_keeps_its_size_under_its_load(node, command, length):
-    with InCollection(command, 60_000)([node], QUICK) as run:
-        assert run(0.05).messages > 0
-    assert resp_call(node.leader, length, CHANNEL) == f":{QUICK.scaled(60_000)}"
+    assert (row.ours if row.unit == "B" else row.details[applications.CALLS]) > 0
 
 
 @pytest.mark.parametrize("load", [TOKENS, MINID], ids=["tokens", "minid"])
@@ -84,15 +77,7 @@ def test_a_secured_server_takes_the_loads_by_tls_and_restricts_their_user(start)
             run(0.05)
 
 
-@pytest.mark.parametrize(("calls", "verdict"), [(5.0, "aim"), (10.0, "floor"), (10.1, "below floor"), (None, "error")])
-def test_the_calls_of_rooms_are_judged_in_a_row_of_their_own(calls, verdict):
-    rate = Row("applications", "rooms", "messages/s", details={applications.CALLS: calls} if calls else {})
-    assert [row.verdict for row in applications.with_calls("rooms", rate)] == ["shown", verdict]
-
-
-@pytest.mark.parametrize(
-    "arguments", [["token"], ["--pairs", "0"], ["--seconds", "inf"], ["--checkout", "nowhere"], ["--record", "--quick"]]
-)
+@pytest.mark.parametrize("arguments", [["token"], ["--pairs", "0"], ["--seconds", "inf"], ["--checkout", "nowhere"]])
 def test_bad_arguments_are_refused(arguments):
     with pytest.raises(SystemExit, match="2"):
         applications.main(arguments)

@@ -16,7 +16,7 @@ import pytest
 from benchmarks import fanout, growth, pause, pipelines, publish_channels, report, run, snapshot
 from benchmarks.harness import QUICK, BenchmarkError, Row, find_program
 from benchmarks.load import generate
-from benchmarks.peers import REDIS, RELAYS, VALKEY, bare_relay, resp_call, riverbus_node
+from benchmarks.peers import REDIS, VALKEY, resp_call, riverbus_node
 from tests.benchmarks.test_load import COUNTED
 
 pytestmark = pytest.mark.variation
@@ -50,10 +50,10 @@ def test_pauses_while_snapshots_are_written_are_measured_for_both(capsys: pytest
 
 @pytest.mark.long
 def test_streams_are_measured_for_both(capsys: pytest.CaptureFixture[str]) -> None:
-    code = run.main(["--quick", "streams_add", "streams_group", "pipelines", "one_node"])
+    code = run.main(["--quick", "streams_group", "pipelines", "one_node"])
     shown = capsys.readouterr().out
-    assert code == (1 if missing(REDIS, VALKEY) else 0), shown
-    assert "1 publisher by XADD" in shown
+    assert code == (1 if missing(REDIS) else 0), shown
+    assert "XADD with MAXLEN" in shown
     assert "4 consumers of a group" in shown
 
 
@@ -90,15 +90,14 @@ def test_a_run_that_is_ended_early_keeps_what_it_has(monkeypatch: pytest.MonkeyP
     assert "a finished row" in (tmp_path / "results.md").read_text()
 
 
-@pytest.mark.parametrize("name", RELAYS)
-def test_the_bare_relay_answers_and_delivers_every_publish(name: str) -> None:
-    with bare_relay(name, 333) as relay:
-        load = partial(
-            generate, QUICK, publish_ports=[relay.leader], subscribe_ports=relay.others, subscribers=1, bytes=333
-        )
-        outcome = load(window=500, messages=5000, warmup=0, seconds=20)
-        load(window=500, messages=5000, warmup=20)  # the bytes of deliveries are compared only during the warm-up
-    assert outcome.must_be_complete().delivered
+def test_a_benchmark_that_raises_gets_the_error_and_the_others_go_on(monkeypatch, tmp_path):
+    monkeypatch.setattr(fanout, "measure", lambda _: {}["[/a|b]"])
+    monkeypatch.setattr(pause, "measure", lambda _: [Row("pause", "a later row", "/s").take([2], [1])])
+    monkeypatch.setattr(report, "_plot", lambda *_: None)
+    assert run.main(["--out", str(tmp_path), "fanout", "pause"]) == 1
+    outcomes = [(each["figure"], each["error"]) for each in report.recorded(tmp_path)]
+    assert outcomes == [("Fan-out", "KeyError: '[/a|b]'"), ("a later row", "")]
+    assert r"KeyError: '[/a\|b]' |" in (tmp_path / "results.md").read_text()
 
 
 @pytest.mark.long

@@ -12,6 +12,8 @@ import pytest
 from benchmarks import harness, report
 from benchmarks.harness import QUICK, BenchmarkError, Row, interleave
 
+ON = report.recorded(report.RESULTS)[0]["on"]
+
 
 def a_row(**fields: Any) -> Row:
     return Row("fanout", "to 10", "deliveries/s", "redis", **fields)
@@ -27,12 +29,6 @@ def test_a_ratio_is_judged_by_floor_and_aim(ours: float, verdict: str) -> None:
 def test_a_bound_of_less_is_better_is_judged_by_our_figure(ours: float, verdict: str) -> None:
     row = a_row(judged="ours", is_more_better=False, floor=25, aim=5).take([ours], [1.0])
     assert row.verdict == verdict
-
-
-def test_an_aim_can_ask_for_a_figure_beside_the_ratio() -> None:
-    row = a_row(floor=2, aim=4, aim_ours=200_000)
-    assert row.take([199_000.0], [40_000.0]).verdict == "floor"
-    assert row.take([201_000.0], [40_000.0]).verdict == "aim"
 
 
 def test_ratios_are_taken_per_pair_and_turned_when_less_is_better() -> None:
@@ -66,8 +62,8 @@ def test_a_row_can_be_compared_with_another_figure_of_its_peer() -> None:
 def test_a_partial_run_keeps_the_rows_of_other_benchmarks(tmp_path: Path) -> None:
     fanout = a_row(floor=0.8, aim=1.2).take([100.0], [100.0])
     pause = Row("pause", "worst pause", "ms", judged="ours", is_more_better=False, floor=20, aim=8).take([9.0], [4.0])
-    report.save([fanout, pause], tmp_path)
-    report.save([a_row(floor=0.8, aim=1.2).take([200.0], [100.0])], tmp_path)
+    report.save([fanout, pause], tmp_path, ON)
+    report.amend([a_row(floor=0.8, aim=1.2).take([200.0], [100.0])], tmp_path, ON | {"measured": "a day later"})
     rows = json.loads((tmp_path / "results.json").read_text())["rows"]
     assert [(row["benchmark"], row["ratio"], row["verdict"]) for row in rows] == [
         ("fanout", 2.0, "aim"),
@@ -75,20 +71,42 @@ def test_a_partial_run_keeps_the_rows_of_other_benchmarks(tmp_path: Path) -> Non
     ]
     text = (tmp_path / "results.md").read_text()
     assert "| to 10 | 200 deliveries/s | 100 redis | 2.00x |\n" in text
+    assert text.count("Measured on") == 1
     assert (tmp_path / "results.png").stat().st_size < 200_000
 
 
-def test_single_rows_replace_their_earlier_results_in_place(tmp_path, monkeypatch):
+def test_the_results_of_two_commits_are_never_mixed(tmp_path, monkeypatch):
     monkeypatch.setattr(report, "_plot", lambda *_: None)
-    report.save([replace(a_row(), figure=name).take([1.0], [1.0]) for name in "ab"], tmp_path)
-    report.save([replace(a_row(), figure=name).take([2.0], [1.0]) for name in "ca"], tmp_path, keeps_other_rows=True)
-    assert [(each["figure"], each["ours"]) for each in report.recorded(tmp_path)] == [("a", 2), ("b", 1), ("c", 2)]
+    report.save([Row("pause", "worst pause", "ms")], tmp_path, ON)
+    later = ON | {"riverbus": "a later commit"}
+    with pytest.raises(BenchmarkError, match="another commit"):
+        report.amend([a_row()], tmp_path, later)
+    report.save([a_row()], tmp_path, later)
+    assert [(each["benchmark"], each["on"]) for each in report.recorded(tmp_path)] == [("fanout", later)]
+
+
+@pytest.mark.parametrize(("cost", "worst"), [(1.0, "3 nodes, `POST /events`"), (3.0, "a cost")])
+def test_the_headlines_end_with_the_worst_row(cost, worst):
+    rows = [
+        replace(a_row(), figure="3 nodes, POST /events").take([1.0], [2.0]),
+        replace(a_row(), figure="rooms: PUBLISH").take([2.0], [1.0]),
+        replace(a_row(judged="share", is_more_better=False), figure="a cost").take([cost], [1.0]),
+    ]
+    _, _, first, *_, last, _, _ = lines = report.headlines(report.entries_of(rows, ON)).splitlines()
+    assert first.startswith(f"| {report.HEADLINES['rooms: ']} | 2 deliveries/s | 1 redis | 2.00x |")
+    assert last.startswith(f"| the worst of all results: {worst} |")
+    assert sum("POST /events" in line for line in lines) == 1
+
+
+def test_an_unforeseen_error_spoils_only_its_own_samples():
+    row = interleave(lambda: {"rate": 5.0}, lambda _: {"rate": 1 / 0}, ("redis",), QUICK).fill(a_row(), "rate")
+    assert (row.ours, row.error) == (5.0, "ZeroDivisionError: division by zero")
 
 
 def test_a_load_stands_once_with_all_its_peers_and_their_errors(tmp_path, monkeypatch):
     monkeypatch.setattr(report, "_plot", lambda *_: None)
     absent = replace(a_row(), peer_name="valkey", error="it is missing").take([200.0], [])
-    report.save([a_row().take([200.0], [100.0]), absent], tmp_path)
+    report.save([a_row().take([200.0], [100.0]), absent], tmp_path, ON)
     line = "| to 10 | 200 deliveries/s | 100 redis<br>- valkey | 2.00x<br>**error**: it is missing |"
     assert [each for each in (tmp_path / "results.md").read_text().splitlines() if "to 10" in each] == [line]
 
@@ -96,6 +114,7 @@ def test_a_load_stands_once_with_all_its_peers_and_their_errors(tmp_path, monkey
 def test_the_published_results_are_the_recorded_ones_with_one_value_for_each_load():
     entries = report.recorded(report.RESULTS)
     assert (report.RESULTS / "results.md").read_text() == report.markdown(entries), "run python -m benchmarks.report"
+    assert report.headlines(entries) in report.README.read_text(), "run python -m benchmarks.report"
     assert len({(each["figure"], each["ours"]) for each in entries}) == len({each["figure"] for each in entries})
 
 
@@ -103,8 +122,8 @@ def test_the_published_results_are_the_recorded_ones_with_one_value_for_each_loa
     ("steals", "peer", "ours", "void"),
     [
         ([1, 2, 3, 5], [1, 3], [2, 5], 0),
-        ([20, 1, 9, 6, 2, 3, 4], [1, 3], [2, 4], 3),
-        ([30, 10, 20, 40, 50, 60, 70, 1], [10, 70], [60, 1], 4),  # a machine that is never quiet
+        ([20, 1, 9, 6, 2], [1, 6], [9, 2], 1),
+        ([10, 30, 20, 40, 50], [10, 40], [20, 50], 1),  # a machine that is never quiet
     ],
 )
 def test_a_sample_with_much_steal_is_taken_again(

@@ -46,7 +46,7 @@ def test_a_crowd_from_several_addresses_gets_an_event_and_a_stray_event_voids_th
 def test_every_row_is_measured_and_the_model_reads_them(tmp_path):
     rows = workers.measure(QUICK)
     assert all(row.ours and (not row.error or row.error.startswith(tuple(missing("centrifugo")))) for row in rows)
-    report.save(rows, tmp_path)
+    report.save(rows, tmp_path, report.machine())
     page = tmp_path / "sizing.md"
     page.write_text("before\n<!-- benchmarks.model -->\nold\n<!-- end -->\nafter\n")
     model.update(tmp_path, page)

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from benchmarks.harness import FULL, processor_time, scratch_directory, steal_since
+from benchmarks.harness import SUSTAINED, processor_time, scratch_directory, steal_since
 from benchmarks.load import Option, Outcome, generate
 from benchmarks.peers import CHANNEL, resp_call
 from tests.kit.cluster import KEEP_EVERYTHING, Cluster, Node, make_cluster, operate, running, supervised
@@ -33,7 +33,7 @@ class Load:
 
     async def publish(self, messages: int, **options: Option) -> Outcome:
         options |= {"publish_ports": [self._port], "messages": messages, "warmup": 0, "seconds": PATIENCE_S}
-        outcome = (await asyncio.to_thread(generate, FULL, **options)).must_be_complete()
+        outcome = (await asyncio.to_thread(generate, SUSTAINED, **options)).must_be_complete()
         self._acknowledged += messages
         return outcome
 
