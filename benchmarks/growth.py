@@ -30,7 +30,7 @@ from benchmarks.engine import LoneEngine
 from riverbus.commands import Subscribe
 from riverbus.core.sessions.session import Session
 
-ROUNDS = 21
+ROUNDS = 11
 TURNS = 1_000  # a round
 RATE = 1_000  # messages a second, which decides how often a tick comes
 PAYLOAD = b"x" * 100

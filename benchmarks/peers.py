@@ -43,6 +43,7 @@ WINDOW_MESSAGES = 10_000
 WINDOW_SECONDS = 300
 DELIVERED = "delivered"  # the subject to which the NATS consumer pushes
 REPLY_SECONDS_MAX = 3.0
+_FORMING_SECONDS = 0.5  # a NATS cluster that is still forming may never answer a call, so it is soon repeated
 NATS_SYNCED = "JetStream R3, fsync always"  # what Riverbus promises
 NATS = "JetStream R3, no fsync"  # as it comes
 CENTRIFUGO = "Centrifugo"
@@ -167,8 +168,13 @@ def nats_cluster(name: str = NATS_SYNCED, republishes: bool = False) -> Iterator
         if republishes:
             stream["republish"] = {"src": f"{CHANNEL}.*", "dest": DELIVERED + ".{{wildcard(1)}}"}
         process, log = started[0]
-        wait_until(lambda: _is_made(ports[0], "STREAM.CREATE.BENCH", stream), "nats-server", process, log)
-        leader = ports[_stream_leader(ports[0])]
+        wait_until(
+            lambda: _is_made(ports[0], "STREAM.CREATE.BENCH", stream, _FORMING_SECONDS), "nats-server", process, log
+        )
+        wait_until(lambda: bool(_stream_leader(ports[0], _FORMING_SECONDS)), "the stream of NATS", process, log)
+        if not (leading := _stream_leader(ports[0])):
+            raise BenchmarkError("the stream of NATS has lost its leader")
+        leader = ports[int(leading.removeprefix("n"))]
         yield Cluster("nats", leader, [port for port in ports if port != leader], process.pid)
 
 
@@ -182,21 +188,19 @@ def _nats_config(number: int, base: int, routes: str, data: Path, name: str) -> 
     """
 
 
-def _is_made(port: int, call: str, body: dict[str, object]) -> bool:
+def _is_made(port: int, call: str, body: dict[str, object], seconds: float = REPLY_SECONDS_MAX) -> bool:
     """False while the cluster has no leader yet."""
-    answer = nats_call(port, f"$JS.API.{call}", body)
+    answer = nats_call(port, f"$JS.API.{call}", body, seconds)
     error = answer.get("error")
     if error and error.get("code") != 503 and error.get("err_code") != 10058:  # 10058: made by a call that timed out
         raise BenchmarkError(f"NATS refuses {call}: {error}")
     return not error or error.get("err_code") == 10058
 
 
-def _stream_leader(port: int) -> int:
-    answer = nats_call(port, "$JS.API.STREAM.INFO.BENCH", {})
-    try:
-        return int(answer["cluster"]["leader"].removeprefix("n"))
-    except KeyError:
-        raise BenchmarkError(f"NATS names no leader of the stream: {answer}") from None
+def _stream_leader(port: int, seconds: float = REPLY_SECONDS_MAX) -> str:
+    """Its name, or "" while there is none."""
+    answer = nats_call(port, "$JS.API.STREAM.INFO.BENCH", {}, seconds)
+    return str(answer.get("cluster", {}).get("leader", ""))
 
 
 def push_consumer(cluster: Cluster) -> None:
@@ -215,10 +219,10 @@ def push_consumer(cluster: Cluster) -> None:
         raise BenchmarkError("NATS made no consumer")
 
 
-def nats_call(port: int, subject: str, body: dict[str, object]) -> dict[str, Any]:
+def nats_call(port: int, subject: str, body: dict[str, object], seconds: float = REPLY_SECONDS_MAX) -> dict[str, Any]:
     """One request, its reply as JSON; {"error": {"code": 503}} if there is nobody to answer. Raises OSError."""
     payload = json.dumps(body).encode() if body else b""
-    with socket.create_connection(("127.0.0.1", port), timeout=REPLY_SECONDS_MAX) as connection:
+    with socket.create_connection(("127.0.0.1", port), timeout=seconds) as connection:
         stream = connection.makefile("rwb")
         stream.readline()
         connect = b'CONNECT {"verbose":false,"headers":true,"no_responders":true,"protocol":1}\r\n'
