@@ -13,14 +13,14 @@ import sys
 from pathlib import Path
 
 from benchmarks.harness import Budget, processor_time, steal_since
-from benchmarks.latency import USUAL
 from benchmarks.load import Option, generate
 from benchmarks.peers import CHANNEL, Cluster, riverbus_cluster
-from benchmarks.publish_many import PUBLISHERS
+from benchmarks.publish_channels import PUBLISHERS
 from riverbus.cli.admin_client import ask
 from riverbus.cli.trace import PATH
 
 PAIRS = 4
+STEADY_RATE = 10_000
 SLICE = Budget(pairs=1, seconds=3.0, warmup_seconds=0.5, is_quick=False)
 
 
@@ -56,7 +56,7 @@ def main() -> None:
         )
         print("A steady stream, with a subscriber at another node:", end=" ", flush=True)
         ports = {"publish_ports": [cluster.leader], "subscribe_ports": cluster.others[:1]}
-        measure(cluster, directory / "steady.json", 1, rate=USUAL, subscribers=1, **ports)
+        measure(cluster, directory / "steady.json", 1, rate=STEADY_RATE, subscribers=1, **ports)
 
 
 if __name__ == "__main__":
