@@ -395,6 +395,15 @@ SHARDS_DEFAULT = 1  # one order for everything: docs/decisions/0023
 SHARDS_MAX = 64
 SLOTS = 16_384  # as in Redis Cluster
 
+# Tokens (core/access/tokens.py).
+TOKEN_BYTES_MAX = 8 * KIB  # proxies refuse a longer header or URL
+TOKEN_RIGHTS_MAX = 100  # each use of a token goes through them
+TOKEN_LIFE_S_MAX = 24 * 3600  # a revocation is kept for so long
+TOKEN_AHEAD_S = 30  # the clock of the backend that issues a token may be ahead by so much
+TOKEN_SECRET_BYTES_MIN = 32  # RFC 7518, section 3.2: whoever has one token can try secrets offline
+TOKEN_CACHE_BYTES = 16 * MIB  # the tokens that a process has read: about 10,000 usual ones
+REVOCATIONS_MAX = 10_000  # users of all apps; a gateway gets them in one record
+
 # Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
 WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it
 WEB_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own

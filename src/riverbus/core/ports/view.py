@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 
 from riverbus._native import GlobIndex
 from riverbus.core.access.replicated import AclState
+from riverbus.core.access.revocations import Revocations
 from riverbus.core.model.levels import LEVEL_MIN
 from riverbus.core.model.long_names import NameCache
 from riverbus.core.model.rules import QUORUM, ChannelRule, Rules
@@ -19,6 +20,7 @@ class ClusterView:
         self.level = LEVEL_MIN  # the lowest of them
         self.rules = [Rules()] * shards  # those in force
         self.users = AclState()
+        self.revocations = Revocations()
         self.settings: Mapping[bytes, bytes] = {}  # changed by CONFIG SET
         self.has_special_rules = False  # some rule limits payloads, or has a durability other than quorum
         self.full_shards: set[int] = set()  # these take no more writes now (sessions/admission.py)

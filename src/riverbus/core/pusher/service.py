@@ -16,6 +16,7 @@ from msgspec.structs import asdict
 from riverbus import limits
 from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.access.logins import host_of
+from riverbus.core.access.tokens import Tokens
 from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.ports.interfaces import Output
@@ -41,6 +42,7 @@ class PusherService:
     def __init__(self, registry: Registry, origin: int) -> None:
         """`origin` is this process's boot id, a random number of 64 bits."""
         self.registry = registry
+        self.tokens = Tokens(lambda: registry.backend.view.revocations)
         self.hooks = Hooks(registry)
         self.sightings = Sightings(registry.backend, origin)
         self.presence = Presence(registry, origin)

@@ -1,0 +1,158 @@
+"""Checks tokens (messages/tokens.py): from an app, a token and the time to a grant, or to the reason for a refusal.
+
+The URL names the app, and the app's secret decides the algorithm. No reason quotes any part of a token.
+
+Bad tokens in a loop are cheap. A forged one costs one HMAC, and is never parsed or kept. What a signed one says is
+cached, also if it is refused. Time, secret and revocations are checked at each use, so the cache is never stale.
+"""
+
+from __future__ import annotations
+
+import hmac
+import re
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from riverbus import limits
+from riverbus.core.access.revocations import Revocations
+from riverbus.messages.pusher import App, decode_json
+from riverbus.messages.tokens import ALGORITHM, Claims, signature_of
+
+# The secret also signs Pusher's strings, parts of which a client chooses. Each of those has a colon or a newline.
+_SHAPE = re.compile(r"[\w-]+\.[\w-]+\.[\w-]*", re.ASCII)
+_CLAIM = re.compile(r"`\$\.(iat|exp|nbf|sub|info|rights(?:\.read|\.write|\.subscribe)?)|required field `(iat|exp)`")
+_TIME, _NAMES = "a number of seconds since 1970", "a list of strings"
+_EXPECTED = {
+    **dict.fromkeys(("iat", "exp", "nbf"), _TIME),
+    **dict.fromkeys(("rights.read", "rights.write", "rights.subscribe"), _NAMES),
+    "sub": "a string or an integer",
+    "info": "JSON",
+    "rights": "an object with only read, write and subscribe",
+}
+_NOT_SIGNED = f"the token is not signed with this app's secret by {ALGORITHM}"
+_GRANT_BYTES, _RIGHT_BYTES = 800, 64  # the memory of a cached grant, beside its text
+_claims = msgspec.json.Decoder(Claims)
+
+
+class Grant(msgspec.Struct, frozen=True, eq=False, gc=False):
+    """What a signed token allows. Names are the app's own, without its prefix."""
+
+    app_id: str
+    secret: str  # the one that signed it
+    claims: Claims
+
+    def __repr__(self) -> str:
+        return f"Grant(app_id={self.app_id!r}, user={self.user!r})"
+
+    @property
+    def user(self) -> str | None:
+        return None if self.claims.sub is None else str(self.claims.sub)
+
+    @property
+    def can_write(self) -> bool:
+        """May it write any stream? Such a token must not be in a URL."""
+        return bool(self.claims.rights.write)
+
+    def may_read(self, name: str) -> bool:
+        return _covers(self.claims.rights.read, name)
+
+    def may_write(self, name: str) -> bool:
+        return _covers(self.claims.rights.write, name)
+
+    def may_subscribe(self, name: str) -> bool:
+        return _covers(self.claims.rights.subscribe, name)
+
+
+class Tokens:
+    """One for each process: `PusherService.tokens`. `now_s` is the time since 1970."""
+
+    def __init__(self, revocations: Callable[[], Revocations]) -> None:
+        self._revocations = revocations
+        self._known = OrderedDict[tuple[str, str, str], Grant | str]()  # by app, secret and token; the oldest first
+        self.held_bytes = 0
+
+    def check(self, app: App, token: str, now_s: float) -> Grant | str:
+        """The grant, or why the token is refused."""
+        if len(token) > limits.TOKEN_BYTES_MAX:
+            return f"a token may have {limits.TOKEN_BYTES_MAX} bytes"
+        if _SHAPE.fullmatch(token) is None:
+            return "a token must be a JWT: three parts in base64url, with dots between them"
+        if (secret := _signer(app, token)) is None:
+            return _NOT_SIGNED
+        if not app.is_local and len(secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
+            return f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes, and this app's is shorter"
+        if (found := self._known.get(key := (app.id, secret, token))) is None:
+            self._keep(key, found := _read(*key))
+        if isinstance(found, str):
+            return found
+        for claim, time_s in (("iat", found.claims.iat), ("nbf", found.claims.nbf)):
+            if time_s > now_s + limits.TOKEN_AHEAD_S:
+                return f"the token's {claim} is more than {limits.TOKEN_AHEAD_S} s ahead of this node's clock"
+        return self.lapse(app, found, now_s) or found
+
+    def lapse(self, app: App | None, grant: Grant, now_s: float) -> str | None:
+        """Why a grant no longer holds, or None. `app` is as it is configured now, or None if it is gone."""
+        if app is None or app.id != grant.app_id or grant.secret not in app.secrets:
+            return "the token's secret is no longer one of this app's"
+        if now_s >= grant.claims.exp:
+            return "the token has expired: its exp is in the past"
+        if (user := grant.user) is not None and self._revocations().refuses(app.id, user, grant.claims.iat):
+            return "the token is revoked: its iat is not after the last revocation for its sub"
+        return None
+
+    def _keep(self, key: tuple[str, str, str], found: Grant | str) -> None:
+        self._known[key] = found
+        self.held_bytes += _weight(key[2], found)
+        while self.held_bytes > limits.TOKEN_CACHE_BYTES:
+            (_, _, token), dropped = self._known.popitem(last=False)
+            self.held_bytes -= _weight(token, dropped)
+
+
+def is_token(auth: str) -> bool:
+    """Is this `auth` meant as a token? A signature is `KEY:HEX`."""
+    return "." in auth and ":" not in auth
+
+
+def _signer(app: App, token: str) -> str | None:
+    """The secret that signed the token. PyJWT parses a token before it verifies it, which costs far more than this."""
+    signed, _, signature = token.encode().rpartition(b".")
+    for secret in app.secrets:
+        if hmac.compare_digest(signature_of(secret, signed), signature):
+            return secret
+    return None
+
+
+def _read(app_id: str, secret: str, token: str) -> Grant | str:
+    """PyJWT verifies the header and the signature. Its check of claims would read the clock, so that is done here."""
+    import jwt  # it loads `cryptography`: a process that never sees a token saves the time and the memory
+
+    # HMAC pads a key with zeros itself. So this changes no signature, and PyJWT does not warn of the built-in secret.
+    key = secret.encode().ljust(limits.TOKEN_SECRET_BYTES_MIN, b"\0")
+    try:
+        parts = jwt.api_jws.decode_complete(token, key, [ALGORITHM])
+    except jwt.InvalidKeyError:
+        return "this app's secret looks like a public key, so it can't sign tokens"
+    except jwt.PyJWTError:
+        parts = None
+    if parts is None or "crit" in parts["header"]:
+        return f"the token's header must be a JSON object with the alg {ALGORITHM}, and without crit"
+    try:
+        parts["payload"].decode()  # other clients get `info` as it is
+        claims = decode_json(_claims, parts["payload"])
+    except (ValueError, RecursionError) as error:
+        if (named := _CLAIM.search(str(error))) is None:
+            return "the token's claims must be a JSON object"
+        claim = named[1] or named[2]
+        return f"the token's {claim} must be {_EXPECTED[claim]}"
+    return claims.fault() or Grant(app_id, secret, claims)
+
+
+def _covers(rights: Sequence[str], name: str) -> bool:
+    return name in rights or any(right[-1] == "*" and name.startswith(right[:-1]) for right in rights)
+
+
+def _weight(token: str, found: Grant | str) -> int:
+    rights = () if isinstance(found, str) else msgspec.structs.astuple(found.claims.rights)
+    return _GRANT_BYTES + 3 * len(token) + _RIGHT_BYTES * sum(map(len, rights))

@@ -1,0 +1,80 @@
+"""What a token says, and how a backend makes one. core/access/tokens.py checks it.
+
+A token is a JWT (RFC 7519) that is signed with an app's secret, by HS256.
+"""
+
+from __future__ import annotations
+
+import hmac
+from base64 import urlsafe_b64encode
+from typing import Annotated
+
+import msgspec
+
+from riverbus import limits
+
+ALGORITHM = "HS256"
+_HEADER = b'{"alg":"HS256","typ":"JWT"}'
+_Time = Annotated[float, msgspec.Meta(ge=0, le=2**40)]  # seconds since 1970
+_NULL = msgspec.Raw(b"null")
+
+
+class Rights(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """Each right is a name, or a prefix and `*`. `read` and `write` are for streams, and `subscribe` for channels."""
+
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    subscribe: tuple[str, ...] = ()
+
+
+class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Other claims are ignored."""
+
+    iat: _Time
+    exp: _Time
+    nbf: _Time = 0
+    sub: str | int | None = None
+    info: msgspec.Raw = _NULL
+    rights: Rights = Rights()
+
+    def fault(self) -> str | None:
+        """Which limit the claims exceed, or None."""
+        rights = (*self.rights.read, *self.rights.write, *self.rights.subscribe)
+        if not 0 < self.exp - self.iat <= limits.TOKEN_LIFE_S_MAX:
+            return f"the token's exp must be after its iat, by at most {limits.TOKEN_LIFE_S_MAX} s"
+        if self.sub is not None and not 0 < len(str(self.sub)) <= limits.WEB_USER_LENGTH_MAX:
+            return f"the token's sub must have 1 to {limits.WEB_USER_LENGTH_MAX} characters"
+        if len(self.info) > limits.WEB_USER_BYTES_MAX:
+            return f"the token's info may have {limits.WEB_USER_BYTES_MAX} bytes"
+        if len(rights) > limits.TOKEN_RIGHTS_MAX:
+            return f"the token's rights may have {limits.TOKEN_RIGHTS_MAX} names in all"
+        if any(not right or "*" in right[:-1] for right in rights):
+            return "each of the token's rights must be a name, or a prefix with one * at its end"
+        return None
+
+
+def signature_of(secret: str, signed: bytes) -> bytes:
+    """A token's third part, for its first two."""
+    return _base64(hmac.digest(secret.encode(), signed, "sha256"))
+
+
+def issue(secret: str, rights: Rights, user: str | int | None, info: object, now_s: float, life_s: float) -> str:
+    """Makes a token. Raises ValueError if it exceeds a limit.
+
+    It needs no JWT library, so that the Python client adds none to an application.
+    """
+    if not 1 <= life_s <= limits.TOKEN_LIFE_S_MAX:
+        raise ValueError(f"a token lasts from 1 s to {limits.TOKEN_LIFE_S_MAX // 3600} hours")
+    about = _NULL if info is None else msgspec.Raw(msgspec.json.encode(info))
+    claims = Claims(int(now_s), int(now_s) + int(life_s), sub=user, info=about, rights=rights)
+    if fault := claims.fault():
+        raise ValueError(fault)
+    signed = b"%b.%b" % (_base64(_HEADER), _base64(msgspec.json.encode(claims)))
+    token = b"%b.%b" % (signed, signature_of(secret, signed))
+    if len(token) > limits.TOKEN_BYTES_MAX:
+        raise ValueError(f"a token may have {limits.TOKEN_BYTES_MAX} bytes")
+    return token.decode()
+
+
+def _base64(data: bytes) -> bytes:
+    return urlsafe_b64encode(data).rstrip(b"=")
