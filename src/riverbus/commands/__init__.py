@@ -16,6 +16,7 @@ from riverbus.commands.durable import *
 from riverbus.commands.facts import *
 from riverbus.commands.groups import *
 from riverbus.commands.hashes import *
+from riverbus.commands.http_streams import *
 from riverbus.commands.keys import *
 from riverbus.commands.lists import *
 from riverbus.commands.pops import *

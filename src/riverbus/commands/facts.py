@@ -25,6 +25,7 @@ ShardOf: TypeAlias = Callable[[bytes], int]
 
 EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specifications; EXISTS: any grant of the key will do
 AT_HOME, COLLECTIONS, STREAMS_APART, ON_DISK = 3, 8, 8, 9  # the levels that have added commands (core/model/levels.py)
+HTTP_STREAMS = 10
 BITS_AND_ALGEBRA = 10
 LARGE_WRITES = 10
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from riverbus.commands import Command, Publish, PublishRun, WebClientOpen, XAdd
+from riverbus.commands import Command, Publish, PublishRun, StreamWrite, WebClientOpen, XAdd, written_of
 from riverbus.core.consensus.route import BaseRoute, refusal_of
 from riverbus.core.consensus.tickets import RightsCheck
 from riverbus.core.delivery.subscriber import Delivery
@@ -94,6 +94,12 @@ class GatewayRoute(BaseRoute):
             if type(command) is not Publish:
                 at, run = at + 1, None
                 results.append(result := self._result(command, outcomes[at]))
+                if type(command) is StreamWrite:
+                    written = written_of(result) if type(result) is bytes else None
+                    messages.append(count := len(command.bodies) if written and written.has_appended else 0)
+                    if runs is not None and written and count:
+                        runs.append(RUN.pack(hash(command.key), *written.tail.plus(1 - count), count, 0, XADD))
+                    continue
                 has_appended = type(result) in (bytes, list) and at not in duplicates
                 messages.append(len(payloads_of(command)) if has_appended else 0)
                 if runs is not None and messages[-1]:

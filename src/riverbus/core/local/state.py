@@ -25,6 +25,7 @@ from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.scanning import Page
+from riverbus.core.state.streams.http_reads import read_page
 from riverbus.limits import SCAN_NAMES_PER_STEP
 from riverbus.messages import ID_MAX, ID_MIN, Message, MessageId
 
@@ -251,6 +252,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.KeySummary: _key_summary,
     queries.KeyBytes: lambda machine, query, now_ms: machine.key_bytes(query.key, now_ms),
     queries.StreamLastId: lambda machine, query, _: machine.last_id(machine.store.log_name(query.key)),
+    queries.ReadStream: lambda machine, it, now_ms: read_page(machine.keyspace, it, max(now_ms, machine.time_ms)),
     queries.NodeEntries: lambda machine, it, _: node_entries(machine.store.get(it.key), it.most, it.first_bytes),
     queries.KeyCount: lambda machine, query, _: machine.database_sizes().get(query.database, (0, 0))[0],
     queries.LatestRules: lambda machine, *_: machine.rules,

@@ -45,6 +45,7 @@ USER_VERSIONS = 10  # from this level on, a user has the index of its creation, 
 ORDERED_FEED = 10  # a gateway that knows this level is fed changes of users in order, and no erased messages
 KEYS_AT_GATEWAYS = 10  # from this level on, gateways submit all plain writes, and follow the tails of streams
 CHECKED_WRITES = 10  # from this level on, a forwarded batch says which changes of users its sender knows
+HTTP_STREAMS = 10  # adds closed streams, what HTTP knows of a stream, and the index of each stream's creation
 BITS_AND_ALGEBRA = 10  # adds SETRANGE, bitmaps, HyperLogLogs, and the algebra of sets and sorted sets
 UNREAD_ATTEMPTS = 10  # from this level on, XAUTOCLAIM need not read a large entry from disk to know that it exists
 REPAIRS = 10  # adds a peer's copy of the state for a damaged replica, and refusals in a lone node's log

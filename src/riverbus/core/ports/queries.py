@@ -15,7 +15,9 @@ from riverbus.commands import Command, Hook
 from riverbus.core.model.presence import Present, WebOffset
 from riverbus.core.model.rules import Rules
 from riverbus.core.model.slots import Position
+from riverbus.limits import STREAM_PAGE_BYTES
 from riverbus.messages import MessageId, Reply
+from riverbus.messages.http_streams import Start, StreamPage
 
 Answer = TypeVar("Answer")
 
@@ -76,6 +78,15 @@ class KeyBytes(Query[int | None]):
 
 class StreamLastId(Query[MessageId]):
     key: bytes
+
+
+class ReadStream(Query[StreamPage]):
+    """The entries after an offset, at least one if there is one, and the stream's facts. It renews no TTL."""
+
+    key: bytes
+    after: Start
+    incarnation: int | None = None  # of an earlier page: any other stream of this name is "gone"
+    bytes_max: int = STREAM_PAGE_BYTES
 
 
 class NodeEntries(Query[int]):

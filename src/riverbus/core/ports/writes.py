@@ -14,7 +14,18 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 import msgspec
 
 from riverbus._native import Tickets, size_of
-from riverbus.commands import FACTS, Command, LongTransaction, Publish, PublishOnce, PublishRun, ShardOf, XAdd, count_of
+from riverbus.commands import (
+    FACTS,
+    Command,
+    LongTransaction,
+    Publish,
+    PublishOnce,
+    PublishRun,
+    ShardOf,
+    StreamWrite,
+    XAdd,
+    count_of,
+)
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.rules import MEMORY, NONE, QUORUM, ChannelRule
@@ -142,6 +153,8 @@ def payloads_of(command: Command) -> Sequence[bytes]:
         return command.payloads
     if isinstance(command, XAdd):
         return (command.body,)
+    if isinstance(command, StreamWrite):
+        return command.bodies
     return (command.payload,) if isinstance(command, PublishOnce) else ()
 
 

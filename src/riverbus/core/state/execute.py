@@ -25,10 +25,10 @@ from riverbus.core.state.keys import commands as key_commands
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, together
-from riverbus.core.state.streams import append, deliveries, done, groups, inspection, stream, trimming
+from riverbus.core.state.streams import append, deliveries, done, groups, http_writes, inspection, stream, trimming
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
-_STREAMS = (append, deliveries, done, groups, inspection, stream, trimming)
+_STREAMS = (append, deliveries, done, groups, http_writes, inspection, stream, trimming)
 _COLLECTIONS = (algebra, common, hashes, lists, pops, sets, sorted_sets)
 _STRINGS = (bitmaps, hyperloglogs)
 _MODULES = (*_STREAMS, *_COLLECTIONS, *_STRINGS, cluster, key_commands, legacy, pubsub, scanning, sweeping)

@@ -161,6 +161,7 @@ _CHECKS: dict[type[AnyCommand], Callable[[AnyCommand], object]] = {
     commands.PutBack: _check_put_back,
     commands.XAdd: check_xadd,
     commands.XAddCapped: lambda it: most_fields(it.bodies),
+    commands.StreamWrite: lambda it: most_fields(it.bodies),
     commands.XTrim: lambda it: check_trim(it.trim),
     commands.Publish: _check_kind,
     commands.PublishOnce: _check_kind,

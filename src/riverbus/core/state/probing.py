@@ -142,7 +142,7 @@ def _may_be_read(uses: list[Use], cold: dict[bytes, Channel], count: int) -> dic
         if kind is XAdd and op.trim is not None:
             only_grows = channel.length + count <= (op.trim.maxlen or 0)
         else:
-            only_grows = (kind is Run or kind is XAdd) and channel.is_explicit
+            only_grows = (kind is Run or kind is XAdd or kind is commands.StreamWrite) and channel.is_explicit
         if not only_grows:
             found[name] = channel
     return found
@@ -245,6 +245,14 @@ def _xadd(probe: _Probe, command: XAdd, channel: Channel) -> None:
     probe.add(channel, 1, len(command.body))
     if command.trim is not None:
         probe.trim(channel, command.trim)
+
+
+@_READS.register
+def _stream_write(probe: _Probe, command: commands.StreamWrite, channel: Channel) -> None:
+    if command.verb == "create":
+        probe.make_stream(channel)
+    if channel.is_explicit or command.verb == "create":
+        probe.add(channel, len(command.bodies), sum(map(len, command.bodies)))
 
 
 @_READS.register

@@ -175,6 +175,9 @@ class Overlay(Keyspace):
     def _note_deletion(self, key: Key) -> None:
         """Nobody watches a copy."""
 
+    def expiry_event(self, event: str, key: StreamKey) -> None:
+        """Nobody reads a copy."""
+
     def _reclaim(self, memory: int) -> bool:
         while memory > self.store.room:
             if (freed := next(self.freeable, None)) is None:

@@ -35,6 +35,7 @@ NO_KEY_FOR_GROUP = ErrorReply(
 ID_TOO_SMALL = ErrorReply("ERR The ID specified in XADD is equal or smaller than the target stream top item")
 ID_ZERO = ErrorReply("ERR The ID specified in XADD must be greater than 0-0")
 EXHAUSTED = ErrorReply("ERR The stream has exhausted the last possible ID, unable to add more items")
+STREAM_CLOSED = ErrorReply("ERR the stream is closed, and takes no more entries")
 SETID_BELOW_DELETED = ErrorReply("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")
 SETID_BELOW_GIVEN_DELETED = ErrorReply(
     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from riverbus import commands
 from riverbus.commands import split_name, stored_name, touched_by
 from riverbus.commands.bounds import I64_MAX, I64_MIN
-from riverbus.core.model.levels import AT_HOME, LAZY_FLUSHDB
+from riverbus.core.model.levels import AT_HOME, HTTP_STREAMS, LAZY_FLUSHDB
 from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import CREATED
@@ -219,6 +219,7 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     floor = max(key.floor, target.last_id)
     memory = key.memory - len(key.name) + len(new_name)
     renamed = replace(key, name=new_name, version=space.index, memory=memory, floor=floor, log_name=log_name)
+    renamed.created = space.index if store.level >= HTTP_STREAMS else 0
     store.set_explicit(target, True)
     target.stream = renamed
     move(store, source, target)
@@ -239,9 +240,18 @@ def expire(space: Keyspace, command: commands.Expire) -> Reply:
         _delete(space, key)
         return 1
     space.set_expiry(key, at_ms)
-    if space.wants_events:
+    if type(key) is StreamKey:
+        _end_sliding(space, key, "expire")
+    elif space.wants_events:
         space.event("g", "expire", name)
     return 1
+
+
+def _end_sliding(space: Keyspace, key: StreamKey, event: str) -> None:
+    """EXPIRE and PERSIST replace a sliding TTL."""
+    if key.http is not None and key.http.ttl_s is not None:
+        space.set_http(key, replace(key.http, ttl_s=None, is_default_ttl=False))
+    space.expiry_event(event, key)
 
 
 def _may_expire(key: Key, at_ms: int, condition: str) -> bool:
@@ -262,7 +272,10 @@ def persist(space: Keyspace, command: commands.Persist) -> Reply:
     if key is None or key.expire_ms == NO_EXPIRY:
         return 0
     space.set_expiry(key, NO_EXPIRY)
-    space.event("g", "persist", key.name)
+    if type(key) is StreamKey:
+        _end_sliding(space, key, "persist")
+    else:
+        space.event("g", "persist", key.name)
     return 1
 
 

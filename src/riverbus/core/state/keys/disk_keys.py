@@ -1,4 +1,4 @@
-"""The keys that are stored in the catalog, with their channels: those of disk streams without groups and producers.
+"""The keys that are in the catalog, with their channels: those of disk streams without groups and IDMP producers.
 
 They are in no partition of the keyspace, and count as no memory. The resident ones are in the heap of expiries.
 The others are loaded when they are due, by an index in the catalog, so keys expire in the same order on every replica.
@@ -19,7 +19,7 @@ from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.idempotency.keys import Producers
 from riverbus.core.state.keys.expiries import Expiries, Find
-from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, StreamKey
+from riverbus.core.state.keys.key import NO_EXPIRY, HttpState, StreamKey
 from riverbus.messages import MessageId
 
 _DEADLINE = Struct(">QQ")  # how often FLUSHALL had run, and when the key expires
@@ -37,6 +37,8 @@ class _Record(NamedTuple):
     floor: MessageId
     is_channel: bool | None
     revision: int
+    created: int = 0  # these two are left out unless one is set, as level 9 lacks them
+    http: HttpState | None = None
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -69,13 +71,15 @@ class DiskKeys:
         idmp = producers.duration_s, producers.size, producers.added, producers.duplicates
         rest = key.max_deleted, key.node_base, key.floor, key.is_channel, max(key.revision, key.version)
         deadline = b"" if key.expire_ms == NO_EXPIRY else _DEADLINE.pack(key.flushes, key.expire_ms)
-        return _encode((key.version, key.flushes, idmp, key.expire_ms, *rest)), deadline
+        newer = (key.created, key.http) if key.created or key.http is not None else ()
+        return _encode((key.version, key.flushes, idmp, key.expire_ms, *rest, *newer)), deadline
 
     def decode(self, channel: Channel, data: bytes) -> None:
-        version, flushes, idmp, expire_ms, *rest = _decode(data)
+        version, flushes, idmp, expire_ms, *rest, created, http = _decode(data)
         name = channel.name.removeprefix(APART_PREFIX)
-        memory = KEY_COST + STREAM_COST + len(name)
-        key = StreamKey(name, channel.epoch, version, flushes, {}, Producers(*idmp), memory, expire_ms, expire_ms)
+        key = StreamKey(name, channel.epoch, version, flushes, {}, Producers(*idmp), 0, expire_ms, expire_ms)
+        key.created, key.http = created, http
+        key.memory = key.record_memory()
         key.max_deleted, key.node_base, key.floor, key.is_channel, key.revision = rest  # type: ignore[assignment]
         key.log_name, key.is_on_disk, key.is_cataloged, channel.stream = channel.name, True, True, key
 

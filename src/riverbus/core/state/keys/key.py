@@ -13,11 +13,15 @@ from typing import Any, ClassVar, Self, final
 import msgspec
 
 from riverbus._native import Deque, Pending, Table
+from riverbus.commands import StreamProducer
 from riverbus.core.state.idempotency.keys import Producers
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
+from riverbus.messages.http_streams import JSON
 
 KEY_COST = 200  # memory of a key's object, its name, and its slot in the keyspace
 STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
+HTTP_COST = 250  # memory of an `HttpState`, without its strings and producers
+HTTP_PRODUCER_COST = 170
 COLLECTION_COST = 340  # like KEY_COST, with an empty container
 ELEMENT_COST_MIN, ELEMENT_COST_MAX = 48, 136  # what large containers charge for an element beside its strings
 GROUP_COST = 500
@@ -168,6 +172,31 @@ class Group(msgspec.Struct, gc=False):
 
 
 @final
+class HttpState(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What the Durable Streams protocol keeps of a stream. Copies of the key share it, and it is stored as it is."""
+
+    content_type: bytes
+    start: MessageId = ID_MIN  # the offset of the empty stream, if a PUT has created it
+    is_closed: bool = False
+    ttl_s: int | None = None  # a sliding TTL
+    is_default_ttl: bool = False  # it is the app's, and the PUT has named none
+    seq: bytes | None = None  # the last Stream-Seq
+    producers: tuple[
+        StreamProducer, ...
+    ] = ()  # the longest silent first; a closed stream keeps only its closer
+
+    @property
+    def memory(self) -> int:
+        held = HTTP_COST + len(self.content_type) + len(self.seq or b"")
+        for producer in self.producers:
+            held += HTTP_PRODUCER_COST + len(producer.id)
+        return held
+
+
+OF_XADD = HttpState(JSON)  # holds for a stream that has none of its own
+
+
+@final
 class StreamKey(msgspec.Struct, gc=False):
     type_name: ClassVar[str] = "stream"
 
@@ -188,7 +217,9 @@ class StreamKey(msgspec.Struct, gc=False):
     revision: int = 0  # if above `version`: the index of the entry that last changed its groups or settings
     log_name: bytes = b""  # of the channel that has its entries: `name`, unless it is apart (streams/stream.py)
     is_on_disk: bool = False  # as its channel is
-    is_cataloged: bool = False  # it is on disk, and has no groups or producers (disk_keys.py)
+    is_cataloged: bool = False  # it is on disk, and has no groups or IDMP producers (disk_keys.py)
+    created: int = 0  # the index of the entry that gave it this name; 0 if that was below level 10
+    http: HttpState | None = None
 
     def frozen(self) -> StreamKey:
         copied = copy(self)
@@ -196,10 +227,13 @@ class StreamKey(msgspec.Struct, gc=False):
         copied.producers = self.producers.frozen()
         return copied
 
+    def record_memory(self) -> int:
+        """The memory of all that a record of the catalog can hold."""
+        return KEY_COST + STREAM_COST + len(self.name) + (0 if self.http is None else self.http.memory)
+
     def counted(self) -> int:
         """The value that `memory` must have."""
-        held = KEY_COST + STREAM_COST + len(self.name) + self.producers.memory
-        return held + sum(group.memory for group in self.groups.values())
+        return self.record_memory() + self.producers.memory + sum(group.memory for group in self.groups.values())
 
     def invariants(self) -> None:
         assert self.memory == self.counted()
@@ -207,6 +241,7 @@ class StreamKey(msgspec.Struct, gc=False):
             assert name == group.name
             group.invariants()
         self.producers.invariants()
+        assert self.http is None or self.http.ttl_s is None or self.expire_ms != NO_EXPIRY
 
 
 class CollectionKey(msgspec.Struct, gc=False):

@@ -17,10 +17,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from zlib import crc32
 
+from msgspec.msgpack import Encoder
+from xxhash import xxh3_64_intdigest
+
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.core.access.replicated import AclState
-from riverbus.core.model.levels import ALL_OR_NOTHING, NAMED_DELETIONS, STAMPS
+from riverbus.core.model.levels import ALL_OR_NOTHING, HTTP_STREAMS, NAMED_DELETIONS, STAMPS
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import Event
@@ -33,7 +36,7 @@ from riverbus.core.state.keys.deletions import Deletions
 from riverbus.core.state.keys.disk_keys import DiskKeys
 from riverbus.core.state.keys.expiries import Expiries
 from riverbus.core.state.keys.flushing import remove_flushed
-from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, Key, StreamKey, StringKey
+from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, STREAM_COST, HttpState, Key, StreamKey, StringKey
 from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.core.state.presence import HookQueue, PresenceState
 from riverbus.core.state.web_offsets import WebOffsets
@@ -47,6 +50,8 @@ SMALL_KEYS = 256  # FLUSHDB goes through so many at once, if all are in memory
 # Keys that one entry gives back to the allocator. Towards the end there are few: then each key is the last one in its
 # block of memory, and to free a block costs a hundred times as much as to free a key.
 GARBAGE_MIN, GARBAGE_MAX = 32, 2048
+
+_encode = Encoder().encode
 
 
 class Keyspace:
@@ -77,7 +82,7 @@ class Keyspace:
         self.changes: list[Event] = []  # these three are for the present `AppliedEntry`
         self.expired = 0
         self.work = 0
-        self.digest = 0  # for the running hash: a sum over the collections that the present entry has changed
+        self.digest = 0  # for the running hash: a sum over the collections and `HttpState`s that the entry has changed
         self.is_admitted = False  # a transaction is being applied that was admitted as a whole (admission.py)
         self.flushed: list[dict[bytes, Key]] = []  # deleted by FLUSHALL; their streams still have messages
         self.garbage: list[Key] = []  # deleted, but not freed yet
@@ -202,6 +207,13 @@ class Keyspace:
         if self.wants_events:
             self.events.setdefault(self.store.operation, []).append((kind, event, name))
 
+    def expiry_event(self, event: str, key: StreamKey) -> None:
+        """Readers over HTTP learn of a stream's new expiry, whether or not events are wanted."""
+        if self.wants_events:
+            self.event("g", event, key.name)
+        else:
+            self.changes.append(("g", event, key.name))
+
     def admits(self, memory: int) -> bool:
         """May a write take so much more memory? Frequent commands skip this call if it fits into `store.room`."""
         return self.is_admitted or self._reclaim(memory) or self.store.cut.refuse()
@@ -224,6 +236,14 @@ class Keyspace:
         key.memory += memory
         self.store.charge_keys(memory)
 
+    def set_http(self, key: StreamKey, state: HttpState) -> None:
+        growth = state.memory - (0 if key.http is None else key.http.memory)
+        self.changed(key)
+        key.http = state
+        self.digest += xxh3_64_intdigest(_encode(state))
+        if growth:
+            self.charge_stream(key, growth)
+
     def refile(self, key: StreamKey, memory: int, log_name: bytes = b"") -> None:
         """The key of a disk stream grows by `memory`, and so may leave the catalog or enter it. It was touched."""
         self._unfile(key)
@@ -233,7 +253,7 @@ class Keyspace:
 
     def _file(self, key: Key) -> None:
         if type(key) is StreamKey and key.is_on_disk:
-            key.is_cataloged = key.memory == KEY_COST + STREAM_COST + len(key.name)
+            key.is_cataloged = key.memory == key.record_memory()
             self._file_on_disk(key, True)
             if key.is_cataloged:
                 return
@@ -301,6 +321,7 @@ class Keyspace:
         store, memory = self.store, KEY_COST + STREAM_COST + len(name)
         key = StreamKey(name, store.epoch, self.index, store.flushes, {}, Producers(), memory, floor=floor)
         channel.stream, key.log_name, key.is_on_disk = key, channel.name, channel.is_on_disk
+        key.created = self.index if store.level >= HTTP_STREAMS else 0
         self.add(key)
         return key
 

@@ -40,6 +40,7 @@ from riverbus.core.state.keys.key import (
     Consumer,
     Group,
     HashKey,
+    HttpState,
     Key,
     ListKey,
     SetKey,
@@ -118,6 +119,8 @@ class _Stream(NamedTuple):
     memory: int
     is_channel: bool | None = None  # left out if None, as lower levels lack it
     revision: int = 0  # left out unless it is above the version
+    created: int = 0  # these two are left out unless one is set
+    http: HttpState | None = None
 
 
 class _Group(NamedTuple):
@@ -233,10 +236,13 @@ def records_of(key: Key) -> Iterator[Record]:
     stream = _Stream(
         key.name, key.version, key.expire_ms, key.max_deleted, key.floor, key.node_base, idmp, *counts, key.is_channel
     )
-    if key.revision > key.version:
-        yield STREAM, _encode(stream._replace(revision=key.revision))
+    revision = key.revision if key.revision > key.version else 0
+    if key.created or key.http is not None:
+        yield STREAM, _encode((*stream[:-3], revision, key.created, key.http))
+    elif revision:
+        yield STREAM, _encode((*stream[:-3], revision))
     else:
-        yield STREAM, _encode(stream[: -2 if key.is_channel is None else -1])
+        yield STREAM, _encode(stream[: -4 if key.is_channel is None else -3])
     for group in key.groups.values():
         counts = group.next_number, len(group.numbers), group.pending.length
         yield GROUP, _encode(_Group(group.name, group.last_id, group.entries_read, *counts))
@@ -410,6 +416,8 @@ class KeyspaceRestore:
             revision=record.revision,
             log_name=channel.name,
             is_on_disk=channel.is_on_disk,
+            created=record.created,
+            http=record.http,
         )
         self._groups_left, self._producers_left = record.groups, record.producers
 

@@ -17,7 +17,7 @@ from riverbus.core.state.channels.history import Id
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
-from riverbus.core.state.streams.stream import COST_MAX, create, is_of_xadd, lack_of_room, note_mixed, separate
+from riverbus.core.state.streams.stream import COST_MAX, create, is_of_xadd, lack_of_room, note_mixed, renew, separate
 from riverbus.core.state.streams.trimming import trim
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, XADD, ErrorReply, MessageId, Reply
 
@@ -73,7 +73,9 @@ def _open_stream(
     floor: Id | None = None,
 ) -> tuple[Channel, Id] | ErrorReply:
     """Like `open_channel`, for a stream that may have to be made. A client's own `floor` replaces that of the key."""
-    store = space.store
+    store, http = space.store, None if key is None else key.http
+    if http is not None and http.is_closed:
+        return replies.STREAM_CLOSED
     if key is None or channel is None or not store.is_ready(channel, key.epoch, floor or key.floor, count, memory):
         if (refusal := lack_of_room(space, name, channel, memory)) is not None:
             return refusal
@@ -85,6 +87,8 @@ def _open_stream(
         if not _prepare(space, key, channel, kind, count, floor or key.floor):
             return replies.EXHAUSTED
     key.version = space.index
+    if http is not None and http.ttl_s is not None:
+        renew(space, key, http.ttl_s)
     if key.is_channel is (kind == XADD):
         note_mixed(space, key)
     if space.wants_events and kind == XADD:
@@ -154,12 +158,16 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
 
 @GROWTH.register
 def _append_growth(estimate: Estimate, command: XAdd | Publish) -> None:
-    coming = estimate.forecasts[command[0]]
     bodies = (command.body,) if isinstance(command, XAdd) else tuple(command.payloads)
+    note_entries(estimate, command[0], bodies, isinstance(command, XAdd) or command.kind == XADD)
+
+
+def note_entries(estimate: Estimate, name: bytes, bodies: tuple[bytes, ...], have_fields: bool) -> None:
+    coming = estimate.forecasts[name]
     coming.entries += len(bodies)
     coming.size += sum(map(len, bodies))
     coming.largest = max(coming.largest, *map(len, bodies))
-    if isinstance(command, XAdd) or command.kind == XADD:
+    if have_fields:
         coming.widest = max(coming.widest, most_fields(bodies))
 
 

@@ -86,6 +86,13 @@ def create(space: Keyspace, name: bytes, is_for_group: bool = False, is_shared: 
     return Found(key, channel)
 
 
+def renew(space: Keyspace, key: StreamKey, ttl_s: int) -> None:
+    """Keeps a sliding TTL. The expiry is set an eighth further than needed, so that few reads and appends move it."""
+    if key.expire_ms < space.time_ms + 1000 * ttl_s:
+        space.set_expiry(key, space.time_ms + 1125 * ttl_s)
+        space.expiry_event("expire", key)
+
+
 def xsetid(space: Keyspace, command: XSetId) -> Reply:
     if command.max_deleted is not None and command.last_id < command.max_deleted:
         return replies.SETID_BELOW_GIVEN_DELETED

@@ -1,0 +1,125 @@
+"""The writes of streams over HTTP (Durable Streams, sections 5.1 to 5.4), and BUS.CLOSE.
+
+All checks that depend on the stream are made when the command is applied (core/state/streams/http_writes.py), so a race
+has one winner. The reply is a few bytes, which a feed carries as they are. `written_of` reads them.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from struct import Struct
+from typing import Annotated, Literal, NamedTuple
+
+from msgspec import Meta
+
+from riverbus.commands.bounds import Count, Name, Value
+from riverbus.commands.facts import HTTP_STREAMS, WRITE, Order, command
+from riverbus.limits import STREAM_HEADER_BYTES_MAX, STREAM_MESSAGES_MAX, STREAM_TTL_S_MAX
+from riverbus.messages import MessageId
+
+_Header = Annotated[bytes, Meta(max_length=STREAM_HEADER_BYTES_MAX)]
+_DATA = b"data"
+_pack_lengths = Struct("<3I").pack
+_WRITTEN = Struct("<B?4Q")
+
+
+class StreamProducer(NamedTuple):
+    """The headers Producer-Id, Producer-Epoch and Producer-Seq."""
+
+    id: _Header
+    epoch: Count
+    seq: Count
+
+
+@command(
+    "",
+    Order.WRITE,
+    keys=WRITE,
+    log=18,
+    level=HTTP_STREAMS,
+    is_plain=True,
+    work=lambda it: 1 + len(it.bodies) // 16,
+)
+class StreamWrite(NamedTuple):
+    """PUT is "create", POST is "append", and a read may need "renew". Each of them renews a sliding TTL.
+
+    An append without `bodies` only closes. Reply: see `written_of`; or an OOM error if the memory or disk is full.
+    """
+
+    key: Name
+    verb: Literal["create", "append", "renew"]
+    bodies: Annotated[tuple[Value, ...], Meta(max_length=STREAM_MESSAGES_MAX)] = ()  # made by `stream_entry`
+    content_type: _Header = b""  # compared without case and parameters, and in an append only if it has bodies
+    closes: bool = False
+    bytes_max: Count = 0  # of all bodies that the stream has afterwards. 0: no limit
+    seq: _Header | None = None  # Stream-Seq. This and the next are for an append
+    producer: StreamProducer | None = None
+    ttl_s: Annotated[int, Meta(ge=0, le=STREAM_TTL_S_MAX)] | None = None  # the rest is for "create"
+    expire_ms: Count | None = None  # Stream-Expires-At. It counts only without `ttl_s`
+    is_default_ttl: bool = False  # `ttl_s` is the app's, and the request has named no expiry
+
+
+@command("", Order.WRITE, keys=WRITE, log=25, level=HTTP_STREAMS, is_plain=True, frees_space=True)
+class StreamDelete(NamedTuple):
+    """DEL of a stream only, which a full disk does not refuse. Reply: see `written_of`."""
+
+    key: Name
+
+
+@command("bus.close", Order.WRITE, keys=WRITE, log=19, level=HTTP_STREAMS, is_plain=True)
+class BusClose(NamedTuple):
+    """Reply: 1, or 0 if the stream was closed already."""
+
+    key: Name
+
+
+class StreamVerdict(IntEnum):
+    """What became of a write, with the protocol's status. The running hash covers the numbers."""
+
+    CREATED = 0  # 201
+    DONE = 1  # appended, closed, renewed or deleted: 204, but 200 for a producer's append with messages
+    EXISTS = 2  # with the same configuration: 200
+    DUPLICATE = 3  # of a producer: 204
+    ABSENT = 4  # 404
+    OTHER_TYPE = 5  # the key is no stream: 409
+    OTHER_CONFIGURATION = 6  # 409
+    CLOSED = 7  # 409
+    OTHER_CONTENT_TYPE = 8  # 409
+    STALE_EPOCH = 9  # 403
+    EPOCH_NOT_AT_ZERO = 10  # 400
+    SEQUENCE_GAP = 11  # 409
+    STALE_SEQ = 12  # Stream-Seq is not above the last one: 409
+    TOO_LARGE = 13  # 413
+
+
+class StreamWritten(NamedTuple):
+    verdict: StreamVerdict
+    is_closed: bool
+    tail: MessageId  # 0-0 if there is no stream
+    epoch: int  # the producer's epoch at the stream
+    seq: int  # the producer's highest accepted number; with SEQUENCE_GAP the expected one
+
+    @property
+    def has_appended(self) -> bool:
+        """Were the command's bodies stored? Their ids are consecutive, and end at `tail`."""
+        return self.verdict <= StreamVerdict.DONE
+
+
+_VERDICTS = tuple(StreamVerdict)
+pack_written = _WRITTEN.pack  # the fields of `StreamWritten`, with the tail as two numbers
+
+
+def written_of(reply: bytes) -> StreamWritten:
+    """Reads the reply of a `StreamWrite` or `StreamDelete`."""
+    verdict, is_closed, ms, seq, *producer = _WRITTEN.unpack(reply)
+    return tuple.__new__(StreamWritten, (_VERDICTS[verdict], is_closed, tuple.__new__(MessageId, (ms, seq)), *producer))
+
+
+def stream_entry(message: bytes | memoryview) -> bytes:
+    """The body of an entry with the one field `data`, as `encode_fields` makes it."""
+    return b"".join((_pack_lengths(2, len(_DATA), len(message)), _DATA, message))
+
+
+def media_type(content_type: bytes) -> bytes:
+    """What two content types must agree in."""
+    return content_type.partition(b";")[0].strip().lower()

@@ -1,0 +1,57 @@
+"""Reads a page of a stream for the Durable Streams protocol, and decides which offsets are gone.
+
+An offset is only an id, and does not say which stream gave it. But ids of the name's earlier streams are at or below
+the key's `floor`, and those that a restore has lost are below its gap. There an offset counts only if this stream can
+have given it. That leaves one case: a client has chosen the same id in two streams, or RENAME has brought it.
+"""
+
+from __future__ import annotations
+
+from riverbus._native import Channel
+from riverbus.core.ports.queries import ReadStream
+from riverbus.core.state.channels import history
+from riverbus.core.state.keys.key import NO_EXPIRY, OF_XADD, StreamKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.limits import STREAM_PAGE_ENTRIES_MAX
+from riverbus.messages import ID_MIN, MessageId
+from riverbus.messages.http_streams import NOW, StreamFacts, StreamPage
+
+
+def read_page(space: Keyspace, query: ReadStream, now_ms: int) -> StreamPage:
+    """It may need the disk."""
+    key = space.see(query.key, now_ms)
+    if type(key) is not StreamKey:
+        return StreamPage("absent" if key is None else "other")
+    channel = space.store.get(key.log_name)
+    assert channel is not None
+    facts, after = facts_of(key, channel), query.after
+    if query.incarnation is not None and query.incarnation != key.created:
+        return StreamPage("gone", facts)
+    if isinstance(after, str):
+        after = facts.tail if after == NOW else facts.floor
+    elif after == ID_MIN and channel.added == channel.length:
+        after = facts.floor  # the tail of a stream that XGROUP CREATE has made, before its first entry
+    elif not facts.floor <= after <= facts.tail or not _may_be_own(space, key, channel, after):
+        return StreamPage("gone", facts)
+    if after == facts.tail:
+        return StreamPage("found", facts, [], after)
+    read = history.read_after(channel, -1, after, STREAM_PAGE_ENTRIES_MAX, query.bytes_max, None)
+    return StreamPage("found", facts, read.runs, read.cursor)
+
+
+def facts_of(key: StreamKey, channel: Channel) -> StreamFacts:
+    state, expire_ms = key.http or OF_XADD, None if key.expire_ms == NO_EXPIRY else key.expire_ms
+    return StreamFacts(
+        key.created, state.content_type, channel.dropped_id, channel.last_id, state.is_closed, state.ttl_s, expire_ms
+    )
+
+
+def _may_be_own(space: Keyspace, key: StreamKey, channel: Channel, offset: MessageId) -> bool:
+    """The offset is between the stream's dropped id and its last one."""
+    if offset > key.floor and offset >= space.store.restore_gaps.last:
+        return True
+    if offset in (channel.last_id, key.max_deleted, (key.http or OF_XADD).start):
+        return True
+    if offset == channel.dropped_id:  # until something is trimmed, that is the last id of the stream before this one
+        return offset > key.floor or (channel.added > channel.length and key.max_deleted < offset)
+    return bool(history.read_range(channel, -1, offset, offset, 1))
