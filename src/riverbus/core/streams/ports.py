@@ -1,0 +1,60 @@
+"""The borders of core/streams/: where readers get their pages, and where the pages go.
+
+A live reader waits in `Delivery.blocked` under its stream's key, from before its first `read` until it ends. So a
+source knows which keys are followed, and wakes their readers with `BlockedReads.on_run` or `on_events`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+
+from riverbus.core.ports.queries import ReadStream
+from riverbus.core.pusher.ports import WebEncoder
+from riverbus.messages import BusError
+from riverbus.messages.http_streams import StreamPage
+
+if TYPE_CHECKING:
+    from riverbus.core.ports.interfaces import Output
+
+OnPage: TypeAlias = Callable[[StreamPage | BusError], None]
+Shared: TypeAlias = dict[Hashable, Any] | None  # a cache for the readers of one key that are woken together
+
+
+class StreamSource(Protocol):
+    """A node has its replicas (local.py). A gateway has the tails that it follows, and its home."""
+
+    def read(self, query: ReadStream, is_live: bool, done: OnPage) -> None:
+        """A page that shows all that was acknowledged before this call. `done` is called once, perhaps at once.
+
+        With `is_live`, the key's waiters must be woken after every change that this page does not show.
+        After `Unavailable` the reader asks again, for up to `Backend.wait_s`. Any other error ends it.
+        The query stays as it is until `done`, but no longer.
+        """
+
+    def peek(self, query: ReadStream) -> StreamPage | None:
+        """For a live reader that was woken: the page as this process knows it now, without a read index or any wait.
+
+        None if it can't say. The reader then calls `read`, as it does to confirm any status but "found".
+        So the page may be older than one that `read` gave.
+        """
+
+
+class EventEncoder(WebEncoder, Protocol):
+    """wire/streams/events.py has the one for server-sent events."""
+
+    def page(self, page: StreamPage, cursor: int) -> bytes:
+        """A data event if the page has entries, and then a control event."""
+
+
+class ReadClient(Protocol):
+    """A GET or HEAD. It gets one call of `answer` or `fail`, or else of `open_events`."""
+
+    def answer(self, page: StreamPage, shared: Shared) -> None:
+        """The page has any status. All readers that get the same `shared` and the same page may share its bytes."""
+
+    def fail(self, error: Exception) -> None:
+        """A `BusError`, or a `BadRequest`."""
+
+    def open_events(self, page: StreamPage) -> tuple[Output, EventEncoder] | None:
+        """Begins an event stream, whose first page was found. None if the client has gone."""
