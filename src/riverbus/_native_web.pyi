@@ -53,7 +53,8 @@ class HttpService:
     def respond(self, answers: Sequence[tuple[Request, int, tuple[str, ...], bytes]]) -> None:
         """Each has a status, header lines and a body. Only a request's first response counts.
 
-        It adds Date, Content-Length and Connection. Raises ValueError for a line break in a line, and writes nothing.
+        It adds Date, Connection, and Content-Length unless the status is 204 or 304. Raises ValueError for a line break
+        in a line, and writes nothing.
         """
 
 class HttpConnection(asyncio.Protocol):

@@ -471,6 +471,18 @@ HTTP_PIECE_BYTES = 2 * KIB  # for a head's separators; a longer head is parsed o
 HTTP_HEAD_BYTES_MAX = 16 * KIB  # a request's URL and headers
 ADMIN_HEAD_BYTES_MAX = HTTP_HEAD_BYTES_MAX + 3 * CHANNEL_BYTES_MAX  # the console has percent-encoded names in URLs
 HTTP_CHUNKS_MAX = 2048  # the chunks of a request's body: a millisecond
+HTTP_UNREAD_BYTES_MAX = 128 * MIB  # large responses that clients have not read; then the oldest lose their connections
+
+STREAM_NAME_BYTES_MAX = 512  # in a URL, where escapes may triple it
+STREAM_BODY_BYTES_MAX = 4 * MIB  # the batches of the official producer pass 1 MiB
+STREAM_BYTES_DEFAULT = (
+    64 * MIB
+)  # of a stream that is written over HTTP: a writer with a token can't fill the disk by one
+STREAM_JSON_DEPTH_MAX = 256  # of a message: every parser on its way has room for so many levels
+STREAM_EVENT_BYTES = 128 * KIB  # of the entries in one event: a reader that stops reading holds one or two of them
+STREAM_LONG_POLL_S = 20.0  # proxies wait 30 s or more for a response
+STREAM_EVENTS_S = 60.0  # an event stream ends then, as the protocol advises, and its client may move to another node
+STREAM_RETRY_S = 0.1  # the pause before a request tries its shard again: short beside an election
 
 # --- gateways ---------------------------------------------------------------------------------------------------------
 

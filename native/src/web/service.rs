@@ -145,6 +145,7 @@ impl HttpService {
         for line in lines {
             push_line(&mut bytes, line.cast::<PyString>()?.to_str()?)?;
         }
+        let body = body.filter(|_| !matches!(status, 204 | 304)); // RFC 9110, section 8.6
         if let Some(body) = body {
             push(&mut bytes, &["content-length: ", digits.format(body.len()), "\r\n"]);
         }

@@ -53,6 +53,8 @@ from riverbus.core.ports.writes import Write
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.streams.local import LocalSource
+from riverbus.core.streams.service import StreamService
 from riverbus.core.turn.base import CoreBase
 from riverbus.core.turn.peer_inbox import PeerInbox
 
@@ -88,6 +90,7 @@ class Engine(CoreBase):
         self.registry.take_directly(HANDLERS, BATCHED)
         self.registry.reports.add("groups", Groups(self, self.local).report)
         self.pusher = PusherService(self.registry, settings.origin)
+        self.streams = StreamService(self.pusher, LocalSource(self.registry))
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal
         self.flushed_batch, self.completed_batch = bootstrap(settings, log)

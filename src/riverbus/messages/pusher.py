@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeAlias, TypeVar
 import msgspec
 
 from riverbus.limits import (
+    STREAM_BYTES_DEFAULT,
     WEB_CHANNEL_LENGTH_MAX,
     WEB_EVENT_BYTES_MAX,
     WEB_EVENTS_PER_SECOND,
@@ -54,6 +55,14 @@ def decode_json(decoder: msgspec.json.Decoder[Decoded], text: bytes | bytearray 
         return decoder.decode(mended)
 
 
+class BadRequest(Exception):
+    """An HTTP request can't be carried out. `status` is the HTTP status."""
+
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(text)
+        self.status = status
+
+
 class Webhook(msgspec.Struct, frozen=True, kw_only=True):
     """A URL that an app wants its channels' events posted to. `events` and `channels` are glob patterns."""
 
@@ -92,6 +101,14 @@ class App(
     grace_s: float = WEB_GRACE_S  # for a member whose last web client is gone
     webhooks: tuple[Webhook, ...] = ()
     is_local: bool = False  # the built-in one: only for web clients and programs of this machine
+    own_stream_prefix: bytes | None = None  # see `stream_prefix`
+    stream_ttl_s: int | None = None  # for a PUT without an expiry
+    stream_bytes_max: int = STREAM_BYTES_DEFAULT  # for appends over HTTP
+
+    @property
+    def stream_prefix(self) -> bytes:
+        """The key of a stream over HTTP is this and its name. No channel's name has a colon, so none shares its log."""
+        return self.prefix + b"stream:" if self.own_stream_prefix is None else self.own_stream_prefix
 
     @property
     def secrets(self) -> tuple[str, ...]:

@@ -54,6 +54,7 @@ class HttpServer:
         self.on_evicted = on_evicted
         self.connections: set[Connection] = set()
         self.evictable: Newcomers[Connection] = Newcomers()
+        self.unread = Unread()
         self.tasks: set[asyncio.Task[None]] = set()  # of requests in flight
         self.intake = Intake(lambda _connections, requests, _size: serve(requests), sys.maxsize)
         self._ports: list[Port] = []
@@ -114,13 +115,14 @@ class HttpServer:
 class Connection(HttpConnection):
     """The server keeps track of it, and may evict it."""
 
-    __slots__ = ("peer", "server")
+    __slots__ = ("_host", "_on_gone", "peer", "server")
 
     def __new__(cls, server: HttpServer) -> Self:
         return super().__new__(cls, server.service)
 
     def __init__(self, server: HttpServer) -> None:
         self.server = server
+        self._on_gone: Callable[[], None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -130,14 +132,33 @@ class Connection(HttpConnection):
             evicted = server.evictable.give_up()
             server.on_evicted(evicted.peer)
             evicted.transport.abort()
-        server.evictable.enter(self, host_of(str(self.peer)))
+        self._host = host_of(str(self.peer))
+        server.evictable.enter(self, self._host)
         server.connections.add(self)
         if isinstance(socket := transport.get_extra_info("socket"), Socket):
             socket.set_reader(self, self, server.intake)
 
+    def hold(self, on_gone: Callable[[], None]) -> None:
+        """Its request waits under another limit, so it is not evicted. `on_gone` is called if the client stops."""
+        self._on_gone = on_gone
+        self.server.evictable.leave(self)
+
+    def release(self) -> None:
+        self._on_gone = None
+        if self in self.server.connections:
+            self.server.evictable.enter(self, self._host)
+
+    def eof_received(self) -> bool | None:
+        stays_open = super().eof_received()
+        if self._on_gone is not None:
+            self._on_gone()
+        return stays_open
+
     def connection_lost(self, error: Exception | None) -> None:
         self._leave()
         super().connection_lost(error)
+        if self._on_gone is not None:
+            self._on_gone()
 
     def detach(self) -> None:
         self._leave()
@@ -146,6 +167,33 @@ class Connection(HttpConnection):
     def _leave(self) -> None:
         self.server.connections.discard(self)
         self.server.evictable.leave(self)
+        self.server.unread.forget(self)
+
+
+class Unread:
+    """Limits the large responses that wait for their clients. A connection has one: it serves no request meanwhile."""
+
+    def __init__(self) -> None:
+        self._sizes: dict[Connection, int] = {}  # as they were weighed, the oldest first
+        self._bytes = 0
+
+    def add(self, connection: Connection) -> list[Connection]:
+        """Returns the connections that have to make room. The caller aborts them."""
+        self.forget(connection)
+        if size := connection.transport.get_write_buffer_size():
+            self._sizes[connection] = size
+            self._bytes += size
+        if self._bytes <= limits.HTTP_UNREAD_BYTES_MAX:
+            return []
+        self._sizes = {each: size for each in self._sizes if (size := each.transport.get_write_buffer_size())}
+        self._bytes, given_up = sum(self._sizes.values()), []
+        while self._bytes > limits.HTTP_UNREAD_BYTES_MAX * 7 // 8:  # so that the next ones need not weigh all again
+            given_up.append(oldest := next(iter(self._sizes)))
+            self.forget(oldest)
+        return given_up
+
+    def forget(self, connection: Connection) -> None:
+        self._bytes -= self._sizes.pop(connection, 0)
 
 
 def connection_of(request: Request) -> Connection:

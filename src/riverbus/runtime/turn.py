@@ -20,6 +20,7 @@ SECONDS_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.02, 0.
 if TYPE_CHECKING:
     from riverbus.core.pusher.service import PusherService
     from riverbus.core.sessions.registry import Registry
+    from riverbus.core.streams.service import StreamService
 
 
 class Histogram:
@@ -102,6 +103,9 @@ class Core(Backend, Protocol):
 
     @property
     def pusher(self) -> PusherService: ...
+
+    @property
+    def streams(self) -> StreamService: ...
 
     def is_unfit(self) -> bool: ...
 

@@ -59,6 +59,8 @@ class AppTraffic(Struct):
     sent_bytes: int = 0
     api_requests: int = 0
     published_events: int = 0
+    stream_reads: int = 0
+    stream_messages: int = 0
 
 
 class WebSessions(Protocol):

@@ -32,19 +32,12 @@ from riverbus.messages import (
     RunIds,
 )
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, TRACEPARENT, App, Event, is_target
+from riverbus.messages.pusher import BadRequest as BadRequest
 
 Outcome: TypeAlias = list[bytes] | BusError  # an id per channel; 0-0 if it keeps nothing
 OnPublished: TypeAlias = Callable[[Outcome], None]
 Asker = TypeVar("Asker")  # stands for a request
 _Message: TypeAlias = Publish | PublishOnce
-
-
-class BadRequest(Exception):
-    """A backend's request can't be carried out. `status` is the HTTP status."""
-
-    def __init__(self, status: int, text: str) -> None:
-        super().__init__(text)
-        self.status = status
 
 
 class NewEvent(msgspec.Struct):

@@ -28,7 +28,7 @@ from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import AppTraffic, Handlers, WebEncoder
 from riverbus.core.pusher.resuming import NamedSession, Returns
 from riverbus.core.pusher.session import WebSession
-from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, WEB_CLIENTS, Rates, Tally
+from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, EVENTS, WEB_CLIENTS, Rates, Tally
 from riverbus.core.pusher.users import SignedIn
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError
@@ -54,6 +54,7 @@ class PusherService:
         self.traffic = defaultdict[str, AppTraffic](AppTraffic)  # by app id
         self.sessions: dict[str, WebSession] = {}  # by socket id
         registry.web_clients = self.sessions
+        self._readers = 0  # live readers of streams that have no session (core/streams/)
         self.handlers: Handlers = {
             Join: partial(subscribing.join, self.presence),
             Quit: partial(subscribing.quit_, self.presence),
@@ -66,6 +67,7 @@ class PusherService:
         self._origin = origin
         self._opened = 0
         self.tally = Tally()
+        self.event_rates = Rates(self.tally, EVENTS)  # of events and writes of streams, by the app's id
         self._arrivals = Rates(self.tally, ARRIVALS)  # by key and address
         self._line: deque[WebSession] = deque()  # the clients, in the order in which they are polled
         self._is_polling = False
@@ -122,10 +124,13 @@ class PusherService:
             return Failure(4003, "this app is disabled")
         return Failure(4100, "this node reaches no majority of its cluster") if self.is_alone else None
 
-    def crowd(self, app: App, address: str, web_clients_max: int) -> Failure | None:
-        """Why a limit refuses one more client now, or None. pusher-js then reconnects, perhaps to another node."""
+    def crowd(self, app: App, address: str, web_clients_max: int, is_new: bool = True) -> Failure | None:
+        """Why a limit refuses one more client now, or None. pusher-js then reconnects, perhaps to another node.
+
+        A long poll is not `is_new`: its client sends one for every message.
+        """
         others = self.tally.of_others
-        if len(self.sessions) + others(WEB_CLIENTS) >= web_clients_max:
+        if len(self.sessions) + self._readers + others(WEB_CLIENTS) >= web_clients_max:
             return self._over_limit(WEB_FULL, address, "this node is at its connection limit")
         if (
             app.web_clients_max
@@ -133,7 +138,7 @@ class PusherService:
         ):
             return self._over_limit(WEB_FULL, address, "this app is at its connection limit on this node")
         who = f"{app.key} {host_of(address)}"
-        if self._arrivals.is_over(who, app.web_clients_per_second, self.registry.backend.time()):
+        if is_new and self._arrivals.is_over(who, app.web_clients_per_second, self.registry.backend.time()):
             return self._over_limit(WEB_TOO_FAST, address, "too many new connections from this address")
         return None
 
@@ -150,14 +155,13 @@ class PusherService:
         *,
         web_client: str = "",
         is_mute: bool = False,
+        kind: type[WebSession] = WebSession,
     ) -> WebSession:
         """A client has connected. See `WebSession` for the arguments. One that has a name resumes by it."""
         self._opened += 1
         socket_id = f"{self._origin}.{self._opened}"
         known = self, self._opened, output, encoders, app, socket_id, address, is_mute
-        session = (
-            NamedSession(self.returns, app.prefix + web_client.encode(), *known) if web_client else WebSession(*known)
-        )
+        session = NamedSession(self.returns, app.prefix + web_client.encode(), *known) if web_client else kind(*known)
         self.sessions[socket_id] = session
         self._count(session, 1)
         session.traffic.opened += 1
@@ -177,6 +181,13 @@ class PusherService:
         session.traffic.connected += more
         self.tally.note(WEB_CLIENTS, "", more)
         self.tally.note(APP_WEB_CLIENTS, session.app.id, more)
+
+    def count_readers(self, app: App, more: int) -> None:
+        """A live reader of a stream counts as a connection, also while it has no session."""
+        self._readers += more
+        self.traffic[app.id].connected += more
+        self.tally.note(WEB_CLIENTS, "", more)
+        self.tally.note(APP_WEB_CLIENTS, app.id, more)
 
     def on_writable(self, session: WebSession) -> None:
         """WebSession.on_writable calls this."""

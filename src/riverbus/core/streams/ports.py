@@ -7,15 +7,14 @@ source knows which keys are followed, and wakes their readers with `BlockedReads
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
+from riverbus.core.ports.interfaces import Output
 from riverbus.core.ports.queries import ReadStream
 from riverbus.core.pusher.ports import WebEncoder
+from riverbus.core.pusher.session import WebSession
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import StreamPage
-
-if TYPE_CHECKING:
-    from riverbus.core.ports.interfaces import Output
 
 OnPage: TypeAlias = Callable[[StreamPage | BusError], None]
 Shared: TypeAlias = dict[Hashable, Any] | None  # a cache for the readers of one key that are woken together
@@ -58,3 +57,6 @@ class ReadClient(Protocol):
 
     def open_events(self, page: StreamPage) -> tuple[Output, EventEncoder] | None:
         """Begins an event stream, whose first page was found. None if the client has gone."""
+
+    def on_session(self, session: WebSession) -> None:
+        """Follows `open_events`. The output's owner calls `on_blocked`, `on_writable` and `on_closed` of this."""

@@ -104,13 +104,15 @@ EDGE = (
     Row("has_home", "riverbus_edge_linked", "at an edge: 1 if a node feeds it"),
 )
 APPS = (
-    Row("connected", "riverbus_app_connected", "the app's WebSockets and event streams at this node"),
+    Row("connected", "riverbus_app_connected", "the app's WebSockets, event streams and long polls at this node"),
     Row("opened", "riverbus_app_opened_total", "the app's WebSockets and event streams since the start"),
     Row("received_messages", "riverbus_app_received_messages_total", "WebSocket messages from the app's clients"),
     Row("received_bytes", "riverbus_app_received_bytes_total", "bytes from the app's clients"),
     Row("sent_bytes", "riverbus_app_sent_bytes_total", "bytes to the app's clients"),
     Row("api_requests", "riverbus_app_api_requests_total", "HTTP API requests with the app's signature"),
     Row("published_events", "riverbus_app_published_events_total", "events published by the HTTP API, one per channel"),
+    Row("stream_reads", "riverbus_app_stream_reads_total", "GET and HEAD requests for the app's streams"),
+    Row("stream_messages", "riverbus_app_stream_messages_total", "messages appended to the app's streams over HTTP"),
 )
 HISTORY = (
     Row("stored_bytes", "riverbus_history_stored_bytes", "history on disk, as limits.stored counts it"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping
+from itertools import product, starmap
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr
@@ -64,6 +65,8 @@ Origin = Annotated[str, AfterValidator(_origin)]
 Retry = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=24 * 3_600_000)]
 Grace = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=60_000)]
 Data = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=100 * limits.KIB)]
+StreamTtl = Annotated[int, BeforeValidator(parse_duration), Field(ge=1000, le=1000 * limits.STREAM_TTL_S_MAX)]
+StreamBytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, lt=2**53)]
 
 
 class WebhookSection(Section):
@@ -106,6 +109,9 @@ class AppSection(Section):
     grace: Grace = int(limits.WEB_GRACE_S * 1000)
     webhooks: Annotated[tuple[WebhookSection, ...], BeforeValidator(_webhooks)] = Field(default=(), max_length=16)
     enabled: bool = True
+    stream_prefix: str | None = Field(default=None, max_length=200)  # None: the prefix and `stream:`
+    stream_ttl: StreamTtl | None = None
+    stream_bytes: StreamBytes = limits.STREAM_BYTES_DEFAULT
 
     def app(self) -> App:
         return App(
@@ -127,6 +133,9 @@ class AppSection(Section):
             events_per_second=self.events_per_second,
             grace_s=self.grace / 1000,
             webhooks=tuple([section.webhook() for section in self.webhooks]),
+            own_stream_prefix=None if self.stream_prefix is None else self.stream_prefix.encode(),
+            stream_ttl_s=None if self.stream_ttl is None else -(-self.stream_ttl // 1000),
+            stream_bytes_max=self.stream_bytes,
         )
 
 
@@ -155,12 +164,24 @@ def contradictions(sections: tuple[AppSection, ...]) -> list[str]:
     for at, app in enumerate(apps):
         if app.prefix.startswith(RESERVED_PREFIX):
             found.append(f"app: the channels {RESERVED_PREFIX.decode()}... are the bus's own: choose another prefix")
+        elif app.stream_prefix.startswith(RESERVED_PREFIX):
+            found.append(f"app: the keys {RESERVED_PREFIX.decode()}... are the bus's own: choose another stream_prefix")
         for other in apps[:at]:
             if app.id == other.id or app.key == other.key:
                 found.append(f"app: {other.id!r} and {app.id!r} need ids and keys of their own")
-            elif app.prefix.startswith(other.prefix) or other.prefix.startswith(app.prefix):
+            elif _begin_alike(app.prefix, other.prefix):
                 found.append(f"app: the prefixes of {other.id!r} and {app.id!r} begin alike: each would hear the other")
+            elif any(
+                starmap(_begin_alike, product((app.prefix, app.stream_prefix), (other.prefix, other.stream_prefix)))
+            ):
+                found.append(
+                    f"app: a stream_prefix of {other.id!r} or {app.id!r} begins like a prefix of the other app"
+                )
     return found
+
+
+def _begin_alike(one: bytes, other: bytes) -> bool:
+    return one.startswith(other) or other.startswith(one)
 
 
 def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:
@@ -173,5 +194,9 @@ def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:
         if not app.prefix:
             found.append(
                 f"{reached}, and app {app.id!r} has no prefix: who knows its key could hear all Redis channels"
+            )
+        if not app.stream_prefix:
+            found.append(
+                f"{reached}, and app {app.id!r} has an empty stream_prefix: its tokens could reach all streams"
             )
     return found

@@ -64,6 +64,9 @@ _TAIL = """\
 # members = 1000         # users in a presence channel
 # grace = "3s"           # a user whose last connection is gone stays so long: it may reload
 # subscription_count = false  # notify clients of how many subscribers a channel has
+# stream_prefix = "1:stream:"  # the stream `runs/7` over HTTP is this key: `1:stream:runs/7`
+# stream_ttl = "7d"      # for a stream whose PUT names no expiry; none: it stays until it is deleted
+# stream_bytes = "64MiB" # an append over HTTP must not make a stream larger
 # enabled = true
 # [[app.webhooks]]       # docs/use/presence-and-webhooks.md
 # url = "https://example.com/hooks"

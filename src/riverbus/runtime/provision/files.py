@@ -150,6 +150,7 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
     tls = {"cert": "node.pem", "key": "node.key"}
     cluster = ",".join(f"{member.id}={member.address('peer')}" for member in layout.members)
     digest = hashlib.sha256(credentials["password"].encode()).hexdigest()  # a random password needs no slow hash
+    app: Settings = {"id": "1", "key": credentials["app-key"], "secret": credentials["app-secret"]}
     return {
         "node": {
             "cluster": cluster,
@@ -165,7 +166,7 @@ def _shared_settings(layout: Layout, credentials: Mapping[str, str]) -> Settings
         "peer": {"tls": tls | {"ca": "ca.pem"}},
         "history": {"streams": "apart"},
         "user": [{"name": "default", "password": f"sha256:{digest}", "rules": "~* &* +@all"}],
-        "app": [{"id": "1", "key": credentials["app-key"], "secret": credentials["app-secret"], "origins": []}],
+        "app": [app | {"origins": [], "stream_ttl": "7d"}],
     }
 
 

@@ -21,7 +21,6 @@ from riverbus._native import parse_query
 from riverbus.core.pusher import publishing, users
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
-from riverbus.core.pusher.tally import EVENTS, Rates
 from riverbus.messages import BusError
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json
 from riverbus.runtime.pusher.channel_info import PRESENCE, ChannelInfo
@@ -52,7 +51,7 @@ class Api:
         self._turn = turn
         self._publications = Publications(core.registry, self._on_published)
         self._info = ChannelInfo(core, turn)
-        self._rates = Rates(core.pusher.tally, EVENTS)  # the rates of messages, by the app's id
+        self._rates = core.pusher.event_rates
         rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
             (POST, "/apps/{app}/events", partial(self._publish, _event)),
             (POST, "/apps/{app}/batch_events", partial(self._publish, _batch)),

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from math import inf
-from typing import Protocol, TypeAlias, cast
+from typing import Any, Protocol, TypeAlias, cast
 from urllib.parse import unquote
 
 import msgspec
@@ -58,6 +58,8 @@ class Route:
     authorize: Callable[[Exchange], None] | None = None  # runs before the body is read, and raises BadRequest
     verify: Callable[[Exchange], None] | None = None  # runs when the body is complete, and raises BadRequest
     is_counted: bool = False  # its responses, errors too, count as those of the API
+    failure: Callable[[Exception], Response] = responses.failure
+    waits: int = 1  # how many times its handler may wait as long as a command may
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -99,10 +101,15 @@ class Router:
                 return path[:at], *found
             if (at := path.find("/", at + 1)) < 0:
                 break
-        is_prefix = path.endswith("/") and path.count("/") <= PREFIX_SEGMENTS_MAX + 1 and not _OF_AN_APP.search(path)
-        if is_prefix and not self.match(path[path.rfind("/", 0, -1) : -1]):  # unlike /ready/
+        is_folder = path.endswith("/") and is_prefix(path[:-1])
+        if is_folder and not self.match(path[path.rfind("/", 0, -1) : -1]):  # unlike /ready/
             return path[:-1], self._root, {}
         return "", self._missing, {}
+
+
+def is_prefix(path: str) -> bool:
+    """Can a proxy have left this in front of a route?"""
+    return path.count("/") <= PREFIX_SEGMENTS_MAX and not _OF_AN_APP.search(path)
 
 
 class Port(Protocol):
@@ -126,8 +133,9 @@ class Exchange(msgspec.Struct, eq=False):
     port: Port
     request: Request
     target: Target
-    app: App = cast("App", None)  # the route's `authorize` sets these two
+    app: App = cast("App", None)  # the route's `authorize` sets these three
     query: dict[str, str] = {}
+    subject: Any = None  # what the request is about, if its route needs that
     is_authorized: bool = False
     is_dispatched: bool = False
 
@@ -136,7 +144,7 @@ class Exchange(msgspec.Struct, eq=False):
 
     def fail(self, error: Exception) -> None:
         if isinstance(error, BadRequest | BusError | TimeoutError):
-            self.respond(responses.failure(error))
+            self.respond(self.target.route.failure(error))
         else:
             log.error("an HTTP request failed", route=self.target.route.path, exc_info=error)
             self.request.keep_alive = False
@@ -195,7 +203,7 @@ def respond_later(exchange: Exchange, response: Awaitable[Response]) -> None:
 
 def _admit(port: Port, route: Route, exchanges: Sequence[Exchange]) -> list[Exchange]:
     """Those that can be handled now. The others are refused, or wait for their bodies or their turn."""
-    service, answer_s, ready = port.http.service, _answer_s(port), []
+    service, answer_s, ready = port.http.service, _answer_s(port, route), []
     for exchange in exchanges:
         request, is_new = exchange.request, not exchange.is_authorized
         try:
@@ -240,7 +248,7 @@ def _handle_paced(exchange: Exchange) -> None:
     if request.connection.transport.is_closing() or request.is_answered:
         exchange.fail(BadRequest(400, "the client has gone"))
     else:
-        request.set_deadline(_answer_s(exchange.port))
+        request.set_deadline(_answer_s(exchange.port, exchange.target.route))
         _handle(exchange.target.route, [exchange])
 
 
@@ -258,8 +266,8 @@ def _on_fault(exchange: Exchange, status: int, text: str) -> None:
         exchange.fail(TimeoutError() if status == 504 else BadRequest(status, text))
 
 
-def _answer_s(port: Port) -> float:
-    return port.pusher.registry.backend.wait_s + ANSWER_S
+def _answer_s(port: Port, route: Route) -> float:
+    return route.waits * port.pusher.registry.backend.wait_s + ANSWER_S
 
 
 def _too_large(route: Route) -> BadRequest:
@@ -268,7 +276,7 @@ def _too_large(route: Route) -> BadRequest:
 
 async def _respond_with(exchange: Exchange, response: Awaitable[Response]) -> None:
     try:
-        async with asyncio.timeout(_answer_s(exchange.port)):
+        async with asyncio.timeout(_answer_s(exchange.port, exchange.target.route)):
             exchange.respond(await response)
     except Exception as error:  # noqa: BLE001
         exchange.fail(error)

@@ -56,11 +56,11 @@ def failure(error: Exception) -> Response:
     return text(status, reason, "retry-after: 1") if status in (429, 503) else text(status, reason)
 
 
-def preflight(request: Request) -> Response:
-    if request.header(b"access-control-request-method") not in _METHODS:
-        return text(400, f"other origins may use only {', '.join(_METHODS)}")
+def preflight(request: Request, methods: tuple[str, ...] = _METHODS) -> Response:
+    if request.header(b"access-control-request-method") not in methods:
+        return text(400, f"other origins may use only {', '.join(methods)}")
     headers = (
-        f"access-control-allow-methods: {', '.join(_METHODS)}",
+        f"access-control-allow-methods: {', '.join(methods)}",
         f"access-control-allow-headers: {request.header(b'access-control-request-headers')}",
         "access-control-allow-private-network: true",
         "access-control-max-age: 600",

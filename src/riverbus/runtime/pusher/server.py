@@ -2,7 +2,7 @@
 
 A connection that asks for a WebSocket or an event stream changes its protocol (connection.py), so that an event is
 written to thousands of clients without a task or a copy for each. All other requests are for the HTTP API (api.py),
-health checks and the built-in app's chat (demo.py).
+streams (runtime/streams/), health checks and the built-in app's chat (demo.py).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus._native import Intake, Request
-from riverbus.core.model.counters import API_CROWDED, WEB_FULL, WEB_REFUSED
+from riverbus.core.model.counters import API_CROWDED, CLIENTS_MEMORY, WEB_FULL, WEB_REFUSED
 from riverbus.core.model.membership import name_of
 from riverbus.core.pusher import subscribing
 from riverbus.core.pusher.session import WebSession
@@ -37,6 +37,8 @@ from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Route, Router
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
 from riverbus.runtime.security.tls import Certificates
+from riverbus.runtime.streams.responses import METHODS
+from riverbus.runtime.streams.routes import FOLDER, NO_APP, StreamRoutes
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.event_stream import EventStreamEncoder
@@ -52,7 +54,9 @@ _WEBSOCKET = re.compile(r"/app/[^/]+\Z")
 _RETRY_MS = (1000, 3000)
 _STREAM = Response(200, b"", EVENT_STREAM, (UNCACHED, "x-accel-buffering: no"))
 # Most proxies give up an idle connection after 60 s.
-_SETTINGS = Settings(limits.HTTP_HEAD_BYTES_MAX, limits.API_BODY_BYTES_MAX, idle_s=75.0)
+_SETTINGS = Settings(
+    limits.HTTP_HEAD_BYTES_MAX, max(limits.API_BODY_BYTES_MAX, limits.STREAM_BODY_BYTES_MAX), idle_s=75.0
+)
 _NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others"
 _MISSING = Route("", (), one_by_one(lambda _: text(404, _NO_ROUTE)))
 _STOPS = Failure(4200, "this node stops")
@@ -88,6 +92,7 @@ class PusherServer:
             Route("/accept-traffic", PROBE, one_by_one(self._readiness)),
         ]
         self._router = Router([*Api(core, turn).routes, *checks, *demo.routes(core, turn), self._stream], _MISSING)
+        self._streams = StreamRoutes(self, core)
 
     @property
     def about(self) -> dict[str, object]:
@@ -120,6 +125,7 @@ class PusherServer:
     async def send_away(self, drain_s: float) -> None:
         """Stops accepting clients, and disconnects the present ones over `drain_s`. They reconnect at once."""
         self.http.drain()
+        self._streams.end_waiting()
         self.loop.call_later(_IDLE_S, self.http.close_idle)
         remaining = list(self.pusher.sessions.values())
         slices = max(1, int(drain_s / _SLICE_S))
@@ -136,6 +142,7 @@ class PusherServer:
 
     async def close(self) -> None:
         self._end(list(self.pusher.sessions.values()))
+        self._streams.end_waiting()
         await self.http.close()
         if self._poster is not None:
             await self._poster.close()
@@ -143,13 +150,21 @@ class PusherServer:
     def _on_evicted(self, peer: Address) -> None:
         self.pusher.registry.counters.drop(API_CROWDED, peer.host)
 
+    def weigh(self, exchange: Exchange) -> None:
+        """Call it after a large response."""
+        for connection in self.http.unread.add(connection_of(exchange.request)):
+            self.pusher.registry.counters.drop(CLIENTS_MEMORY, connection.peer.host)
+            connection.transport.abort()
+
     # --- routing ------------------------------------------------------------------------------------------------------
 
     def route(self, request: Request) -> Target:
         if request.is_websocket:
             return Target(self._websocket)
         if request.method == "OPTIONS" and {b"origin", b"access-control-request-method"} <= request.headers.keys():
-            return Target(_constant(preflight(request)))
+            return Target(_constant(preflight(request, METHODS) if FOLDER in request.path else preflight(request)))
+        if FOLDER in request.path and (of_stream := self._streams.find(request)) is not None:
+            return of_stream
         target = self._router.find(request.path)
         if request.method in target.route.methods:
             return target
@@ -166,7 +181,7 @@ class PusherServer:
         if request.path.endswith("/") and self._router.match(path.rstrip("/")):
             location = f"{request.path.rstrip('/')}?{request.query}".removesuffix("?")
             return _constant(text(307, "Temporary Redirect", f"location: {location}"))
-        return _MISSING
+        return _constant(NO_APP) if path.startswith(FOLDER) else _MISSING
 
     def _readiness(self, _: Exchange) -> Response:
         is_ready = not self.http.service.is_draining and not self._core.is_unfit()

@@ -181,9 +181,7 @@ class HttpState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ttl_s: int | None = None  # a sliding TTL
     is_default_ttl: bool = False  # it is the app's, and the PUT has named none
     seq: bytes | None = None  # the last Stream-Seq
-    producers: tuple[
-        StreamProducer, ...
-    ] = ()  # the longest silent first; a closed stream keeps only its closer
+    producers: tuple[StreamProducer, ...] = ()  # the longest silent first; a closed stream keeps only its closer
 
     @property
     def memory(self) -> int:

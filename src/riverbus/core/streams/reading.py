@@ -1,0 +1,337 @@
+"""The readers of a stream: a plain read, a long poll, and an event stream.
+
+Each holds one offset, and no messages. Its first page comes after a read index. A live reader then waits in
+`BlockedReads`, and reads on from its offset when it is woken, so it gets each message once and in order. The end is a
+fact of the page that has the last message. Readers that are woken together share their page and its bytes.
+
+An event stream is also a `WebSession`, which has its output, its share of the clients' memory, and its place in a
+drain. While its socket is full it reads nothing, and the stream itself is its buffer.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+import msgspec
+
+from riverbus import limits
+from riverbus.core.access.tokens import Grant
+from riverbus.core.delivery.waiting import BlockedRead
+from riverbus.core.ports.queries import ReadStream
+from riverbus.core.pusher.service import PusherService
+from riverbus.core.pusher.session import WebSession
+from riverbus.core.streams.ports import EventEncoder, ReadClient, Shared, StreamSource
+from riverbus.messages import BusError, Unavailable
+from riverbus.messages.http_streams import Start, StreamFacts, StreamPage
+from riverbus.messages.pusher import App, BadRequest, Failure
+
+_SHARED_MAX = 16  # distinct pages that are kept while the readers of a key are woken
+_RETURN = 4200  # a `Failure` that ends the response: its client comes back
+_ENTRY_US = 2
+
+
+class Read(msgspec.Struct):
+    """A GET or HEAD that has been authorized."""
+
+    app: App
+    key: bytes
+    after: Start
+    grant: Grant | None = None  # None: it has the app's secret, or needs none
+    cursor: int = 0  # for all its responses and events (`StreamService.cursor_after`)
+    address: str = ""
+
+
+class Readers(Protocol):
+    """service.py implements this."""
+
+    pusher: PusherService
+    source: StreamSource
+
+    def renew(self, key: bytes, facts: StreamFacts) -> None: ...
+
+
+class Reader:
+    """A read that does not wait for new messages."""
+
+    __slots__ = ("_asked_at", "backend", "client", "query", "read", "renews", "service")
+    is_live = False
+    page_bytes = limits.STREAM_PAGE_BYTES
+
+    def __init__(self, service: Readers, read: Read, client: ReadClient, renews: bool = True) -> None:
+        self.service, self.read, self.renews = service, read, renews
+        self.client: ReadClient | None = client  # until it has its response
+        self.backend = service.pusher.registry.backend
+        self.query = ReadStream(read.key, read.after, None, self.page_bytes)
+
+    def fetch(self) -> None:
+        self._asked_at = self.backend.time()
+        self.ask()
+
+    def ask(self) -> None:
+        self.service.source.read(self.query, self.is_live, self._on_fetched)
+
+    def _on_fetched(self, outcome: StreamPage | BusError) -> None:
+        now = self.backend.time()
+        if isinstance(outcome, Unavailable) and now < self._asked_at + self.backend.wait_s:
+            self.backend.schedule(now + limits.STREAM_RETRY_S, self.ask)
+        elif isinstance(outcome, BusError):
+            self.fail(outcome)
+        else:
+            if self.renews and outcome.facts is not None:
+                self.service.renew(self.read.key, outcome.facts)
+            self.service.pusher.registry.queue.spend(_cost_us(outcome))
+            self.on_fetched(outcome)
+
+    def on_fetched(self, page: StreamPage) -> None:
+        if self.client is not None:
+            self.client.answer(page, None)
+
+    def fail(self, error: BusError | BadRequest) -> None:
+        if self.client is not None:
+            self.client.fail(error)
+
+
+class LiveReader(Reader, BlockedRead):
+    """It is in the queue of its key from `start` to `leave`. While it has its `client`, no session counts for it."""
+
+    __slots__ = ("_ends_at", "_is_fetching", "_was_woken", "channels", "facts", "ticket")
+    is_live = True
+    lasts_s: float
+    facts: StreamFacts | None  # of the last page that it went on from
+
+    def start(self) -> None:
+        self.channels, self.facts = (self.read.key,), None
+        self._ends_at = self.backend.time() + self.lasts_s
+        self._is_fetching = self._was_woken = False
+        self.service.pusher.count_readers(self.read.app, 1)
+        self._wait(limits.WEB_POLL_S)
+        self.fetch()
+
+    def _wait(self, seconds: float) -> None:
+        now = self.backend.time()
+        self.service.pusher.registry.blocked.add(self, min(self._ends_at, now + seconds))
+
+    def leave(self) -> None:
+        """Its client has gone, or has all that it gets. Idempotent."""
+        self.release_client()
+        if self.ticket:
+            self.service.pusher.registry.blocked.waiting.remove(self.ticket)
+            self.ticket = 0
+
+    def release_client(self) -> ReadClient | None:
+        client, self.client = self.client, None
+        if client is not None:
+            self.service.pusher.count_readers(self.read.app, -1)
+        return client
+
+    def fail(self, error: BusError | BadRequest) -> None:
+        client = self.release_client()
+        self.leave()
+        if client is not None:
+            client.fail(error)
+
+    # --- pages --------------------------------------------------------------------------------------------------------
+
+    def ask(self) -> None:
+        if self.ticket:
+            self._is_fetching = True
+            super().ask()
+
+    def on_fetched(self, page: StreamPage) -> None:
+        was_woken, self._is_fetching, self._was_woken = self._was_woken, False, False
+        if self.ticket:
+            if page.facts is not None:
+                self.query.incarnation = page.facts.incarnation
+            self.take(page, None)
+        if was_woken and self.ticket:
+            self.wake(None)
+
+    def wake(self, shared: Shared) -> None:
+        if self._is_fetching:
+            self._was_woken = True
+            return
+        query = self.query
+        asked = query.after, query.incarnation, query.bytes_max
+        if shared is None or (page := shared.get(asked)) is None:
+            page = self.service.source.peek(query)
+            if page is None or page.status != "found":
+                self.fetch()
+                return
+            if shared is not None and len(shared) < _SHARED_MAX:
+                shared[asked] = page
+            else:
+                shared = None
+        self.take(page, shared)
+
+    def take(self, page: StreamPage, shared: Shared) -> None:
+        """The page follows the reader's offset. It may have nothing new, and only a fetched one is not "found"."""
+        raise NotImplementedError
+
+    # --- time ---------------------------------------------------------------------------------------------------------
+
+    def on_timeout(self) -> None:
+        """Every WEB_POLL_S, and more often for a short TTL: a stream does not expire under a live reader."""
+        pusher, read, facts = self.service.pusher, self.read, self.facts
+        app = pusher.apps.get(read.app.key)
+        if read.grant is not None and (lapse := pusher.tokens.lapse(app, read.grant, self.backend.wall_ms() / 1000)):
+            self.fail(BadRequest(401, lapse))
+        elif app is None or not app.is_enabled or app.stream_prefix != read.app.stream_prefix:
+            self.fail(BadRequest(503, "this app's settings have changed"))
+        elif self.backend.time() >= self._ends_at:
+            self.end()
+        else:
+            self.wait_on()
+            if facts is not None:
+                self.service.renew(read.key, facts)
+
+    def wait_on(self) -> None:
+        """Sets the next deadline. It joins the queue before it leaves it, so that a mark of its key stays."""
+        before, ttl_s = self.ticket, self.facts and self.facts.ttl_s
+        self._wait(min(limits.WEB_POLL_S, ttl_s / 2) if ttl_s else limits.WEB_POLL_S)
+        self.service.pusher.registry.blocked.waiting.remove(before)
+
+    def end(self) -> None:
+        """Its time is over, its client has gone, or the process drains."""
+        self.fail(BadRequest(503, "the stream could not be read in time"))
+
+
+class LongPoll(LiveReader):
+    __slots__ = ()
+    lasts_s = limits.STREAM_LONG_POLL_S
+
+    def take(self, page: StreamPage, shared: Shared) -> None:
+        facts = page.facts
+        if facts is None or page.status != "found" or page.runs or page.cursor != facts.tail or facts.is_closed:
+            self._answer(page, shared)
+            return
+        is_first, self.facts, self.query.after = self.facts is None, facts, page.cursor
+        if is_first and facts.ttl_s:
+            self.wait_on()
+
+    def end(self) -> None:
+        if self.facts is None:
+            super().end()
+        else:
+            self._answer(StreamPage("found", self.facts, [], self.facts.tail), None)
+
+    def _answer(self, page: StreamPage, shared: Shared) -> None:
+        client = self.release_client()
+        self.leave()
+        assert client is not None
+        self.service.pusher.registry.queue.left -= _cost_us(page)
+        client.answer(page, shared)
+
+
+class EventReader(LiveReader):
+    __slots__ = ("session",)
+    lasts_s = limits.STREAM_EVENTS_S
+    page_bytes = limits.STREAM_EVENT_BYTES
+
+    def start(self) -> None:
+        self.session: EventSession | None = None
+        super().start()
+
+    def leave(self) -> None:
+        super().leave()
+        self.session = None  # nobody collects the cycle
+
+    def fail(self, error: BusError | BadRequest) -> None:
+        """The client learns the status when it comes back."""
+        self._close(str(error))
+        super().fail(error)
+
+    def end(self) -> None:
+        self._close("resume from the last offset")
+        super().end()
+
+    def _close(self, reason: str) -> None:
+        if self.session is not None:
+            self.session.fail(Failure(_RETURN, reason))
+
+    def wake(self, shared: Shared) -> None:
+        if (session := self.session) is not None and (session.is_blocked or session.wants_room):
+            session.is_behind = True
+        else:
+            LiveReader.wake(self, shared)
+
+    def take(self, page: StreamPage, shared: Shared) -> None:
+        session, facts, query = self.session, page.facts, self.query
+        if facts is None or page.status != "found":
+            self._refuse(page)
+            return
+        self.facts = facts
+        if session is None:
+            if (session := self._open(page)) is None:
+                return
+        elif page.cursor == query.after and not facts.is_closed:
+            return
+        if session.is_closing:
+            self.leave()
+            return
+        cursor = self.read.cursor
+        if shared is None or (data := shared.get((id(page), cursor))) is None:
+            data = session.encoder.page(page, cursor)
+            session.registry.queue.left -= len(data) // limits.BYTES_PER_US
+            if shared is not None and len(shared) < _SHARED_MAX:
+                shared[id(page), cursor] = data
+        session.deliver(data)
+        query.after = page.cursor
+        if page.cursor != facts.tail:
+            session.wants_room = session.is_behind = True
+        elif facts.is_closed:
+            session.is_closing = True
+            self.leave()
+        elif len(data) >= limits.WEB_LOW_BYTES:
+            session.wants_room = True
+
+    def _refuse(self, page: StreamPage) -> None:
+        self._close("the stream is gone, or has been trimmed beyond this offset")
+        client = self.release_client()
+        self.leave()
+        if client is not None:
+            client.answer(page, None)
+
+    def _open(self, page: StreamPage) -> EventSession | None:
+        client, read, pusher = self.release_client(), self.read, self.service.pusher
+        if client is None or (opened := client.open_events(page)) is None:
+            self.leave()
+            return None
+        output, encoder = opened
+        session = pusher.open(output, (encoder, encoder), read.app, read.address, is_mute=True, kind=EventSession)
+        assert isinstance(session, EventSession)
+        self.session, session.reader = session, self
+        client.on_session(session)
+        if page.facts is not None and page.facts.ttl_s:
+            self.wait_on()
+        return session
+
+
+class EventSession(WebSession):
+    """The connection of an `EventReader`."""
+
+    __slots__ = ("is_behind", "reader")
+    encoder: EventEncoder
+    reader: EventReader
+
+    def __init__(self, *known: Any) -> None:
+        super().__init__(*known)
+        self.is_behind = False  # there may be more to read, once there is room for it
+
+    def on_taken(self) -> None:
+        """The next turn knows whether the socket has taken the output."""
+        self.wants_room = False
+        if self.is_behind:
+            self.want_turn()
+
+    def go_on(self) -> None:
+        if self.is_behind and self.reader.ticket:
+            self.is_behind = False
+            self.reader.wake(None)
+
+    def on_end(self) -> None:
+        super().on_end()
+        self.reader.leave()
+
+
+def _cost_us(page: StreamPage) -> int:
+    return sum([_ENTRY_US * len(bodies) + sum(map(len, bodies)) // limits.BYTES_PER_US for _, _, bodies in page.runs])

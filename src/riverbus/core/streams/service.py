@@ -1,0 +1,90 @@
+"""Streams over HTTP at a node or gateway: who may use them, and their readers and writers.
+
+The world that runs the process reads a request (wire/streams/), and calls `authorize`. Then it adds the write to a
+`Writes` of its own (writing.py), or calls a method here that reads. Apps and their quotas are the Pusher service's.
+"""
+
+from __future__ import annotations
+
+import hmac
+from functools import partial
+
+from riverbus.commands.http_streams import StreamWrite
+from riverbus.core.access.tokens import Grant
+from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher.service import PusherService
+from riverbus.core.streams.ports import ReadClient, StreamSource
+from riverbus.core.streams.reading import EventReader, LiveReader, LongPoll, Read, Reader
+from riverbus.messages import NotAccepted
+from riverbus.messages.http_streams import StreamFacts
+from riverbus.messages.pusher import App, BadRequest
+
+_CURSOR_EPOCH_MS, _CURSOR_MS = 1_728_432_000_000, 20_000  # PROTOCOL.md, section 10.1
+
+
+class StreamService:
+    def __init__(self, pusher: PusherService, source: StreamSource) -> None:
+        self.pusher = pusher
+        self.source = source
+        self._backend = pusher.registry.backend
+        self._renewing: set[bytes] = set()
+
+    def authorize(self, app: App, name: str, writes: bool, bearer: bytes | None, in_url: str | None) -> Grant | None:
+        """None for the app's secret. Raises BadRequest, without a look at the stream.
+
+        `bearer` is from the header Authorization, and goes before the token `in_url`.
+        """
+        if bearer is None and in_url is None:
+            if app.is_local:
+                return None
+            raise BadRequest(401, "send Authorization: Bearer with the app's secret or a token, or add ?token=")
+        given = (in_url or "").encode() if bearer is None else bearer
+        for secret in app.secrets:
+            if hmac.compare_digest(given, secret.encode()):
+                if bearer is None:
+                    raise BadRequest(401, "the app's secret must not be in a URL: send it as Authorization: Bearer")
+                return None
+        grant = self.pusher.tokens.check(app, given.decode("latin-1"), self._backend.wall_ms() / 1000)
+        if isinstance(grant, str):
+            raise BadRequest(401, grant if b"." in given else "this is neither the app's secret nor a token")
+        if bearer is None and grant.can_write:
+            raise BadRequest(401, "a token that may write must not be in a URL: send it as Authorization: Bearer")
+        if not (grant.may_write(name) if writes else grant.may_read(name)):
+            raise BadRequest(403, f"the token's rights.{'write' if writes else 'read'} do not have this stream")
+        return grant
+
+    def cursor_after(self, given: int) -> int:
+        """A cursor is above the client's last one, so that no cache can answer its next request."""
+        return max((self._backend.wall_ms() - _CURSOR_EPOCH_MS) // _CURSOR_MS, given + 1)
+
+    # --- reads. All raise NotAccepted ---------------------------------------------------------------------------------
+
+    def read(self, read: Read, client: ReadClient, renews: bool = True) -> None:
+        """HEAD renews no TTL."""
+        self._admit(read)
+        Reader(self, read, client, renews).fetch()
+
+    def follow(self, read: Read, client: ReadClient, as_events: bool) -> LiveReader:
+        """A long poll or an event stream. Call the reader's `end` if its client goes before it has a response."""
+        self._admit(read)
+        reader = (EventReader if as_events else LongPoll)(self, read, client)
+        reader.start()
+        return reader
+
+    def _admit(self, read: Read) -> None:
+        if self._backend.view.level < HTTP_STREAMS:
+            raise NotAccepted(UPGRADE_IS_UNDER_WAY)
+        self.pusher.traffic[read.app.id].stream_reads += 1
+
+    def renew(self, key: bytes, facts: StreamFacts) -> None:
+        """The read does not wait for this. If it fails, the next read tries again."""
+        backend = self._backend
+        if facts.ttl_s is None or key in self._renewing:
+            return
+        if facts.needs_renewal(backend.time_ms(shard := backend.shard_of(key))):
+            self._renewing.add(key)
+            submit_one(backend, shard, StreamWrite(key, "renew"), partial(self._on_renewed, key))
+
+    def _on_renewed(self, key: bytes, _: object) -> None:
+        self._renewing.remove(key)

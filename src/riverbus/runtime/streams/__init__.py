@@ -1,0 +1,1 @@
+"""Streams over HTTP on the Pusher port: the routes, and their responses."""

@@ -1,0 +1,162 @@
+"""The statuses and headers of the Durable Streams protocol (PROTOCOL.md, section 5).
+
+A writer chooses a stream's content type, and a browser would run HTML, SVG or JavaScript from this origin. So every
+response forbids sniffing, scripts and embedding, and data is only ever a download.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from hashlib import blake2b
+
+from riverbus._native import Request
+from riverbus.commands.http_streams import StreamVerdict, StreamWrite, StreamWritten
+from riverbus.core.streams.writing import Change
+from riverbus.messages import BusError, DiskFull, OutcomeUnknown, OutOfMemory
+from riverbus.messages.http_streams import StreamFacts, StreamPage
+from riverbus.messages.pusher import BadRequest
+from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
+from riverbus.wire.streams.pages import body_of, format_of
+from riverbus.wire.streams.requests import offset_text
+
+METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE")
+_GUARDS = (
+    "x-content-type-options: nosniff",
+    "content-security-policy: sandbox",
+    "cross-origin-resource-policy: same-origin",
+    "cache-control: no-cache, no-store",
+)
+_EXPOSED = (
+    "access-control-expose-headers: etag, location, stream-next-offset, stream-up-to-date, stream-closed, "
+    "stream-cursor, stream-ttl, stream-expires-at, stream-sse-data-encoding, producer-epoch, producer-seq, "
+    "producer-expected-seq, producer-received-seq"
+)
+_CLOSED, _UP_TO_DATE = "stream-closed: true", "stream-up-to-date: true"
+_LAST_DATE_S = 253_402_300_799  # PEXPIREAT may set a later one
+_ABSENT = 404, "there is no such stream"
+_OTHER_TYPE = 409, "this name is a key of another type"
+_UNREADABLE = {
+    "absent": _ABSENT,
+    "other": _OTHER_TYPE,
+    "gone": (410, "the stream does not have this offset: it was trimmed, deleted or restored. Read from offset=-1"),
+}
+_REFUSED = {
+    StreamVerdict.ABSENT: _ABSENT,
+    StreamVerdict.OTHER_TYPE: _OTHER_TYPE,
+    StreamVerdict.OTHER_CONFIGURATION: (409, "the stream exists, and differs in Content-Type, expiry or Stream-Closed"),
+    StreamVerdict.CLOSED: (409, "the stream is closed"),
+    StreamVerdict.OTHER_CONTENT_TYPE: (409, "the stream has another Content-Type"),
+    StreamVerdict.STALE_EPOCH: (403, "this producer has a later Producer-Epoch"),
+    StreamVerdict.EPOCH_NOT_AT_ZERO: (400, "a new Producer-Epoch must begin with Producer-Seq 0"),
+    StreamVerdict.SEQUENCE_GAP: (409, "Producer-Seq is not the next one"),
+    StreamVerdict.STALE_SEQ: (409, "Stream-Seq is not above the last one, compared as bytes"),
+    StreamVerdict.TOO_LARGE: (413, "the stream would be larger than this app's stream_bytes"),
+}
+_DONE = StreamVerdict.DONE  # an enum lookup takes as long as a call
+
+
+class StreamResponse(Response):
+    """Its `content_type` may be empty."""
+
+    def lines(self, request: Request) -> tuple[str, ...]:
+        lines = Response.lines(self, request)[0 if self.content_type else 1 :] + _GUARDS
+        return (*lines, _EXPOSED) if b"origin" in request.headers else lines
+
+
+def text(status: int, line: str, *headers: str) -> Response:
+    return StreamResponse(status, f"{line}\n".encode(errors="replace"), headers=headers)
+
+
+def failure(error: Exception) -> Response:
+    if isinstance(error, OutcomeUnknown | TimeoutError):
+        return text(504, "there was no result in time. A write may be done, or not: only a producer's is never doubled")
+    if isinstance(error, BadRequest):
+        status, reason = error.status, str(error)
+    else:
+        assert isinstance(error, BusError)
+        status, reason = 507 if isinstance(error, OutOfMemory | DiskFull) else 503, f"not done: {error}"
+    if status == 401:
+        return text(status, reason, "www-authenticate: Bearer")
+    return text(status, reason, "retry-after: 1") if status in (429, 503) else text(status, reason)
+
+
+# --- writes -----------------------------------------------------------------------------------------------------------
+
+
+def of_write(command: Change, written: StreamWritten) -> Response:
+    """Without `Location`."""
+    verdict, is_closed, tail, epoch, seq = written
+    position = f"stream-next-offset: {offset_text(tail)}"
+    headers = (position, _CLOSED) if is_closed else (position,)
+    if type(command) is not StreamWrite:
+        return StreamResponse(204, b"", "") if verdict is _DONE else text(*_REFUSED[verdict])
+    if verdict is not _DONE and verdict in _REFUSED:
+        return text(*_REFUSED[verdict], *_details(command, written, headers))
+    if command.verb == "create":
+        status = 201 if verdict is StreamVerdict.CREATED else 200
+        return StreamResponse(status, b"", command.content_type.decode(), headers)
+    if command.producer is None:
+        return StreamResponse(204, b"", "", headers)
+    status = 200 if verdict is _DONE and command.bodies else 204
+    return StreamResponse(status, b"", "", (*headers, f"producer-epoch: {epoch}", f"producer-seq: {seq}"))
+
+
+def _details(command: StreamWrite, written: StreamWritten, position: tuple[str, ...]) -> tuple[str, ...]:
+    if written.verdict is StreamVerdict.CLOSED:
+        return position
+    if written.verdict is StreamVerdict.STALE_EPOCH:
+        return (f"producer-epoch: {written.epoch}",)
+    if written.verdict is StreamVerdict.SEQUENCE_GAP and command.producer is not None:
+        return f"producer-expected-seq: {written.seq}", f"producer-received-seq: {command.producer.seq}"
+    return ()
+
+
+# --- reads ------------------------------------------------------------------------------------------------------------
+
+
+def of_head(page: StreamPage) -> Response:
+    if (facts := page.facts) is None:
+        return text(*_UNREADABLE[page.status])
+    headers = [f"stream-next-offset: {offset_text(facts.tail)}"]
+    if facts.is_closed:
+        headers.append(_CLOSED)
+    if facts.ttl_s is not None:
+        headers.append(f"stream-ttl: {facts.ttl_s}")
+    elif facts.expire_ms is not None:
+        seconds, ms = divmod(facts.expire_ms, 1000)
+        headers.append(f"stream-expires-at: {datetime.fromtimestamp(min(seconds, _LAST_DATE_S), UTC):%FT%T}.{ms:03}Z")
+    return StreamResponse(200, b"", facts.content_type.decode(), tuple(headers))
+
+
+def of_page(page: StreamPage, cursor: int | None, has_tag: bool) -> Response:
+    """A long poll has a cursor. If there is an ETag, it is the first header."""
+    if (facts := page.facts) is None or page.status != "found":
+        return text(*_UNREADABLE[page.status])
+    is_at_tail = page.cursor == facts.tail
+    headers = [f"stream-next-offset: {offset_text(page.cursor)}"]
+    if is_at_tail:
+        headers += (_UP_TO_DATE, _CLOSED) if facts.is_closed else (_UP_TO_DATE,)
+    polled = () if cursor is None else (f"stream-cursor: {cursor}",)
+    if polled and is_at_tail and not page.runs:
+        return StreamResponse(204, b"", "", (*headers, *polled))
+    body = body_of(page)
+    if has_tag:
+        digest = blake2b("\n".join([*headers, ""]).encode() + facts.content_type + b"\n", digest_size=12)
+        digest.update(body)
+        headers.insert(0, f'etag: "{digest.hexdigest()}"')
+    headers.append("content-disposition: attachment")
+    return StreamResponse(200, body, facts.content_type.decode(), (*headers, *polled))
+
+
+def unless_known(response: Response, if_none_match: str) -> Response:
+    """304 if the client has this page. A proxy that compresses it makes the tag weak."""
+    name, _, tag = response.headers[0].partition(": ") if response.headers else ("", "", "")
+    known = [each.strip().removeprefix("W/") for each in if_none_match.split(",")]
+    return StreamResponse(304, b"", "", response.headers) if name == "etag" and {tag, "*"} & {*known} else response
+
+
+def of_events(facts: StreamFacts | None) -> Response:
+    """Only the head."""
+    is_binary = facts is not None and format_of(facts.content_type) == "binary"
+    encoding = ("stream-sse-data-encoding: base64",) if is_binary else ()
+    return StreamResponse(200, b"", EVENT_STREAM, ("x-accel-buffering: no", *encoding))

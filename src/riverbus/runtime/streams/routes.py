@@ -1,0 +1,270 @@
+"""Streams over HTTP at `/streams/KEY/NAME`: the Durable Streams protocol, on the Pusher port of any process.
+
+https://github.com/durable-streams/durable-streams/blob/main/PROTOCOL.md
+
+A request is authorized before its body is read, and before its stream is looked at. The query may hold a token, so it
+appears in no response and no log. The writes of one poll are one batch. core/streams/ decides everything else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+from random import randrange
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+from riverbus import limits
+from riverbus._native import Request
+from riverbus.commands.http_streams import StreamDelete, StreamVerdict, StreamWrite
+from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED, WEB_UNSIGNED
+from riverbus.core.pusher.session import WebSession
+from riverbus.core.streams.ports import EventEncoder, Shared
+from riverbus.core.streams.reading import LiveReader, Read
+from riverbus.core.streams.writing import Attempt, Change, Outcome, Writes
+from riverbus.messages import BusError
+from riverbus.messages.http_streams import NOW, StreamPage
+from riverbus.messages.pusher import BadRequest
+from riverbus.runtime.descriptors import are_short
+from riverbus.runtime.http_server import connection_of
+from riverbus.runtime.pusher import origins
+from riverbus.runtime.pusher.connection import WebConnection
+from riverbus.runtime.pusher.dispatch import GET, Exchange, Route, Target, is_prefix, one_by_one, respond
+from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
+from riverbus.runtime.streams import responses
+from riverbus.runtime.turn import Core
+from riverbus.wire import event_stream
+from riverbus.wire.streams import requests
+from riverbus.wire.streams.pages import ENDED, PageEncoder
+
+if TYPE_CHECKING:
+    from riverbus.runtime.pusher.server import PusherServer
+
+FOLDER = "/streams/"
+NO_APP = responses.text(404, "there is no app with this key: streams are at /streams/KEY/NAME")
+_PATH = "/streams/{key}/{name}"
+_WRONG_METHOD = responses.text(405, "a stream does not allow this method", f"allow: {', '.join(responses.METHODS)}")
+_DESTINATIONS = (b"empty", b"document")  # of `fetch` and `EventSource`; and of a link, which only downloads
+# How long an `EventSource` waits before it comes back, each for its own time. The first may interrupt an answer.
+_RESUME_MS, _REFUSED_MS = (100, 500), (1000, 3000)
+_ENCODER = PageEncoder("streams")
+_SHARED_MAX = 32
+_IN_PATHS = "/%:@!$&'()*+,;="
+_DONE = StreamVerdict.DONE  # an enum lookup takes as long as a call
+
+
+class StreamRoutes:
+    def __init__(self, server: PusherServer, core: Core) -> None:
+        self.server = server
+        self._core = core
+        self._pusher = core.pusher
+        self._writes = Writes[Exchange](core.registry, self._on_written)
+        self.waiting: dict[_Get, None] = {}  # live readers that have no response yet
+        # A request may be repeated for as long as a command may wait, and its last attempt may wait as long again.
+        reads = Route(_PATH, GET, one_by_one(self._read), 0, self._authorize, failure=responses.failure, waits=2)
+        body_max = limits.STREAM_BODY_BYTES_MAX
+        writes = Route(_PATH, (), self._write, body_max, self._authorize, None, True, responses.failure, waits=2)
+        self._routes = {method: reads if method in GET else writes for method in responses.METHODS}
+        self._wrong_method = Route(_PATH, (), one_by_one(lambda _: _WRONG_METHOD))
+
+    def find(self, request: Request) -> Target | None:
+        """`/streams` may also be a proxy's prefix, as in `/streams/apps/1/events`: so an app's key must follow it."""
+        path, at = request.path, -1
+        while (at := path.find(FOLDER, at + 1)) >= 0 and (not at or is_prefix(path[:at])):
+            key, _, name = path[at + len(FOLDER) :].partition("/")
+            if key in self._pusher.apps:
+                return Target(self._routes.get(request.method, self._wrong_method), params={"key": key, "name": name})
+        return None
+
+    def end_waiting(self) -> None:
+        """For a drain. Event streams are sessions, which end like those of all web clients."""
+        self.server.turn.enter()
+        for client in list(self.waiting):
+            if client.reader is not None:
+                client.reader.end()
+
+    def _authorize(self, exchange: Exchange) -> None:
+        """Raises BadRequest."""
+        request, params = exchange.request, exchange.target.params
+        app, headers = self._pusher.apps[params["key"]], request.headers
+        if not app.is_enabled:
+            raise BadRequest(403, "this app is disabled")
+        if (app.is_local or b"origin" in headers) and (refusal := origins.refusal(app, headers)):
+            self._count_refusal(WEB_REFUSED, exchange)
+            raise BadRequest(403, refusal.message)
+        if headers.get(b"sec-fetch-dest", b"empty") not in _DESTINATIONS:
+            raise BadRequest(403, "a stream is no script, style, image or frame: read it by fetch or EventSource")
+        name, writes = requests.read_name(params["name"]), request.method not in GET
+        query = requests.read_query(request.query) if request.query else {}
+        header = headers.get(b"authorization", b"")
+        bearer = header[7:].lstrip() if header[:7].lower() == b"bearer " else None
+        self.server.turn.enter()  # a token needs the time
+        try:
+            grant = self._core.streams.authorize(app, name, writes, bearer, query.get("token"))
+        except BadRequest:
+            if not writes:  # a write's route counts its own
+                self._count_refusal(WEB_UNSIGNED, exchange)
+            raise
+        exchange.app, exchange.query, exchange.subject = app, query, (requests.key_of(app, name), grant)
+
+    def _count_refusal(self, reason: str, exchange: Exchange) -> None:
+        self._pusher.registry.counters.drop(reason, self.server.address_of(exchange).host)
+
+    # --- writes -------------------------------------------------------------------------------------------------------
+
+    def _write(self, exchanges: Sequence[Exchange]) -> None:
+        self.server.turn.enter()
+        for exchange in exchanges:
+            request, app, (key, _) = exchange.request, exchange.app, exchange.subject
+            try:
+                command: Change
+                if request.method == "DELETE":
+                    command = StreamDelete(key)
+                else:
+                    read = requests.read_append if request.method == "POST" else requests.read_create
+                    command = read(app, key, request.headers, request.body)
+                most = app.events_per_second
+                if most and self._pusher.event_rates.is_over(app.id, most, self._core.time()):
+                    raise BadRequest(429, f"this app may make {most} events and writes a second at each node")
+                self._writes.add(command, exchange)
+            except Exception as error:  # noqa: BLE001 - it costs only this request
+                exchange.fail(error)
+        self._writes.submit()
+
+    def _on_written(self, attempts: Sequence[Attempt[Exchange]], outcomes: Sequence[Outcome]) -> None:
+        exchanges, answers = [], []
+        for attempt, outcome in zip(attempts, outcomes, strict=True):
+            exchanges.append(exchange := attempt.asker)
+            if isinstance(outcome, BusError):
+                answers.append(responses.failure(outcome))
+                continue
+            answers.append(response := responses.of_write(command := attempt.command, outcome))
+            if type(command) is StreamWrite and outcome.verdict <= _DONE:
+                self._pusher.traffic[exchange.app.id].stream_messages += len(command.bodies)
+            if response.status == 201:
+                response.headers += (f"location: {_url_of(exchange.request)}",)
+        respond(exchanges, answers)
+
+    # --- reads --------------------------------------------------------------------------------------------------------
+
+    def _read(self, exchange: Exchange) -> Response | None:
+        """Raises BadRequest, or BusError."""
+        request, streams, (key, grant) = exchange.request, self._core.streams, exchange.subject
+        self.server.turn.enter()
+        if request.method == "HEAD":
+            streams.read(Read(exchange.app, key, NOW), _Get(self, exchange, "head"), renews=False)
+            return None
+        last_event_id = request.header(b"last-event-id")
+        live, after, cursor = requests.read_reading(exchange.query, last_event_id.removesuffix(ENDED))
+        if live == "sse" and last_event_id.endswith(ENDED):
+            return responses.StreamResponse(204, b"", "")  # this stops an EventSource
+        cursor = streams.cursor_after(cursor)
+        client = _Get(self, exchange, live, cursor if live else None, has_tag=after != NOW)
+        if not live:
+            streams.read(Read(exchange.app, key, after), client)
+            return None
+        address = str(self.server.address_of(exchange))
+        try:
+            self._admit(exchange, address, is_new=live == "sse")
+            client.hold(streams.follow(Read(exchange.app, key, after, grant, cursor, address), client, live == "sse"))
+        except (BadRequest, BusError) as error:
+            client.fail(error)
+        return None
+
+    def _admit(self, exchange: Exchange, address: str, is_new: bool) -> None:
+        """A live reader is one of its app's connections. Raises BadRequest."""
+        if self.server.http.service.is_draining:
+            raise BadRequest(503, "this node stops")
+        if are_short():
+            self._count_refusal(WEB_FULL, exchange)
+            exchange.request.keep_alive = False
+            raise BadRequest(503, "this node is at its connection limit")
+        if refusal := self._pusher.crowd(exchange.app, address, self.server.web_clients_max, is_new):
+            raise BadRequest(429, refusal.message)
+
+
+class _Get:
+    """The `ReadClient` of one request."""
+
+    __slots__ = ("_connection", "_cursor", "_exchange", "_has_tag", "_mode", "_routes", "reader")
+
+    def __init__(
+        self, routes: StreamRoutes, exchange: Exchange, mode: str, cursor: int | None = None, has_tag: bool = False
+    ) -> None:
+        self._routes, self._exchange, self._mode, self._cursor, self._has_tag = routes, exchange, mode, cursor, has_tag
+        self.reader: LiveReader | None = None
+
+    def hold(self, reader: LiveReader) -> None:
+        """The reader has its own deadline and quota, so its connection must not time out or be evicted."""
+        if reader.client is not None:
+            self.reader, self._routes.waiting[self] = reader, None
+            self._exchange.request.set_deadline(inf)
+            connection_of(self._exchange.request).hold(self._on_gone)
+
+    def _release(self) -> None:
+        if self.reader is not None:
+            self.reader = None
+            del self._routes.waiting[self]
+            connection_of(self._exchange.request).release()
+
+    def _on_gone(self) -> None:
+        """A client that has only closed its own side still gets an answer."""
+        if self.reader is not None:
+            self._routes.server.turn.enter()
+            self.reader.end()
+
+    def answer(self, page: StreamPage, shared: Shared) -> None:
+        self._release()
+        exchange, request = self._exchange, self._exchange.request
+        if self._mode == "head":
+            response = responses.of_head(page)
+            request.begin(response.status, response.lines(request))  # without a length, which would be that of GET
+            request.finish()
+            return
+        asked = id(page), self._cursor, self._has_tag
+        if shared is None or (response := shared.get(asked)) is None:
+            response = responses.of_page(page, self._cursor, self._has_tag)
+            if shared is not None and len(shared) < _SHARED_MAX:
+                shared[asked] = response
+        if b"if-none-match" in request.headers:
+            response = responses.unless_known(response, request.header(b"if-none-match"))
+        exchange.respond(response)
+        self._routes.server.pusher.traffic[exchange.app.id].sent_bytes += len(response.body)
+        if len(response.body) >= limits.CLIENT_MEMORY_SMALL_BYTES:
+            self._routes.server.weigh(exchange)
+
+    def fail(self, error: Exception) -> None:
+        """An `EventSource` gives up at any status but 200. So it gets an empty stream if it should try again."""
+        self._release()
+        request, response = self._exchange.request, responses.failure(error)
+        if self._mode == "sse" and response.status in (429, 503) and request.header(b"accept") == EVENT_STREAM:
+            request.keep_alive = False
+            request.begin(200, responses.of_events(None).lines(request))
+            request.write(b": %b%b" % (response.body, event_stream.retry(randrange(*_REFUSED_MS))))
+            request.finish()
+        else:
+            self._exchange.respond(response)
+
+    def open_events(self, page: StreamPage) -> tuple[WebConnection, EventEncoder] | None:
+        """The response has no length, and ends with its connection."""
+        request, transport = self._exchange.request, self._exchange.request.connection.transport
+        self._release()
+        if transport.is_closing() or request.is_answered:
+            return None
+        request.keep_alive = False
+        request.begin(200, responses.of_events(page.facts).lines(request))
+        request.write(event_stream.retry(randrange(*_RESUME_MS))[:-1])  # a line of the first event, not an event
+        self._connection = WebConnection(self._routes.server, transport)
+        request.connection.detach()
+        return self._connection, _ENCODER
+
+    def on_session(self, session: WebSession) -> None:
+        self._connection.session = session
+
+
+def _url_of(request: Request) -> str:
+    """Without the query. A client that lies about its proxy only misleads itself."""
+    is_secure = request.connection.transport.get_extra_info("sslcontext")
+    scheme = "https" if is_secure or request.header(b"x-forwarded-proto") == "https" else "http"
+    host = quote(request.header(b"host"), safe=":[]") or "localhost"
+    return f"{scheme}://{host}{quote(request.path, safe=_IN_PATHS)}"

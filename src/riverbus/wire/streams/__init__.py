@@ -1,0 +1,1 @@
+"""The Durable Streams protocol: what its requests ask, and the bytes of its responses."""

@@ -1,0 +1,221 @@
+"""Reads the requests of the Durable Streams protocol (PROTOCOL.md, sections 5 and 8). All raise BadRequest.
+
+Header names are in lower case. No error quotes a query, which may hold a token.
+"""
+
+from __future__ import annotations
+
+import re
+from calendar import monthrange, timegm
+from collections.abc import Mapping
+from typing import Literal, NamedTuple
+from urllib.parse import unquote, unquote_to_bytes
+
+from riverbus import limits
+from riverbus.commands.http_streams import StreamProducer, StreamWrite, media_type, stream_entry
+from riverbus.messages import MessageId
+from riverbus.messages.http_streams import JSON, NOW, OLDEST, Start
+from riverbus.messages.pusher import App, BadRequest
+from riverbus.wire.redis.parsing import RESERVED_PREFIX
+from riverbus.wire.streams import json_mode
+
+Headers = Mapping[bytes, bytes]
+OCTETS = b"application/octet-stream"
+_PLAIN_NAME = re.compile(r"[\w~:-][\w~:.-]*(?:/[\w~:-][\w~:.-]*)*", re.ASCII)  # most names need no other check
+_CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
+_OFFSET = re.compile("([0-9a-f]{16})_([0-9a-f]{16})")
+_PRINTABLE = re.compile(b"[ -~]{1,%d}" % limits.STREAM_HEADER_BYTES_MAX)
+_MEDIA_TYPE = re.compile(rb"[\w!#$%&'*+.^`|~-]+/[\w!#$%&'*+.^`|~-]+")
+_TTL = re.compile(rb"0|[1-9][0-9]{0,15}")
+_DATE = re.compile(rb"(\d{4})-(\d\d)-(\d\d)[Tt ](\d\d):(\d\d):(\d\d)(?:\.(\d+))?(?:[Zz]|([+-])(\d\d):([0-5]\d))")
+_CURSOR = re.compile("[0-9]{1,18}")
+_PARAMETERS = frozenset(("offset", "live", "cursor", "token"))
+_PRODUCER = (b"producer-id", b"producer-epoch", b"producer-seq")
+_FORK = frozenset((b"stream-forked-from", b"stream-fork-offset", b"stream-fork-sub-offset"))
+_FOR_APPENDS = frozenset((b"stream-seq", b"stream-closed", *_PRODUCER))
+_NUMBER_MAX = 2**53 - 1  # of JavaScript
+_LAST_MS = 253_402_300_799_999  # of the year 9999
+
+
+class Reading(NamedTuple):
+    live: Literal["", "long-poll", "sse"]
+    after: Start
+    cursor: int  # the client's, or -1
+
+
+def offset_text(offset: MessageId) -> str:
+    """Offsets must sort as text."""
+    return "%016x_%016x" % offset  # noqa: UP031 - twice as fast as any other way
+
+
+def read_name(escaped: str) -> str:
+    """A stream's name, from its part of the path."""
+    name, size = escaped, len(escaped)
+    if _PLAIN_NAME.fullmatch(escaped) is None:
+        try:
+            name = (data := unquote_to_bytes(escaped)).decode()
+        except UnicodeDecodeError:
+            raise BadRequest(400, "a stream's name must be UTF-8") from None
+        size = len(data)
+        if _CONTROL.search(name):
+            raise BadRequest(400, "a stream's name must have no control characters")
+        if not {"", ".", ".."}.isdisjoint(name.split("/")):
+            raise BadRequest(400, "a stream's name must not be empty, or have a segment that is empty, `.` or `..`")
+    if size > limits.STREAM_NAME_BYTES_MAX:
+        raise BadRequest(400, f"a stream's name has at most {limits.STREAM_NAME_BYTES_MAX} bytes")
+    if name[:4] == "__ds" and name[4:5] in ("", "/"):
+        raise BadRequest(400, "subscriptions (names under __ds/) are not supported: use a consumer group")
+    return name
+
+
+def key_of(app: App, name: str) -> bytes:
+    key = app.stream_prefix + name.encode()
+    if key.startswith(RESERVED_PREFIX):
+        raise BadRequest(400, f"the keys {RESERVED_PREFIX.decode()}... are the bus's own")
+    return key
+
+
+def read_query(query: str) -> dict[str, str]:
+    """The parameters that the protocol knows. Others are ignored."""
+    found: dict[str, str] = {}
+    for pair in query.split("&"):
+        name, _, value = pair.partition("=")
+        if name in _PARAMETERS:
+            if name in found:
+                raise BadRequest(400, f"the query has {name} twice")
+            found[name] = unquote(value)
+    return found
+
+
+def read_reading(query: Mapping[str, str], last_event_id: str) -> Reading:
+    """An `EventSource` comes back with its first URL, so its `Last-Event-ID` overrides the offset."""
+    live, offset, cursor = query.get("live", ""), query.get("offset"), query.get("cursor")
+    if live not in ("", "long-poll", "sse"):
+        raise BadRequest(400, "live must be long-poll or sse")
+    if cursor and _CURSOR.fullmatch(cursor) is None:
+        raise BadRequest(400, "cursor must be a number that an earlier response gave")
+    if live == "sse" and last_event_id:
+        after = _read_offset(last_event_id, "Last-Event-ID")
+    elif offset is not None:
+        after = _read_offset(offset, "offset")
+    elif live:
+        raise BadRequest(400, "a live read needs an offset: -1 is the beginning, and now the end")
+    else:
+        after = OLDEST
+    return Reading(live, after, int(cursor or -1))  # type: ignore[arg-type]
+
+
+def _read_offset(text: str, source: str) -> Start:
+    if found := _OFFSET.fullmatch(text):
+        return MessageId(int(found[1], 16), int(found[2], 16))
+    if text not in ("-1", "now"):
+        raise BadRequest(400, f"{source} must be -1, now, or an offset that an earlier response gave")
+    return NOW if text == "now" else OLDEST
+
+
+# --- writes -----------------------------------------------------------------------------------------------------------
+
+
+def read_create(app: App, key: bytes, headers: Headers, body: bytes) -> StreamWrite:
+    """PUT."""
+    if not _FORK.isdisjoint(headers):
+        raise BadRequest(400, "forks (Stream-Forked-From) are not supported")
+    content_type = _content_type(headers.get(b"content-type") or OCTETS)
+    ttl, date = headers.get(b"stream-ttl"), headers.get(b"stream-expires-at")
+    if ttl is not None and date is not None:
+        raise BadRequest(400, "a stream has Stream-TTL or Stream-Expires-At, and not both")
+    is_default = ttl is None and date is None and app.stream_ttl_s is not None
+    return StreamWrite(
+        key,
+        "create",
+        _entries(content_type, body) if body else (),
+        content_type,
+        _closes(headers),
+        app.stream_bytes_max,
+        ttl_s=app.stream_ttl_s if is_default else None if ttl is None else _ttl_s(ttl),
+        expire_ms=None if date is None else _date_ms(date),
+        is_default_ttl=is_default,
+    )
+
+
+def read_append(app: App, key: bytes, headers: Headers, body: bytes) -> StreamWrite:
+    """POST."""
+    closes, seq, producer = False, None, None
+    if not _FOR_APPENDS.isdisjoint(headers):
+        closes, seq, producer = _closes(headers), headers.get(b"stream-seq"), _producer(headers)
+        seq = None if seq is None else _printable(seq, "Stream-Seq")
+    if not body:
+        if not closes:
+            raise BadRequest(400, "an append needs a body, or Stream-Closed: true")
+        return StreamWrite(key, "append", (), b"", True, 0, seq, producer)
+    if (content_type := headers.get(b"content-type")) != JSON:
+        if not content_type:
+            raise BadRequest(400, "an append needs the stream's Content-Type")
+        _content_type(content_type)
+    if not (entries := _entries(content_type, body)):
+        raise BadRequest(400, "an append needs a message, and this array is empty")
+    return StreamWrite(key, "append", entries, content_type, closes, app.stream_bytes_max, seq, producer)
+
+
+def _entries(content_type: bytes, body: bytes) -> tuple[bytes, ...]:
+    if content_type != JSON and media_type(content_type) != JSON:
+        return (stream_entry(body),)
+    try:
+        return tuple(map(stream_entry, json_mode.split(body)))
+    except ValueError as error:
+        raise BadRequest(400, f"the body is not valid JSON: {error}") from None
+    except OverflowError as error:
+        raise BadRequest(413, str(error)) from None
+
+
+def _closes(headers: Headers) -> bool:
+    """Any other value counts as none (section 4.1)."""
+    return headers.get(b"stream-closed", b"").lower() == b"true"
+
+
+def _content_type(value: bytes) -> bytes:
+    if _MEDIA_TYPE.fullmatch(media_type(_printable(value, "Content-Type"))) is None:
+        raise BadRequest(400, "Content-Type must be a type and a subtype, such as application/json")
+    return value
+
+
+def _printable(value: bytes, name: str) -> bytes:
+    if _PRINTABLE.fullmatch(value) is None:
+        raise BadRequest(400, f"{name} must have 1 to {limits.STREAM_HEADER_BYTES_MAX} printable ASCII characters")
+    return value
+
+
+def _producer(headers: Headers) -> StreamProducer | None:
+    id_, epoch, seq = map(headers.get, _PRODUCER)
+    if id_ is None and epoch is None and seq is None:
+        return None
+    if id_ is None or epoch is None or seq is None:
+        raise BadRequest(400, "Producer-Id, Producer-Epoch and Producer-Seq must come together")
+    return StreamProducer(
+        _printable(id_, "Producer-Id"), _number(epoch, "Producer-Epoch"), _number(seq, "Producer-Seq")
+    )
+
+
+def _number(value: bytes, name: str) -> int:
+    if not (value.isdigit() and len(value) <= 16 and (number := int(value)) <= _NUMBER_MAX):
+        raise BadRequest(400, f"{name} must be a whole number from 0 to {_NUMBER_MAX}")
+    return number
+
+
+def _ttl_s(value: bytes) -> int:
+    if _TTL.fullmatch(value) is None or int(value) > limits.STREAM_TTL_S_MAX:
+        raise BadRequest(400, f"Stream-TTL must be 0 to {limits.STREAM_TTL_S_MAX} seconds, in plain digits")
+    return int(value)
+
+
+def _date_ms(value: bytes) -> int:
+    """RFC 3339. A leap second counts as the next one."""
+    if found := _DATE.fullmatch(value):
+        year, month, day, hour, minute, second = parts = tuple(map(int, found.groups()[:6]))
+        fraction, sign, hours, minutes = found.groups(b"0")[6:]
+        is_day = year > 0 and 1 <= month <= 12 and 1 <= day <= monthrange(year, month)[1]
+        if is_day and hour < 24 and minute < 60 and second <= 60 and int(hours) < 24:
+            zone_s = (int(hours) * 3600 + int(minutes) * 60) * (-1 if sign == b"-" else 1)
+            if 0 <= (ms := (timegm(parts) - zone_s) * 1000 + int(fraction[:3].ljust(3, b"0"))) <= _LAST_MS:
+                return ms
+    raise BadRequest(400, "Stream-Expires-At must be a time from 1970 to 9999, such as 2030-01-31T12:00:00Z")
