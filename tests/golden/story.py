@@ -156,6 +156,7 @@ from tests.golden.large_writes import LARGE_WRITES
 from tests.golden.level_8 import COLLECTION_ENTRIES
 from tests.golden.level_9 import disk_entries
 from tests.golden.level_10 import ENTRIES_OF_10
+from tests.golden.revocations import REVOCATIONS
 
 START_MS = 1_700_000_000_000  # the time of the first entry; each further one is STEP_MS later
 STEP_MS = 7
@@ -358,6 +359,7 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     *BITS_AND_ALGEBRA_ENTRIES,
     *ENTRIES_OF_FORWARDED_SCRIPTS,
     *LARGE_WRITES,
+    *REVOCATIONS,
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 

@@ -34,6 +34,7 @@ from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
 from tests.golden import level_8, level_9, level_10
 from tests.golden.record import GUARDS, HEADER, slices_of, torn
+from tests.golden.revocations import REVOKED
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
 
 # The oldest first: each has the entries of the one before, and more.
@@ -193,6 +194,13 @@ def test_stored_users_have_their_versions_and_a_flushed_database_stays_empty(tmp
         assert space.store.database_flushes[level_10.DATABASE].keys == 1  # the stream on disk waits for a sweep
         assert [space.see(name, START_MS) for name in level_10.DELETED] == [None, None]
         assert space.see(level_10.SPARED, START_MS).value == b"kept"
+
+
+def test_stored_revocations_keep_their_seconds_and_their_order(tmp_path: Path) -> None:
+    with (SETS[-1] / "data.backup").open("rb") as file:
+        backed_up = [machine for _, machine in states(BackupReader(file))]
+    for machine in (snapshot_of(SETS[-1], volume_of(SETS[-1], tmp_path)), *backed_up):
+        assert machine.keyspace.revocations.since() == REVOKED
 
 
 @each_set

@@ -22,13 +22,14 @@ from riverbus.cli.messages import channels, erase, log, pub, sub
 from riverbus.cli.serve import edge, serve
 from riverbus.cli.sim import sim
 from riverbus.cli.status import doctor, status
+from riverbus.cli.token import token
 from riverbus.cli.top import console, top
 from riverbus.cli.trace import trace
 from riverbus.messages import BusError
 
 _PANELS = {  # the panels of --help
     "Run a node": (serve, edge, dev, init),
-    "Publish and read": (pub, sub, log, channels, erase),
+    "Publish and read": (pub, sub, log, channels, erase, token),
     "See what happens": (status, doctor, top, console, explain, trace),
     "Change a cluster": (member, drain, transfer, upgrade, restore, salvage),
     "Move, measure and test": (bridge, bench, conformance, sim, fuzz),

@@ -5,10 +5,13 @@ The log stores them, so their fields follow the rules in `__init__.py`.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta
 
 from riverbus.commands.bounds import U64, Count, Name, Value, Word
-from riverbus.commands.facts import AT_HOME, command
+from riverbus.commands.facts import AT_HOME, TOKENS, command
+from riverbus.limits import WEB_USER_LENGTH_MAX
 
 OCCUPANCY, MEMBERS, COUNTS = 1, 2, 4
 
@@ -43,6 +46,15 @@ class Dismiss(NamedTuple):
     """Disconnects all web clients of a user, on every node. `user` is the user's own channel. Reply: 1."""
 
     user: Name
+
+
+@command("", log=254, level=TOKENS, frees_space=True)  # a full disk must not keep a stolen token alive
+class RevokeTokens(NamedTuple):
+    """Refuses the tokens that a user got up to this second (core/access/revocations.py). Reply: 1, or an error."""
+
+    app_id: Word
+    user: Annotated[str, Meta(max_length=WEB_USER_LENGTH_MAX)]
+    until_s: Count
 
 
 class Hook(NamedTuple):

@@ -4,26 +4,34 @@
     async with riverbus.connect(url) as bus:
         await app.trigger(bus, "private-orders", "paid", {"order": 7})
 
-pusher-js asks the backend for leave to subscribe to private channels. `app.authorize(...)` is the answer. See
-docs/use/browsers.md and examples/pusher_*.py.
+pusher-js asks the backend for leave to subscribe to private channels. `app.authorize(...)` is the answer, and
+`app.token(...)` answers for many channels at once.
+See docs/use/browsers.md and tokens.md, and examples/pusher_*.py.
 """
 
 from __future__ import annotations
 
+import asyncio
 import hmac
+import time
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from hashlib import sha256
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from ssl import SSLContext
 from typing import Any
+from urllib.parse import quote, urlsplit
 
 import msgspec
 
 import riverbus
 from riverbus.limits import WEB_EVENT_LENGTH_MAX
-from riverbus.messages import MessageId
+from riverbus.messages import MessageId, NotAccepted, OutcomeUnknown
 from riverbus.messages.pusher import RESERVED_EVENTS, SOCKET_ID, Event, is_target
+from riverbus.messages.tokens import Rights, issue
 
 ENCRYPTED = "private-encrypted-"
+_ANSWER_S = 30.0  # a node waits through a failover before it answers
 
 
 class App:
@@ -89,8 +97,63 @@ class App:
         user_data = msgspec.json.encode(user).decode()
         return {"auth": self._sign(f"{socket_id}::user::{user_data}"), "user_data": user_data}
 
+    def token(
+        self,
+        user: str | int | None = None,
+        *,
+        read: Iterable[str] = (),
+        write: Iterable[str] = (),
+        subscribe: Iterable[str] = (),
+        info: Any = None,
+        ttl: float = 3600,
+    ) -> str:
+        """A token with which a browser may `read` and `write` streams, and `subscribe` to channels, for `ttl` seconds.
+
+        Each right is a name, or a prefix and `*`. Presence, signing in and revoking need a `user`. Other members see
+        `info`. Raises ValueError if the token would exceed a limit.
+        """
+        # A lone string is one right. Its characters would be many, and its `*` would allow everything.
+        rights = [(names,) if isinstance(names, str) else tuple(names) for names in (read, write, subscribe)]
+        return issue(self._secret, Rights(*rights), user, info, time.time(), ttl)
+
+    async def revoke_tokens(self, url: str, user: str | int, *, tls: SSLContext | None = None) -> None:
+        """Refuse the tokens that the user has got up to this second, and end the connections that use them.
+
+        `url` is that of the browsers' port, such as `https://bus.example.com`. Raises ValueError if the node refuses
+        the request, and NotAccepted or OutcomeUnknown if it may be repeated.
+        """
+        path = f"/users/{quote(str(user), safe='')}/revoke_tokens"
+        query = f"auth_key={self._key}&auth_timestamp={int(time.time())}&auth_version=1.0"
+        signature = self._digest(f"POST\n{path}\n{query}")
+        status, reason = await asyncio.to_thread(_post, url, f"{path}?{query}&auth_signature={signature}", tls)
+        if status != 200:
+            kind = ValueError if status < 500 else NotAccepted if status in (503, 507) else OutcomeUnknown
+            raise kind(f"{status} {reason}")
+
     def _sign(self, text: str) -> str:
-        return f"{self._key}:{hmac.new(self._secret.encode(), text.encode(), sha256).hexdigest()}"
+        return f"{self._key}:{self._digest(text)}"
+
+    def _digest(self, text: str) -> str:
+        return hmac.new(self._secret.encode(), text.encode(), sha256).hexdigest()
+
+
+def _post(url: str, target: str, tls: SSLContext | None) -> tuple[int, str]:
+    """The response's status and text. It blocks. Raises OutcomeUnknown."""
+    parts = urlsplit(url)
+    if parts.scheme not in ("http", "https") or not parts.hostname:
+        raise ValueError("the URL of the browsers' port begins with http:// or https://, and a host")
+    if parts.scheme == "https":
+        connection: HTTPConnection = HTTPSConnection(parts.netloc, timeout=_ANSWER_S, context=tls)
+    else:
+        connection = HTTPConnection(parts.netloc, timeout=_ANSWER_S)
+    try:
+        connection.request("POST", parts.path.rstrip("/") + target)
+        response = connection.getresponse()
+        return response.status, response.read(1000).decode(errors="replace").strip()
+    except (OSError, HTTPException) as error:
+        raise OutcomeUnknown(f"no answer from {parts.hostname}: {error}") from error
+    finally:
+        connection.close()
 
 
 def _check(socket_id: str, channel: str = "") -> None:

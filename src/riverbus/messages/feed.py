@@ -393,6 +393,12 @@ class UsersChanged(Record, tag=57):
     is_whole: bool = False
 
 
+class TokensRevoked(Record, tag=79):
+    """Rows to add (core/access/revocations.py): all of them before a link's first `View`, and then the new ones."""
+
+    rows: list[tuple[str, str, Number]]
+
+
 class Withheld(Record, tag=58):
     """Runs that may have been erased since, each with its channel and its first and last id. History has the rest."""
 
@@ -438,6 +444,7 @@ ToGateway: TypeAlias = (
     | Ask
     | Answer
     | UsersChanged
+    | TokensRevoked
     | Withheld
     | TailsFed
     | TailsLost

@@ -124,7 +124,13 @@ class SignIn(msgspec.Struct, frozen=True):
     """`pusher:signin`"""
 
     auth: str
-    user_data: str
+    user_data: str = ""  # a token needs none
+
+
+class Renew(msgspec.Struct, frozen=True):
+    """`riverbus:token`"""
+
+    token: str
 
 
 class ClientEvent(msgspec.Struct, frozen=True):
@@ -145,7 +151,7 @@ class Malformed(NamedTuple):
     reason: str
 
 
-Said: TypeAlias = Join | Quit | SignIn | ClientEvent | Ping | Pong | Malformed
+Said: TypeAlias = Join | Quit | SignIn | Renew | ClientEvent | Ping | Pong | Malformed
 
 
 class SparingFrames(bytes):

@@ -37,6 +37,10 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
     info: msgspec.Raw = _NULL
     rights: Rights = Rights()
 
+    def member(self) -> bytes:
+        """The user as a member of a presence channel: what `channel_data` is to a signature."""
+        return msgspec.json.encode({"user_id": self.sub, "user_info": self.info})
+
     def fault(self) -> str | None:
         """Which limit the claims exceed, or None."""
         rights = (*self.rights.read, *self.rights.write, *self.rights.subscribe)
@@ -44,8 +48,10 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
             return f"the token's exp must be after its iat, by at most {limits.TOKEN_LIFE_S_MAX} s"
         if self.sub is not None and not 0 < len(str(self.sub)) <= limits.WEB_USER_LENGTH_MAX:
             return f"the token's sub must have 1 to {limits.WEB_USER_LENGTH_MAX} characters"
-        if len(self.info) > limits.WEB_USER_BYTES_MAX:
-            return f"the token's info may have {limits.WEB_USER_BYTES_MAX} bytes"
+        if "\n" in str(self.sub):  # the path that revokes its tokens could not name it
+            return "the token's sub must not have a line break"
+        if len(self.member()) > limits.WEB_USER_BYTES_MAX:
+            return f"the token's info and sub may have {limits.WEB_USER_BYTES_MAX} bytes as a member's JSON"
         if len(rights) > limits.TOKEN_RIGHTS_MAX:
             return f"the token's rights may have {limits.TOKEN_RIGHTS_MAX} names in all"
         if any(not right or "*" in right[:-1] for right in rights):

@@ -8,7 +8,7 @@ change, so a home finds what a gateway lacks without reading the others.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
 from riverbus import limits
@@ -41,9 +41,17 @@ class Revocations:
                 self._rows.move_to_end(key)
 
     def expire(self, now_s: int) -> None:
-        """Drops the oldest rows, up to the first that is still needed."""
+        """Drops the oldest rows, up to the first that is still needed. Only a full table is searched further."""
         while self._rows and next(iter(self._rows.values()))[0] + _KEPT_S < now_s:
             self._rows.popitem(last=False)
+        if len(self._rows) >= limits.REVOCATIONS_MAX:
+            for key in [key for key, (until_s, _) in self._rows.items() if until_s + _KEPT_S < now_s]:
+                del self._rows[key]
+
+    def follow(self, rows: Sequence[Row], now_s: int) -> None:
+        """At a gateway: adds what its home has sent. A home that lags can't take a revocation back."""
+        self.expire(min(now_s, max((until_s for _, _, until_s in rows), default=0)))
+        self.merge(rows)
 
     def since(self, changes: int = 0) -> list[Row]:
         """The rows that have changed since `changes` had this value, oldest first."""

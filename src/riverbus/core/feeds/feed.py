@@ -52,6 +52,7 @@ class Feed:
         self.proxies = host.new_proxies(self._wake, self.frame, not is_worker)
         self.cursor: FeedCursor | None = None  # until it has resumed
         self.view: records.View | None = None  # the last one that it got
+        self.revoked: tuple[object, int] = (None, 0)  # the table of revocations that it got, and its `changes` then
         self._line: deque[records.Interest | records.Resume | records.Request] = deque()
         self._is_working = False  # a task works on `_line`
         self._asked: deque[Callable[[], object]] = deque()  # these wait until the feed is live

@@ -25,7 +25,7 @@ from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring, Views, change_of
 from riverbus.core.feeds.tails import WatchedTails, size_of_record
-from riverbus.core.model.levels import LOST_EDGES
+from riverbus.core.model.levels import LOST_EDGES, TOKENS
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import ERASED
 from riverbus.core.state.entries import OF_GATEWAY, UnknownEntry, check_batch
@@ -295,6 +295,12 @@ class Feeds:
     def _end_turn_of(self, feed: Feed, view: records.View, pulse: records.Pulse | None) -> None:
         if feed.end_turn():
             self._touch()
+        table = self._backend.view.revocations
+        if feed.revoked != (table, table.changes) and feed.room_bytes > 0:
+            rows = table.since(feed.revoked[1] if feed.revoked[0] is table else 0)  # a snapshot brings another table
+            feed.revoked = table, table.changes
+            if rows and feed.level >= TOKENS:
+                feed.frame.add(records.TokensRevoked(rows))
         if (pulse is None and feed.view is view) or feed.room_bytes <= 0:
             return
         if feed.view is not view and feed.cursor is not None and self._may_show_view(feed, feed.cursor):

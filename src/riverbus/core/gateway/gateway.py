@@ -189,6 +189,7 @@ class Gateway(CoreBase):
             feed.Dismissal: lambda it: self._leave(f"the home has ended the link: {it.reason}"),
             feed.View: self._on_view,
             feed.UsersChanged: lambda it: self._access.change(it, self.registry),
+            feed.TokensRevoked: lambda it: self.view.revocations.follow(it.rows, self.wall_ms() // 1000),
             feed.Pulse: self._on_pulse,
             feed.Position: self._on_position,
             feed.Fed: self.follower.on_fed,

@@ -53,7 +53,7 @@ class LocalState:
         if keyspace.store.rules is not view.rules[shard]:
             view.set_rules(shard, keyspace.store.rules)
         if shard == USERS_SHARD:
-            view.users, view.settings = keyspace.users, keyspace.settings
+            view.users, view.settings, view.revocations = keyspace.users, keyspace.settings, keyspace.revocations
 
     def query(self, shard: int, query: Any) -> Any:
         return ANSWERS.get(type(query), StateMachine.query)(self.machines[shard], query, self.time_ms(shard))
@@ -81,7 +81,7 @@ class LocalState:
         view, first = self.view, self.machines[USERS_SHARD].keyspace
         assert view.levels == [machine.level for machine in self.machines]
         assert view.rules == [machine.keyspace.store.rules for machine in self.machines]
-        assert (view.users, view.settings) == (first.users, first.settings)
+        assert (view.users, view.settings, view.revocations) == (first.users, first.settings, first.revocations)
 
 
 def machine_of(registry: Registry, name: bytes) -> StateMachine:

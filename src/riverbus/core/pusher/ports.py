@@ -19,6 +19,7 @@ from riverbus.messages.pusher import Failure, Notice, Said
 
 if TYPE_CHECKING:
     from riverbus.commands import Command
+    from riverbus.core.access.tokens import Tokens
     from riverbus.core.ports.interfaces import Backend, Done
     from riverbus.core.pusher.session import WebSession
     from riverbus.core.sessions.registry import Registry
@@ -66,6 +67,7 @@ class WebSessions(Protocol):
 
     registry: Registry
     handlers: Handlers
+    tokens: Tokens
     traffic: defaultdict[str, AppTraffic]
 
     def forget(self, session: WebSession) -> None: ...

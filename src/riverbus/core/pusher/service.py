@@ -20,7 +20,7 @@ from riverbus.core.access.tokens import Tokens
 from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.ports.interfaces import Output
-from riverbus.core.pusher import client_events, subscribing
+from riverbus.core.pusher import client_events, grants, subscribing
 from riverbus.core.pusher.client_events import Sightings
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted
@@ -32,7 +32,19 @@ from riverbus.core.pusher.tally import APP_WEB_CLIENTS, ARRIVALS, WEB_CLIENTS, R
 from riverbus.core.pusher.users import SignedIn
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError
-from riverbus.messages.pusher import USER_CHANNEL, App, ClientEvent, Failure, Join, Malformed, Ping, Pong, Quit, SignIn
+from riverbus.messages.pusher import (
+    USER_CHANNEL,
+    App,
+    ClientEvent,
+    Failure,
+    Join,
+    Malformed,
+    Ping,
+    Pong,
+    Quit,
+    Renew,
+    SignIn,
+)
 
 _POLL_S = 1.0
 _MALFORMED = 4302  # the client may go on
@@ -58,6 +70,7 @@ class PusherService:
             Join: partial(subscribing.join, self.presence),
             Quit: partial(subscribing.quit_, self.presence),
             SignIn: self.users.sign_in,
+            Renew: grants.renew,
             ClientEvent: partial(client_events.pass_on, self.sightings, self.presence),
             Ping: lambda session, _: session.notify("pusher:pong", {}),
             Pong: lambda session, _: session.on_pong(),
@@ -210,7 +223,7 @@ class PusherService:
         self.presence.on_state_replaced(shard)
         self.users.on_state_replaced(shard)
 
-    # --- silent clients -----------------------------------------------------------------------------------------------
+    # --- silent clients, and lapsed tokens ----------------------------------------------------------------------------
 
     def _poll(self) -> None:
         """Once a second, polls some of the clients, so that each has its turn every WEB_POLL_S."""
@@ -228,7 +241,7 @@ class PusherService:
                 session.fail(Failure(4200, "this node reaches no majority of its cluster"))
         for _ in range(len(line) // limits.WEB_POLL_S + 1 if line else 0):
             session = line.popleft()
-            if session.is_closed or session.is_closing:
+            if session.is_closed or session.is_closing or (session.grants and grants.has_lapsed(session)):
                 continue
             line.append(session)
             session.poll(now)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from riverbus import limits
+from riverbus.core.access.tokens import Grant
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.journal.journal import Party
 from riverbus.core.model.counters import WEB_SILENT
@@ -29,6 +30,7 @@ class WebSession(Subscriber):
     __slots__ = (
         "app",
         "encoders",
+        "grants",
         "heard_at",
         "is_joining",
         "is_let_in",
@@ -67,6 +69,7 @@ class WebSession(Subscriber):
         self.sockets = {socket_id}  # also the client's earlier sockets: an event may be for all but one socket
         self.heard_at = self.backend.time()
         self.is_let_in = False  # it was let into a channel for which its app's backend has signed
+        self.grants: dict[str, Grant] = {}  # by the names of the channels that it has by a token (grants.py)
         # Subscriptions that wait for the disk, in order.
         self.joining: dict[bytes, tuple[Join, Callable[[list[Message]], None]]] = {}
         self.is_joining = False  # a task works on them

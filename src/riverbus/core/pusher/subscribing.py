@@ -11,12 +11,16 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from riverbus import limits
+from riverbus.core.access.tokens import Grant, Tokens, is_token
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import MEMBERS_FULL, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
+from riverbus.core.pusher import grants
 from riverbus.core.pusher.signatures import is_authorized
 from riverbus.messages import ID_MIN, Kind, Message, MessageId
 from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Notice, Quit
@@ -32,6 +36,7 @@ SUCCEEDED, FAILED, CACHE_MISS = (
 )
 NO_NAME = f"a channel's name has 1 to {limits.WEB_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
+_NO_RIGHT = "the token's rights.subscribe does not have {}"
 _PRESENCE = "presence-"
 _PRIVATE = ("private-", _PRESENCE)
 _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
@@ -40,9 +45,13 @@ _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
 def join(presence: Presence, session: WebSession, wanted: Join) -> None:
     name = wanted.channel
     channel = session.app.prefix + name.encode()
-    if (refusal := _refusal(session, wanted, channel)) is not None:
+    grant = grants.grant_of(session, wanted.auth) if name.startswith(_PRIVATE) and is_token(wanted.auth) else None
+    if (refusal := _refusal(session, wanted, channel, grant)) is not None:
         refuse(session, name, *refusal)
         return
+    if isinstance(grant, Grant):
+        grants.keep(session, name, grant)
+        wanted = replace(wanted, auth="", channel_data=grant.claims.member().decode())
     session.registry.fanout.spill()
     if name.startswith(_PRESENCE):
         enter = partial(presence.join, session, wanted, channel)
@@ -56,6 +65,7 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
 
 
 def refuse(session: WebSession, name: str, error: str, status: int) -> None:
+    grants.release(session, name)
     kind = "AuthError" if status == 401 else "LimitReached"
     if status != 400:
         session.counters.drop(WEB_UNSIGNED if status == 401 else MEMBERS_FULL, session.label)
@@ -168,15 +178,22 @@ def _may_spare(session: WebSession, message: Message) -> bool:
     return is_event and any(socket.encode() in message.body for socket in session.sockets)
 
 
-def _refusal(session: WebSession, wanted: Join, channel: bytes) -> tuple[str, int] | None:
-    """The reason and its HTTP status."""
+def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | str | None) -> tuple[str, int] | None:
+    """The reason and its HTTP status. `grant` is what the client's token comes to, if it has sent one."""
     name, app = wanted.channel, session.app
     if name.startswith(USER_CHANNEL):
         is_own = session.signed_in is not None and name == USER_CHANNEL + session.signed_in[0].decode()
         return None if is_own else (f"only clients that are signed in as this user may subscribe to {name}", 401)
     if CHANNEL_NAME.fullmatch(name) is None:
         return NO_NAME, 400
-    if name.startswith(_PRIVATE):
+    if isinstance(grant, str):
+        return grant, 401
+    if grant is not None:
+        if not grant.may_subscribe(name):
+            return _NO_RIGHT.format(name), 401
+        if grant.user is None and name.startswith(_PRESENCE):
+            return "the token has no sub, which a presence channel needs", 401
+    elif name.startswith(_PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
             return f"auth is not the signature of {texts[0]} by this app's secret", 401
@@ -194,10 +211,22 @@ def _signed_texts(socket_id: str, wanted: Join) -> list[str]:
     return [bare] if wanted.channel_data is None else [bare, f"{bare}:"]
 
 
-def stream_refusal(app: App, name: str, query: Mapping[str, str], now_s: float) -> tuple[str, int] | None:
-    """Why an event stream can't begin, and the HTTP status. For a private channel, the URL has a signature."""
+def stream_access(
+    tokens: Tokens, app: App, name: str, query: Mapping[str, str], bearer: str, now_s: float
+) -> Grant | tuple[str, int] | None:
+    """Why an event stream can't begin, and the HTTP status; or else its grant, if it needs one.
+
+    A private channel needs a token or a signature in the URL, or else the token `bearer` from a header.
+    """
     if CHANNEL_NAME.fullmatch(name) is None:
         return NO_NAME, 400
+    in_url = grants.url_token(query)
+    if name.startswith(_PRIVATE) and (token := in_url or ("" if "auth" in query else bearer)):
+        if isinstance(grant := tokens.check(app, token, now_s), str):
+            return grant, 401
+        if in_url and grant.can_write:
+            return "a token with rights.write must not be in a URL", 401
+        return grant if grant.may_subscribe(name) else (_NO_RIGHT.format(name), 403)
     if name.startswith(_PRIVATE):
         expires = query.get("expires", "")
         if not is_authorized(app, query.get("auth", ""), f"sse:{expires}:{name}"):
@@ -224,5 +253,6 @@ def quit_(presence: Presence, session: WebSession, wanted: Quit) -> None:
     session.unsubscribe("bus", channel)
     if not wanted.channel.startswith(USER_CHANNEL):  # a client that leaves its user's channel is still online
         presence.quit(session, channel)
+    grants.release(session, wanted.channel)
     if session.catch_up is not None:
         session.catch_up.forget("bus", {channel})

@@ -15,12 +15,13 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import Dismiss
+from riverbus.core.access.tokens import is_token
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.counters import WEB_UNSIGNED
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.ports.interfaces import Backend, Done
 from riverbus.core.ports.queries import PresenceMembers
+from riverbus.core.pusher import grants
 from riverbus.core.pusher.members import Presence, member_of
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
@@ -55,12 +56,18 @@ class SignedIn:
 
     def sign_in(self, session: WebSession, said: SignIn) -> None:
         """A refused client goes on without a user."""
-        if not is_authorized(session.app, said.auth, f"{session.socket_id}::user::{said.user_data}"):
-            session.counters.drop(WEB_UNSIGNED, session.label)
-            session.fail(Failure(_REFUSED, "auth is not the signature of user_data by this app's secret", stays=True))
+        user_data, grant = said.user_data, None
+        if is_token(said.auth):
+            grant = grants.grant_of(session, said.auth)
+            if isinstance(grant, str) or grant.user is None:
+                grants.refuse(session, grant if isinstance(grant, str) else "the token has no sub to sign in as")
+                return
+            user_data = msgspec.json.encode({"id": grant.user, "user_info": grant.claims.info}).decode()
+        elif not is_authorized(session.app, said.auth, f"{session.socket_id}::user::{user_data}"):
+            grants.refuse(session, "auth is not the signature of user_data by this app's secret")
             return
         try:
-            signed = decode_json(_signed, said.user_data)
+            signed = decode_json(_signed, user_data)
             member = member_of(signed.id, signed.user_info)
         except (ValueError, RecursionError) as error:
             session.fail(Failure(_REFUSED, f"user_data: {error}", stays=True))
@@ -69,7 +76,9 @@ class SignedIn:
         if session.signed_in is not None and session.signed_in[0] != member[0]:
             session.fail(Failure(_REFUSED, "this client is signed in as another user", stays=True))
             return
-        session.notify("pusher:signin_success", {"user_data": said.user_data})
+        if grant is not None:
+            grants.keep(session, grants.SIGN_IN, grant)
+        session.notify("pusher:signin_success", {"user_data": user_data})
         if session.signed_in is None:
             session.signed_in = member
             self._presence.hold(session, channel_of(session.app, user), _USER)

@@ -18,11 +18,11 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import parse_query
-from riverbus.core.pusher import publishing, users
+from riverbus.core.pusher import grants, publishing, users
 from riverbus.core.pusher.publishing import BadRequest, NewEvent, Publications
 from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.core.pusher.tally import EVENTS, Rates
-from riverbus.messages import BusError
+from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json
 from riverbus.runtime.pusher.channel_info import PRESENCE, ChannelInfo
 from riverbus.runtime.pusher.dispatch import GET, POST, Exchange, Handler, Route, one_by_one, respond, respond_later
@@ -67,6 +67,8 @@ class Api:
                 "/users/{user:path}/terminate_connections",
                 one_by_one(self._terminate),
             ),  # Python's library uses it
+            (POST, "/apps/{app}/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
+            (POST, "/users/{user:path}/revoke_tokens", one_by_one(self._revoke)),
         )
         self.routes = [
             Route(path, methods, handle, limits.API_BODY_BYTES_MAX, self._authorize, _verify, is_counted=True)
@@ -185,6 +187,18 @@ class Api:
     def _terminate(self, exchange: Exchange) -> None:
         self._turn.enter()
         users.terminate(self._core, exchange.app, exchange.target.params["user"], partial(acknowledge, exchange))
+
+    def _revoke(self, exchange: Exchange) -> None:
+        def done(outcome: object) -> None:
+            if isinstance(outcome, ErrorReply):
+                exchange.respond(text(507, outcome.text.removeprefix("ERR ")))
+            else:
+                acknowledge(exchange, outcome)
+
+        if not 0 < len(user := exchange.target.params["user"]) <= limits.WEB_USER_LENGTH_MAX:
+            raise BadRequest(400, f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
+        self._turn.enter()
+        grants.revoke(self._core, exchange.app, user, int(exchange.query["auth_timestamp"][:20]), done)
 
 
 def acknowledge(exchange: Exchange, outcome: object) -> None:

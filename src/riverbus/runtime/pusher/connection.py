@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from riverbus import limits
 from riverbus._native import Answer, WebSocketReader
-from riverbus.core.pusher import subscribing
+from riverbus.core.access.tokens import Grant
+from riverbus.core.pusher import grants, subscribing
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.clients.output import ClientSocket
@@ -58,9 +59,11 @@ class WebConnection(ClientSocket):
         if name != web_client:
             self.session.fail(_NO_RESUME)
 
-    def listen(self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join) -> None:
+    def listen(self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join, grant: Grant | None) -> None:
         self._server.turn.enter()
         self.session = self._server.pusher.open(self, (encoder, encoder), app, address, is_mute=True)
+        if grant is not None:
+            grants.keep(self.session, wanted.channel, grant)
         subscribing.begin(self.session, wanted, app.prefix + wanted.channel.encode())
 
     def refuse(self, failure: Failure) -> None:

@@ -24,7 +24,7 @@ from riverbus import limits
 from riverbus._native import Intake, Request
 from riverbus.core.model.counters import API_CROWDED, WEB_FULL, WEB_REFUSED
 from riverbus.core.model.membership import name_of
-from riverbus.core.pusher import subscribing
+from riverbus.core.pusher import grants, subscribing
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
@@ -164,6 +164,8 @@ class PusherServer:
         if route is not _MISSING:
             return route if request.method in route.methods else _constant(_wrong_method(route))
         if request.path.endswith("/") and self._router.match(path.rstrip("/")):
+            if grants.url_token(dict(parse_qsl(request.query))):  # proxies log a redirect's location
+                return _constant(text(404, "this path must not end with a slash"))
             location = f"{request.path.rstrip('/')}?{request.query}".removesuffix("?")
             return _constant(text(307, "Temporary Redirect", f"location: {location}"))
         return _MISSING
@@ -218,11 +220,15 @@ class PusherServer:
             start = None if since is None else read_since(since)
         except CommandError:
             return text(400, f"{since!r} is no id, `now` or number of events such as -50")
-        if refusal := subscribing.stream_refusal(app, channel, query, time.time()):
-            return text(refusal[1], refusal[0])
+        scheme, _, credential = request.header(b"authorization").partition(" ")
+        bearer = credential.strip() if scheme.lower() == "bearer" else ""
+        access = subscribing.stream_access(self.pusher.tokens, app, channel, query, bearer, time.time())
+        if isinstance(access, tuple):
+            return text(access[1], access[0])
         _begin_stream(request, is_over=request.method == "HEAD")
         if not request.is_answered:
-            WebConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, Join(channel, since=start))
+            wanted = Join(channel, since=start)
+            WebConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, wanted, access)
             request.connection.detach()
         return None
 

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from riverbus.messages import MessageId
-from riverbus.messages.pusher import ClientEvent, Join, Malformed, Ping, Pong, Quit, Said, SignIn, decode_json
+from riverbus.messages.pusher import ClientEvent, Join, Malformed, Ping, Pong, Quit, Renew, Said, SignIn, decode_json
 from riverbus.wire.redis.parsing import CommandError, stream_id
 
 _COUNT = re.compile(r"-\d{1,20}")
@@ -77,6 +77,7 @@ _READERS: dict[str, Callable[[_Message], Any]] = {
     "pusher:subscribe": _join,
     "pusher:unsubscribe": _reader(Quit),
     "pusher:signin": _reader(SignIn),
+    "riverbus:token": _reader(Renew),
     "pusher:ping": lambda message: Ping(),
     "pusher:pong": lambda message: Pong(),
 }

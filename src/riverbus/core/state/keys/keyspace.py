@@ -20,6 +20,7 @@ from zlib import crc32
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.core.access.replicated import AclState
+from riverbus.core.access.revocations import Revocations
 from riverbus.core.model.levels import ALL_OR_NOTHING, NAMED_DELETIONS, STAMPS
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
@@ -63,6 +64,7 @@ class Keyspace:
         self.hooks = HookQueue()  # events that wait to be posted to webhooks
         self.web_clients = WebOffsets()
         self.users = AclState()  # only in shard 0
+        self.revocations = Revocations()  # only in shard 0
         self.settings: dict[bytes, bytes] = {}  # only in shard 0: the settings of CONFIG SET
         self.membership: Membership | None = None  # only in shard 0, once somebody has changed the members
         self.erased = 0  # the index of the last BUS.ERASE

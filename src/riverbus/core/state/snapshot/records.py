@@ -1,7 +1,7 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
     KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
-    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*,
+    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
@@ -25,6 +25,7 @@ from riverbus._native import Deque, Table
 from riverbus.commands import DurableTarget, Hook
 from riverbus.commands.bounds import Count
 from riverbus.core.access.replicated import encode_users
+from riverbus.core.access.revocations import Row
 from riverbus.core.model.levels import LEVEL, fault_of
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.presence import Mark
@@ -56,10 +57,11 @@ from riverbus.messages import MessageId
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
 COLLECTION, ELEMENTS, DELETIONS = 60, 61, 62
+REVOCATIONS = 127
 PRESENCE, HOOKS = 28, 29
 COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they occur only at levels that those refuse
 RECORDS = (*range(KEYSPACE, HOOKS + 1), COUNTED, SEEN, WEB_OFFSETS, SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS)
-RECORDS += (DELETIONS,)
+RECORDS += (DELETIONS, REVOCATIONS)
 ITEMS_PER_RECORD = 512
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
 _KINDS = {kind.type_name: kind for kind in (HashKey, SetKey, SortedSetKey, ListKey)}
@@ -190,6 +192,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         SEEN: [_encode(tuple(hooks.sequences.items()))] if hooks.sequences else [],
         WEB_OFFSETS: map(_encode, map(partial(_WebOffsets, web_clients.opened, floors), offsets)),
         DELETIONS: (_encode(_Deletions(at, list(some), digests)) for at, some, digests in space.deletions.frozen()),
+        REVOCATIONS: map(_encode, _parts(space.revocations.since())),
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
 
@@ -288,6 +291,8 @@ class KeyspaceRestore:
             self._space.cursors.restore(decode(payload, type=tuple[FrozenCursor, ...]))
         elif kind == USERS:
             self._space.users.restore(payload)
+        elif kind == REVOCATIONS:
+            self._space.revocations.merge(decode(payload, type=list[Row]))
         elif kind == CLUSTER:
             self._space.store.level, self._space.membership = decode(payload, type=_Cluster)
             if self._space.level > LEVEL:

@@ -1,0 +1,65 @@
+"""`riverbus token`: makes a token for a browser, as an app's backend does."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from riverbus import limits
+from riverbus.cli import output
+from riverbus.cli.options import as_seconds, secret_in
+from riverbus.messages.tokens import Rights, issue
+
+_SECRET_VARIABLE = "RIVERBUS_APP_SECRET"
+_RIGHT = "A name, or a prefix and `*`. It may be repeated."
+
+
+def token(
+    read: Annotated[list[str] | None, typer.Option(help=f"Streams that it may read. {_RIGHT}")] = None,
+    write: Annotated[list[str] | None, typer.Option(help=f"Streams that it may write. {_RIGHT}")] = None,
+    subscribe: Annotated[list[str] | None, typer.Option(help=f"Private and presence channels. {_RIGHT}")] = None,
+    user: Annotated[str | None, typer.Option(help="The user's id, for presence, signing in and revoking.")] = None,
+    info: Annotated[str | None, typer.Option(help="JSON that other members of a presence channel see.")] = None,
+    ttl: Annotated[
+        float, typer.Option(parser=as_seconds, metavar="DURATION", help="How long it lasts, up to 24h.")
+    ] = "1h",  # type: ignore[assignment]
+    secret_file: Annotated[Path | None, typer.Option(help="A file with the app's secret.")] = None,
+    config: Annotated[Path | None, typer.Option(help="Instead of --secret-file: a node's configuration.")] = None,
+    app: Annotated[str | None, typer.Option(help="The app's id, if --config has several.")] = None,
+) -> None:
+    """Print a token for a browser. Without a file, it is signed with RIVERBUS_APP_SECRET, or for the built-in app."""
+    from riverbus.runtime.config.apps import BUILT_IN
+
+    if (secret_file and config) or (app and not config):
+        output.fail("give either --secret-file, or --config and perhaps --app", code=output.USAGE)
+    if secret_file is not None:
+        secret = secret_in(secret_file, "--secret-file")
+    else:
+        secret = _configured_secret(config, app) if config else os.environ.get(_SECRET_VARIABLE, BUILT_IN.secret)
+    if secret != BUILT_IN.secret and len(secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
+        output.fail(f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes or more", code=output.USAGE)
+    with output.usage_errors("--info: "):
+        about = None if info is None else msgspec.json.decode(info, type=msgspec.Raw)
+    rights = Rights(tuple(read or ()), tuple(write or ()), tuple(subscribe or ()))
+    with output.usage_errors():
+        output.say(issue(secret, rights, user, about, time.time(), ttl))
+
+
+def _configured_secret(file: Path, app_id: str | None) -> str:
+    from riverbus.runtime.config.apps import apps_of
+    from riverbus.runtime.config.config import ConfigError, load
+
+    try:
+        secrets = {app.id: app.secret for app in apps_of(load(file, check=lambda _: []).app)}
+    except ConfigError as error:
+        output.fail(*error.problems, code=output.USAGE)
+    if app_id is None and len(secrets) == 1:
+        [app_id] = secrets
+    if app_id not in secrets:
+        output.fail(f"--app must be one of the apps of {file}: {', '.join(secrets)}", code=output.USAGE)
+    return secrets[app_id]

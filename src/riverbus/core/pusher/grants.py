@@ -1,0 +1,99 @@
+"""Tokens on the connections of web clients: which one holds each subscription, their renewal, and their revocation.
+
+A session keeps the grant that let it into each channel, and the one that signed it in. If one of them lapses, the whole
+connection ends with 4200: pusher-js then reconnects, but it would never repeat a single subscription.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
+
+from riverbus import limits
+from riverbus.commands import RevokeTokens
+from riverbus.core.access.tokens import Grant, is_token
+from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.model.counters import WEB_UNSIGNED
+from riverbus.core.model.levels import TOKENS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.ports.writes import submit_one
+from riverbus.messages import NotAccepted
+from riverbus.messages.pusher import App, Failure, Renew
+
+if TYPE_CHECKING:
+    from riverbus.core.ports.interfaces import Backend
+    from riverbus.core.pusher.session import WebSession
+
+SIGN_IN = ""  # in `WebSession.grants`; no channel has this name
+_REFUSED, _LAPSED = 4009, 4200
+
+
+def grant_of(session: WebSession, token: str) -> Grant | str:
+    """The grant, or why the token is refused."""
+    return session.pusher.tokens.check(session.app, token, session.backend.wall_ms() / 1000)
+
+
+def url_token(query: Mapping[str, str]) -> str | None:
+    """The token in the URL of an event stream, or None."""
+    return query.get("token") or (auth if is_token(auth := query.get("auth", "")) else None)
+
+
+def keep(session: WebSession, name: str, grant: Grant) -> None:
+    """Call it before the client gets the channel. What it has by a signature, or as another user, stays as it is."""
+    held = session.grants.get(name)
+    if not _has(session, name) or (held is not None and held.user == grant.user):
+        session.grants[name] = grant
+
+
+def release(session: WebSession, name: str) -> None:
+    """The client has left the channel, or was refused. A refusal does not end a subscription that it has already."""
+    if name in session.grants and name != SIGN_IN and not _has(session, name):
+        del session.grants[name]
+
+
+def _has(session: WebSession, name: str) -> bool:
+    if name == SIGN_IN:
+        return session.signed_in is not None
+    channel = session.app.prefix + name.encode()
+    return channel in session.subscribed["bus"] or channel in session.joining or channel in session.member_of
+
+
+def renew(session: WebSession, said: Renew) -> None:
+    """The token replaces those of its user, for all that it covers. Subscriptions and members don't notice."""
+    grant = grant_of(session, said.token)
+    if isinstance(grant, Grant):
+        user = grant.user
+        own = [name for name, held in session.grants.items() if held.user == user]
+        if own or not session.grants:
+            session.grants.update({name: grant for name in own if name == SIGN_IN or grant.may_subscribe(name)})
+            return
+        grant = "the token's sub is not that of the token that it replaces"
+    refuse(session, grant)
+
+
+def refuse(session: WebSession, reason: str) -> None:
+    """The client goes on with what it has."""
+    session.counters.drop(WEB_UNSIGNED, session.label)
+    session.fail(Failure(_REFUSED, reason, stays=True))
+
+
+def has_lapsed(session: WebSession) -> bool:
+    """Ends the connection if one of its grants no longer holds."""
+    now_s = session.backend.wall_ms() / 1000
+    for grant in dict.fromkeys(session.grants.values()):
+        if reason := session.pusher.tokens.lapse(session.app, grant, now_s):
+            session.fail(Failure(_LAPSED, reason))
+            return True
+    return False
+
+
+def revoke(backend: Backend, app: App, user: str, sent_s: int, done: Callable[[object], None]) -> None:
+    """Refuses the tokens that a user has got up to now. `done` gets 1, an ErrorReply or a BusError.
+
+    `sent_s` is the time of the app's backend. If that is ahead, so is the `iat` of the tokens that it has issued.
+    """
+    if backend.view.levels[USERS_SHARD] < TOKENS:
+        done(NotAccepted(UPGRADE_IS_UNDER_WAY))
+        return
+    now_s = backend.wall_ms() // 1000
+    until_s = max(now_s, min(sent_s, now_s + limits.TOKEN_AHEAD_S))
+    submit_one(backend, USERS_SHARD, RevokeTokens(app.id, user, until_s), done)
