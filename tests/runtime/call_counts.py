@@ -217,6 +217,41 @@ async def _events(ports: Ports) -> Round:
     return post
 
 
+def _stream_request(method: str, number: int, query: str = "", body: str = "") -> bytes:
+    head = f"{method} /streams/app-key/runs/{number}{query} HTTP/1.1\r\nhost: localhost\r\n"
+    head += "authorization: Bearer app-secret\r\ncontent-type: application/json\r\n"
+    return f"{head}content-length: {len(body)}\r\n\r\n{body}".encode()
+
+
+async def _ask_streams(clients: Clients, method: str, pattern: str, query: str = "", body: str = "") -> None:
+    for number, each in enumerate(clients.sockets):
+        each.sendall(_stream_request(method, number, query, body))
+    await clients.expect(pattern)
+
+
+async def _appends(ports: Ports) -> Round:
+    backends = await ports.connect(ports.http)
+    await _ask_streams(backends, "PUT", r"HTTP/1\.1 201 .*\r\n\r\n")
+    return partial(_ask_streams, backends, "POST", r"HTTP/1\.1 204 .*\r\n\r\n", body=f'[{{"text":"{loads.PAYLOAD}"}}]')
+
+
+async def _tokens_over_http(ports: Ports) -> Round:
+    """The writes of `_tokens`, for readers of event streams."""
+    readers, writers = await ports.connect(ports.http), await ports.connect(ports.resp)
+    await _ask_streams(readers, "PUT", r"HTTP/1\.1 201 .*\r\n\r\n")
+    await _ask_streams(readers, "GET", r"HTTP/1\.1 200 .*upToDate.*\n\n", "?offset=-1&live=sse")
+
+    async def add() -> None:
+        for number, each in enumerate(writers.sockets):
+            key = b"stream:runs/%d" % number
+            added = encode_command(b"XADD", key, b"*", b"data", b'"%b"' % loads.PAYLOAD.encode())
+            each.sendall(added + encode_command(b"EXPIRE", key, b"600"))
+        await writers.expect(_ID + _ONE)
+        await readers.expect(rf'event: data\ndata:\["{_PAYLOAD}"\]\n.*upToDate.*\n\n')
+
+    return add
+
+
 # --- counting ---------------------------------------------------------------------------------------------------------
 
 
@@ -304,6 +339,8 @@ COUNTS: dict[str, Callable[[], Awaitable[Counted]]] = {  # they need the loop of
     "scripts": partial(_calls_a_message, _scripts),
     "a queue's script": partial(_calls_a_message, _queue),
     "POST /events": partial(_calls_a_message, _events),
+    "POST /streams": partial(_calls_a_message, _appends),
+    "tokens over HTTP": partial(_calls_a_message, _tokens_over_http),
     "lone PUBLISH": _lone_publish,
     "lone PUBLISH, files": _lone_publish_files,
 }
