@@ -145,6 +145,8 @@ class LiveReader(Reader, BlockedRead):
             self.take(page, None)
         if was_woken and self.ticket:
             self.wake(None)
+        if self.ticket and self.backend.time() >= self._ends_at:
+            self.end()
 
     def wake(self, shared: Shared) -> None:
         if self._is_fetching:
@@ -190,8 +192,14 @@ class LiveReader(Reader, BlockedRead):
         self._wait(min(limits.WEB_POLL_S, ttl_s / 2) if ttl_s else limits.WEB_POLL_S)
         self.service.pusher.registry.blocked.waiting.remove(before)
 
+    def hurry(self) -> None:
+        """It ends as soon as it has a page: its client has stopped, or the process drains."""
+        self._ends_at = self.backend.time()
+        if self.facts is not None:
+            self.end()
+
     def end(self) -> None:
-        """Its time is over, its client has gone, or the process drains."""
+        """Its time is over."""
         self.fail(BadRequest(503, "the stream could not be read in time"))
 
 

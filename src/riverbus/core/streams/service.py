@@ -66,7 +66,7 @@ class StreamService:
         Reader(self, read, client, renews).fetch()
 
     def follow(self, read: Read, client: ReadClient, as_events: bool) -> LiveReader:
-        """A long poll or an event stream. Call the reader's `end` if its client goes before it has a response."""
+        """A long poll or an event stream. Call the reader's `hurry` if its client goes before it has a response."""
         self._admit(read)
         reader = (EventReader if as_events else LongPoll)(self, read, client)
         reader.start()

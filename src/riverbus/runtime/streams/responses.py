@@ -17,7 +17,7 @@ from riverbus.messages.http_streams import StreamFacts, StreamPage
 from riverbus.messages.pusher import BadRequest
 from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
 from riverbus.wire.streams.pages import body_of, format_of
-from riverbus.wire.streams.requests import offset_text
+from riverbus.wire.streams.requests import OFFSET
 
 METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE")
 _GUARDS = (
@@ -31,6 +31,7 @@ _EXPOSED = (
     "stream-cursor, stream-ttl, stream-expires-at, stream-sse-data-encoding, producer-epoch, producer-seq, "
     "producer-expected-seq, producer-received-seq"
 )
+_NEXT = f"stream-next-offset: {OFFSET}"
 _CLOSED, _UP_TO_DATE = "stream-closed: true", "stream-up-to-date: true"
 _LAST_DATE_S = 253_402_300_799  # PEXPIREAT may set a later one
 _ABSENT = 404, "there is no such stream"
@@ -86,7 +87,7 @@ def failure(error: Exception) -> Response:
 def of_write(command: Change, written: StreamWritten) -> Response:
     """Without `Location`."""
     verdict, is_closed, tail, epoch, seq = written
-    position = f"stream-next-offset: {offset_text(tail)}"
+    position = _NEXT % tail
     headers = (position, _CLOSED) if is_closed else (position,)
     if type(command) is not StreamWrite:
         return StreamResponse(204, b"", "") if verdict is _DONE else text(*_REFUSED[verdict])
@@ -117,7 +118,7 @@ def _details(command: StreamWrite, written: StreamWritten, position: tuple[str, 
 def of_head(page: StreamPage) -> Response:
     if (facts := page.facts) is None:
         return text(*_UNREADABLE[page.status])
-    headers = [f"stream-next-offset: {offset_text(facts.tail)}"]
+    headers = [_NEXT % facts.tail]
     if facts.is_closed:
         headers.append(_CLOSED)
     if facts.ttl_s is not None:
@@ -133,7 +134,7 @@ def of_page(page: StreamPage, cursor: int | None, has_tag: bool) -> Response:
     if (facts := page.facts) is None or page.status != "found":
         return text(*_UNREADABLE[page.status])
     is_at_tail = page.cursor == facts.tail
-    headers = [f"stream-next-offset: {offset_text(page.cursor)}"]
+    headers = [_NEXT % page.cursor]
     if is_at_tail:
         headers += (_UP_TO_DATE, _CLOSED) if facts.is_closed else (_UP_TO_DATE,)
     polled = () if cursor is None else (f"stream-cursor: {cursor}",)

@@ -81,7 +81,7 @@ class StreamRoutes:
         self.server.turn.enter()
         for client in list(self.waiting):
             if client.reader is not None:
-                client.reader.end()
+                client.reader.hurry()
 
     def _authorize(self, exchange: Exchange) -> None:
         """Raises BadRequest."""
@@ -89,23 +89,25 @@ class StreamRoutes:
         app, headers = self._pusher.apps[params["key"]], request.headers
         if not app.is_enabled:
             raise BadRequest(403, "this app is disabled")
-        if (app.is_local or b"origin" in headers) and (refusal := origins.refusal(app, headers)):
+        is_checked = b"origin" in headers or (app.is_local and origins.is_foreign(app, headers))
+        if is_checked and (refusal := origins.refusal(app, headers)):
             self._count_refusal(WEB_REFUSED, exchange)
             raise BadRequest(403, refusal.message)
         if headers.get(b"sec-fetch-dest", b"empty") not in _DESTINATIONS:
             raise BadRequest(403, "a stream is no script, style, image or frame: read it by fetch or EventSource")
-        name, writes = requests.read_name(params["name"]), request.method not in GET
+        (name, key), writes = requests.read_name(app, params["name"]), request.method not in GET
         query = requests.read_query(request.query) if request.query else {}
         header = headers.get(b"authorization", b"")
         bearer = header[7:].lstrip() if header[:7].lower() == b"bearer " else None
-        self.server.turn.enter()  # a token needs the time
+        if not self.server.turn.has_begun:
+            self.server.turn.enter()  # a token needs the time
         try:
             grant = self._core.streams.authorize(app, name, writes, bearer, query.get("token"))
         except BadRequest:
             if not writes:  # a write's route counts its own
                 self._count_refusal(WEB_UNSIGNED, exchange)
             raise
-        exchange.app, exchange.query, exchange.subject = app, query, (requests.key_of(app, name), grant)
+        exchange.app, exchange.query, exchange.subject = app, query, (key, grant)
 
     def _count_refusal(self, reason: str, exchange: Exchange) -> None:
         self._pusher.registry.counters.drop(reason, self.server.address_of(exchange).host)
@@ -169,12 +171,12 @@ class StreamRoutes:
             client.hold(streams.follow(Read(exchange.app, key, after, grant, cursor, address), client, live == "sse"))
         except (BadRequest, BusError) as error:
             client.fail(error)
+        if client.reader is not None and self.server.http.service.is_draining:
+            client.reader.hurry()
         return None
 
     def _admit(self, exchange: Exchange, address: str, is_new: bool) -> None:
         """A live reader is one of its app's connections. Raises BadRequest."""
-        if self.server.http.service.is_draining:
-            raise BadRequest(503, "this node stops")
         if are_short():
             self._count_refusal(WEB_FULL, exchange)
             exchange.request.keep_alive = False
@@ -211,7 +213,7 @@ class _Get:
         """A client that has only closed its own side still gets an answer."""
         if self.reader is not None:
             self._routes.server.turn.enter()
-            self.reader.end()
+            self.reader.hurry()
 
     def answer(self, page: StreamPage, shared: Shared) -> None:
         self._release()

@@ -6,6 +6,7 @@ So a number keeps its digits, and half an emoji (`"\\ud83d"`) stays for the read
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from itertools import accumulate
 
 import msgspec
@@ -14,24 +15,25 @@ from riverbus import limits
 
 _value = msgspec.json.Decoder(msgspec.Raw).decode
 _items = msgspec.json.Decoder(list[msgspec.Raw]).decode
-_SURROGATE = re.compile(rb"\\u[dD]")
+INVALID = (ValueError, msgspec.DecodeError)
+# Short, ASCII, and without escapes: msgspec's own check is enough.
+_is_simple = re.compile(rb"[^\\\x80-\xff]{0,%d}" % limits.STREAM_JSON_DEPTH_MAX).fullmatch
 _OTHER_BYTES = bytes(set(range(256)) - set(b"[]{}"))
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and -1
 _WHITESPACE = b" \t\r\n"
 _TOO_DEEP = f"a message may nest {limits.STREAM_JSON_DEPTH_MAX} arrays and objects"
 
 
-def split(text: bytes) -> list[bytes]:
-    """The elements of an array, or any other value alone. Raises ValueError."""
+def split(text: bytes) -> Sequence[bytes | msgspec.Raw]:
+    """The elements of an array, or any other value alone. Raises one of INVALID."""
     text = text.strip(_WHITESPACE)
     if text[:1] != b"[":
         check(text)
-        return [text]
-    masked = _masked(text, 1 + limits.STREAM_JSON_DEPTH_MAX)
-    if len(items := _items(masked)) > limits.STREAM_MESSAGES_MAX:
-        raise OverflowError(f"a request may have {limits.STREAM_MESSAGES_MAX} messages")
-    if masked is text:
-        return list(map(bytes, items))
+        return (text,)
+    masked = text if _is_simple(text) else _masked(text, 1 + limits.STREAM_JSON_DEPTH_MAX)
+    items = _items(masked)
+    if masked == text:
+        return items
     messages, end = [], 1
     for item in map(bytes, items):
         start = masked.index(item, end)
@@ -40,11 +42,8 @@ def split(text: bytes) -> list[bytes]:
 
 
 def check(text: bytes) -> None:
-    """Raises ValueError unless it is exactly one value."""
-    if text.isascii() and len(text) <= limits.STREAM_JSON_DEPTH_MAX and b"\\u" not in text:
-        _value(text)
-    else:
-        _value(_masked(text, limits.STREAM_JSON_DEPTH_MAX))
+    """Raises one of INVALID unless it is exactly one value."""
+    _value(text if _is_simple(text) else _masked(text, limits.STREAM_JSON_DEPTH_MAX))
 
 
 def _masked(text: bytes, depth_max: int) -> bytes:
@@ -56,7 +55,7 @@ def _masked(text: bytes, depth_max: int) -> bytes:
             raise ValueError("it is not UTF-8") from None
     if text.count(b"[") + text.count(b"{") > depth_max and _depth(text) > depth_max:
         raise ValueError(_TOO_DEEP)
-    return _SURROGATE.sub(rb"\\u0", text)
+    return text.replace(b"\\ud", b"\\u0").replace(b"\\uD", b"\\u0") if b"\\u" in text else text
 
 
 def _depth(text: bytes) -> int:

@@ -18,9 +18,11 @@ from riverbus.messages import XADD
 from riverbus.messages.http_streams import JSON, StreamPage
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.streams import json_mode
+from riverbus.wire.streams.requests import OFFSET
 
 # Behind the id of a closed stream's last event. An `EventSource` that comes back with it has seen the end.
 ENDED = ".end"
+_OFFSET = OFFSET.encode()
 _EMPTY = stream_entry(b"")
 _LONE_DATA, _NAME_AT, _VALUE_AT = _EMPTY[:8], len(_EMPTY) - len(b"data"), len(_EMPTY)  # the value's length is between
 _LINE_START = re.compile(rb"(?:\A|\r\n|\r|\n)( ?)")
@@ -52,7 +54,7 @@ def body_of(page: StreamPage) -> bytes:
                         json_mode.check(message)
                     messages.append(message)
                     continue
-                except ValueError:
+                except json_mode.INVALID:
                     fields = [b"data", message]
             messages.append(_object(fields) if is_json else b"".join(fields[1::2]))
     return b"[%b]" % b",".join(messages) if is_json else b"".join(messages)
@@ -68,7 +70,7 @@ class PageEncoder(EventStreamEncoder):
 
     def page(self, page: StreamPage, cursor: int) -> bytes:
         """Both events have the offset as their id, so an `EventSource` can resume after either."""
-        facts, offset, data = page.facts, b"%016x_%016x" % page.cursor, b""
+        facts, offset, data = page.facts, _OFFSET % page.cursor, b""
         assert facts is not None
         if page.runs and (body := body_of(page)):
             form = format_of(facts.content_type)

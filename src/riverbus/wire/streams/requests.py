@@ -20,6 +20,7 @@ from riverbus.wire.redis.parsing import RESERVED_PREFIX
 from riverbus.wire.streams import json_mode
 
 Headers = Mapping[bytes, bytes]
+OFFSET = "%016x_%016x"  # the format of an id: offsets must sort as text
 OCTETS = b"application/octet-stream"
 _PLAIN_NAME = re.compile(r"[\w~:-][\w~:.-]*(?:/[\w~:-][\w~:.-]*)*", re.ASCII)  # most names need no other check
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
@@ -43,13 +44,8 @@ class Reading(NamedTuple):
     cursor: int  # the client's, or -1
 
 
-def offset_text(offset: MessageId) -> str:
-    """Offsets must sort as text."""
-    return "%016x_%016x" % offset  # noqa: UP031 - twice as fast as any other way
-
-
-def read_name(escaped: str) -> str:
-    """A stream's name, from its part of the path."""
+def read_name(app: App, escaped: str) -> tuple[str, bytes]:
+    """A stream's name and key, from its part of the path."""
     name, size = escaped, len(escaped)
     if _PLAIN_NAME.fullmatch(escaped) is None:
         try:
@@ -65,14 +61,10 @@ def read_name(escaped: str) -> str:
         raise BadRequest(400, f"a stream's name has at most {limits.STREAM_NAME_BYTES_MAX} bytes")
     if name[:4] == "__ds" and name[4:5] in ("", "/"):
         raise BadRequest(400, "subscriptions (names under __ds/) are not supported: use a consumer group")
-    return name
-
-
-def key_of(app: App, name: str) -> bytes:
     key = app.stream_prefix + name.encode()
     if key.startswith(RESERVED_PREFIX):
         raise BadRequest(400, f"the keys {RESERVED_PREFIX.decode()}... are the bus's own")
-    return key
+    return name, key
 
 
 def read_query(query: str) -> dict[str, str]:
@@ -161,11 +153,12 @@ def _entries(content_type: bytes, body: bytes) -> tuple[bytes, ...]:
     if content_type != JSON and media_type(content_type) != JSON:
         return (stream_entry(body),)
     try:
-        return tuple(map(stream_entry, json_mode.split(body)))
-    except ValueError as error:
+        messages = json_mode.split(body)
+    except json_mode.INVALID as error:
         raise BadRequest(400, f"the body is not valid JSON: {error}") from None
-    except OverflowError as error:
-        raise BadRequest(413, str(error)) from None
+    if len(messages) > limits.STREAM_MESSAGES_MAX:
+        raise BadRequest(413, f"a request may have {limits.STREAM_MESSAGES_MAX} messages")
+    return tuple(map(stream_entry, messages))  # type: ignore[arg-type]  # a Raw is a buffer
 
 
 def _closes(headers: Headers) -> bool:
