@@ -152,6 +152,7 @@ from riverbus.wire.peers.frame_types import (
 )
 from tests.golden.bits_and_algebra import BITS_AND_ALGEBRA_ENTRIES
 from tests.golden.forwarded_scripts import ENTRIES_OF_FORWARDED_SCRIPTS, FRAMES_OF_FORWARDED_SCRIPTS
+from tests.golden.http_streams import HTTP_STREAM_ENTRIES
 from tests.golden.large_writes import LARGE_WRITES
 from tests.golden.level_8 import COLLECTION_ENTRIES
 from tests.golden.level_9 import disk_entries
@@ -356,6 +357,7 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     *disk_entries(Messages),
     *ENTRIES_OF_10,
     *BITS_AND_ALGEBRA_ENTRIES,
+    *HTTP_STREAM_ENTRIES,
     *ENTRIES_OF_FORWARDED_SCRIPTS,
     *LARGE_WRITES,
 )

@@ -32,7 +32,8 @@ from riverbus.wire.peers.frame_types import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
-from tests.golden import level_8, level_9, level_10
+from tests.core.state.streams.over_http import messages_of, page_of
+from tests.golden import http_streams, level_8, level_9, level_10
 from tests.golden.record import GUARDS, HEADER, slices_of, torn
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
 
@@ -193,6 +194,22 @@ def test_stored_users_have_their_versions_and_a_flushed_database_stays_empty(tmp
         assert space.store.database_flushes[level_10.DATABASE].keys == 1  # the stream on disk waits for a sweep
         assert [space.see(name, START_MS) for name in level_10.DELETED] == [None, None]
         assert space.see(level_10.SPARED, START_MS).value == b"kept"
+
+
+def test_stored_streams_over_http_have_their_state(tmp_path: Path) -> None:
+    stored, producers = Path(__file__).with_name("zzz-level-10"), (http_streams.PRODUCER,)
+    with (stored / "data.backup").open("rb") as file:
+        _, backed_up = next(states(BackupReader(file)))
+    for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
+        for name, expected in (
+            (http_streams.OPEN, (False, 86_400, b"0007", producers)),
+            (http_streams.CLOSED, (True, None, None, producers)),
+            (http_streams.GROUPED, (True, None, None, ())),
+        ):
+            state, page = machine.keyspace.find(name).http, page_of(machine, name)
+            assert (state.is_closed, state.ttl_s, state.seq, state.producers) == expected
+            assert (page.facts.content_type, messages_of(page)) == (http_streams.TEXT, [b"one", b"two"])
+        assert page_of(machine, http_streams.DELETED).status == "absent"
 
 
 @each_set

@@ -2,13 +2,15 @@
 
 import pytest
 
-from riverbus.commands import is_plain
+from riverbus.commands import FACTS, StreamDelete, is_plain, written_of
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.gateway.placement import KEY_WRITES
 from riverbus.core.model.levels import LEVEL
+from riverbus.core.ports.writes import submit_one
 from riverbus.wire.redis.table import command_of
 from tests.core.gateway.one_server import info
 from tests.core.gateway.rig import Home
+from tests.core.state.streams.over_http import post, put
 
 WRITES = [
     *("SET k 1", "SET k 2 NX", "SETEX k 100 3", "INCRBY k 4", "INCRBYFLOAT k 0.5", "INCR k", "APPEND k x"),
@@ -17,6 +19,7 @@ WRITES = [
     *("ZADD z 1 a", "ZINCRBY z 1.5 a", "ZADD z NX INCR 1 a", "ZINCRBY z inf a", "ZINCRBY z -inf a", "ZREM z a"),
     *("XADD x 1-1 a b", "XADD x 1-1 a b", "XADD x MAXLEN 5 2-* a b", "XADD none NOMKSTREAM * a b", "XADD h * a b"),
     *("XDEL x 1-1", "XTRIM x MAXLEN 0", "XSETID x 9-9", "XACK x g 1-1", "PFADD p a", "PFADD p a", "PFADD h a"),
+    *("BUS.CLOSE x", "BUS.CLOSE none", "XADD x * a b"),
 ]
 READS = ["GET k", "HGETALL h", "LRANGE l 0 -1", "SMEMBERS s", "XLEN x", "DBSIZE"]
 
@@ -32,7 +35,7 @@ def proxies(home):
 def test_the_cases_have_every_kind_of_plain_write():
     commands = [command_of(each.encode().split()) for each in WRITES]
     assert all(map(is_plain, commands))
-    assert set(map(type, commands)) >= KEY_WRITES
+    assert set(map(type, commands)) >= {kind for kind in KEY_WRITES if FACTS[kind].name}
 
 
 @pytest.mark.parametrize(("version", "database", "shards"), [(2, 0, 1), (3, 5, 3)])
@@ -43,6 +46,15 @@ def test_replies_and_effects_are_those_of_a_node(version, database, shards):
     assert shown(client.do(*script)) == shown(direct.do(*script))
     assert proxies(home) == 0
     assert shown(client.do(*READS)) == shown(direct.do(*READS))
+
+
+def test_writes_over_http_get_their_verdicts(home, linked):
+    results, append = [], post(b"x", b"2", b"3", by=(b"p", 0, 0))
+    for command in (put(b"x", b"1"), append, append, StreamDelete(b"y")):
+        submit_one(linked.gateway, None, command, results.append)
+    assert linked.connect().do("PING") == b"PONG"
+    assert [written_of(each).verdict.name for each in results] == ["CREATED", "DONE", "DUPLICATE", "ABSENT"]
+    assert (home.connect().do("XLEN x"), proxies(home)) == (3, 0)
 
 
 def test_they_are_forwarded_in_a_transaction_and_keep_their_order_with_reads(home, linked):

@@ -35,8 +35,9 @@ def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
     for _ in range(60):
         shard.at_ms += dice.choice([0, 1, 200])
         shard.do(MemoryShare(shard.machine.store.memory_bytes + dice.choice([0, 1000, 2500, 6000])))
-        noun, before = some_transaction(dice, shard.machine), visible(shard.machine)
-        twin, old = restored(shard), restored(shard)
+        noun = some_transaction(dice, shard.machine)
+        twin, old, idle = restored(shard), restored(shard), restored(shard)
+        idle.tick(0)  # the version of a missing key is the index of the last entry
         old.machine.store.level = ALL_OR_NOTHING - 1
         reply, one_by_one = shard.do(noun), old.do(noun)
         assert twin.do(noun) == reply
@@ -44,7 +45,7 @@ def test_a_transaction_is_refused_whole_and_only_if_a_command_would_be(seed):
         if reply == OUT_OF_MEMORY.text:
             refused += 1
             assert OUT_OF_MEMORY.text in one_by_one
-            assert visible(shard.machine)[1:] == before[1:]  # all but the running hash
+            assert visible(shard.machine)[1:] == visible(idle.machine)[1:]  # all but the running hash
         else:
             assert OUT_OF_MEMORY.text not in reply
             assert reply == one_by_one or OUT_OF_MEMORY.text in one_by_one

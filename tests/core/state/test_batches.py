@@ -60,7 +60,7 @@ def test_a_checked_batch_is_not_mistaken_for_another_with_its_header():
 def test_unwanted_events_are_recorded_only_for_blocked_readers():
     commands = [SetString(b"k", b"v", 9), XAdd(b"s", X, trim=Trim(0)), Expire(b"s", 9, False), Del((b"k", b"s"))]
     quiet, observed = applied(commands), applied(commands, wants_events=True)
-    assert (quiet.results[0].events, quiet.changes) == ({}, [("g", "del", b"s")])
+    assert (quiet.results[0].events, quiet.changes) == ({}, [("g", "expire", b"s"), ("g", "del", b"s")])
     assert [event for _, event, _ in observed.results[0].events[1]] == ["new", "xadd", "xtrim"]
 
 

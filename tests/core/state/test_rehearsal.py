@@ -74,6 +74,6 @@ def test_a_stream_never_changes_without_its_stamp(seed):
         machine.apply(index, some_entry(dice, machine, START_MS + index))
         for name in traffic.NAMES:
             if isinstance(key := machine.keyspace.see(name, machine.time_ms), StreamKey):
-                state = key.expire_ms, plain(query(machine.keyspace, XInfoStream(name, True, 1000), START_MS))
+                state = key.expire_ms, key.http, plain(query(machine.keyspace, XInfoStream(name, True, 1000), START_MS))
                 assert seen.setdefault((name, stamp_of(machine.keyspace, name, machine.time_ms)), state) == state
     assert len(seen) > 20

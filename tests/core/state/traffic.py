@@ -7,6 +7,7 @@ import random
 from riverbus.commands import (
     Append,
     BusAck,
+    BusClose,
     Del,
     Erase,
     Expire,
@@ -21,6 +22,7 @@ from riverbus.commands import (
     Rename,
     RuleSet,
     SetString,
+    StreamDelete,
     Transaction,
     Trim,
     Ttl,
@@ -43,8 +45,10 @@ from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
+from riverbus.messages.http_streams import NOW
 from tests.core.state.batches import BatchBuilder
 from tests.core.state.shard import body, plain
+from tests.core.state.streams.over_http import page_of, post, put
 
 NAMES = [b"a", b"b", b"c", stored_name(b"a", 3)]
 GROUPS = [b"g", b"h"]
@@ -59,6 +63,7 @@ def some_noun(dice: random.Random, machine: StateMachine) -> AnyCommand:
     producer = dice.choice([None, None, b"p", b"q"])
     trim = dice.choice([None, None, Trim(maxlen=30), Trim(maxlen=10, is_approximate=True, node_entries=4)])
     rare = [Del((key,)), Rename(key, dice.choice(NAMES)), XGroupDelConsumer(key, group, consumer)]
+    rare += [dice.choice([StreamDelete(key), BusClose(key), post(key, closes=True, by=(b"p", 0, 0))])]
     return dice.choice(
         [
             XAdd(key, body(b"x" * dice.randint(0, 300)), trim=trim, producer=producer),
@@ -66,6 +71,8 @@ def some_noun(dice: random.Random, machine: StateMachine) -> AnyCommand:
             XGroupCreate(key, group, dice.choice([None, ID_MIN]), mkstream=True),
             XReadGroup(group, consumer, (key,), (None,), dice.choice([None, 1, 20])),
             XReadGroup(group, consumer, (key,), (ID_MIN,), 5),
+            put(key, *[b"1"] * dice.randint(0, 2), ttl_s=dice.choice([None, 1])),
+            post(key, b"1", b"2", by=(consumer, 0, dice.randint(0, 1)), seq=dice.choice([None, group])),
             XAck(key, group, ids),
             BusAck(key, group, ids),
             XClaim(key, group, consumer, 0, ids, force=True),
@@ -115,5 +122,5 @@ def visible(machine: StateMachine) -> object:
         found.append([name, machine.version(name, now_ms), plain(machine.query(Ttl(name, False), now_ms))])
         found.append(plain(machine.query(XInfoStream(name, True, 0), now_ms)))
         found += [plain(machine.query(XPending(name, group, limit=10**6), now_ms)) for group in GROUPS]
-        found += [machine.last_id(name), machine.range(name, ID_MIN, ID_MAX)]
+        found += [machine.last_id(name), machine.range(name, ID_MIN, ID_MAX), page_of(machine, name, NOW)]
     return found

@@ -73,6 +73,7 @@ def reply(line: str) -> object:
         ("SCRIPT KILL", commands.ScriptKill()),
         ("BUS.CHANNELS MATCH a* SORT bytes LIMIT 5", commands.BusChannels(b"a*", "bytes", 5)),
         ("BUS.ERASE c 5-1", commands.Erase((b"c",), (MessageId(5, 1),))),
+        ("BUS.CLOSE s", commands.BusClose(b"s")),
         ("BUS.LEN c", commands.BusLen(b"c")),
         ("BUS.ERASED", commands.BusErased()),
         ("SLOWLOG GET 5", commands.SlowlogGet(5)),

@@ -81,7 +81,10 @@ class StreamLastId(Query[MessageId]):
 
 
 class ReadStream(Query[StreamPage]):
-    """The entries after an offset, at least one if there is one, and the stream's facts. It renews no TTL."""
+    """The entries after an offset, at least one if there is one, and the stream's facts. It renews no TTL.
+
+    Replicas may cut the same entries into different pages and runs.
+    """
 
     key: bytes
     after: Start

@@ -2,7 +2,7 @@
 
 Which ones are resident differs among replicas, and must never affect a result. A resident channel takes precedence over
 its record, and `None` stands for a name that has no disk channel. A name stays resident while it is dirty (changed
-since the last flush began), while that flush runs, and while it is pinned (its key has groups or producers).
+since the last flush began), while that flush runs, and while it is pinned (its key has groups or IDMP producers).
 
 Each snapshot begins with a flush. A flush captures each dirty channel before that changes again, or else in steps.
 """
@@ -316,4 +316,11 @@ class _Flush:
 
 
 def _cost(name: bytes, channel: Channel | None) -> int:
-    return NAME_COST + (len(name) if channel is None else RESIDENT_COST + channel.resident_memory())
+    if channel is None:
+        return NAME_COST + len(name)
+    return (
+        NAME_COST
+        + RESIDENT_COST
+        + channel.resident_memory()
+        + (0 if (key := channel.stream) is None else key.http_memory)
+    )

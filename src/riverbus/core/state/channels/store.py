@@ -34,6 +34,7 @@ from riverbus.core.state.channels.channel import check_invariants, last_id_witho
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import PastCut, PastCuts, RestoreGaps, Window
+from riverbus.core.state.keys.key import StreamKey
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
@@ -374,6 +375,13 @@ class Store(ChannelStore):
         self.explicit_bytes += sign * channel.memory()
         self.cuttable_bytes -= sign * channel.stored()
         channel.is_explicit = is_explicit
+
+    def set_key(self, channel: Channel, key: StreamKey | None) -> None:
+        """What HTTP keeps of a stream may be large, so it counts for the cache while the channel is resident."""
+        if channel.is_on_disk:
+            old = channel.stream
+            self.resident_bytes += (0 if key is None else key.http_memory) - (0 if old is None else old.http_memory)
+        channel.stream = key
 
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
         """An id at or above every id that the channel ever had. Without state and tombstone it is the floor."""

@@ -21,7 +21,7 @@ from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
 from riverbus.core.state.keys import flushing
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
-from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, Key, StreamKey, StringKey
+from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, HttpState, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
@@ -221,7 +221,7 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     renamed = replace(key, name=new_name, version=space.index, memory=memory, floor=floor, log_name=log_name)
     renamed.created = space.index if store.level >= HTTP_STREAMS else 0
     store.set_explicit(target, True)
-    target.stream = renamed
+    store.set_key(target, renamed)
     move(store, source, target)
     make_implicit(store, source, space.time_ms)
     space.adopt(renamed)
@@ -241,17 +241,18 @@ def expire(space: Keyspace, command: commands.Expire) -> Reply:
         return 1
     space.set_expiry(key, at_ms)
     if type(key) is StreamKey:
-        _end_sliding(space, key, "expire")
+        if key.http is not None:
+            _end_sliding(space, key, key.http)
+        space.expiry_event("expire", key)
     elif space.wants_events:
         space.event("g", "expire", name)
     return 1
 
 
-def _end_sliding(space: Keyspace, key: StreamKey, event: str) -> None:
+def _end_sliding(space: Keyspace, key: StreamKey, state: HttpState) -> None:
     """EXPIRE and PERSIST replace a sliding TTL."""
-    if key.http is not None and key.http.ttl_s is not None:
-        space.set_http(key, replace(key.http, ttl_s=None, is_default_ttl=False))
-    space.expiry_event(event, key)
+    if state.ttl_s is not None:
+        space.set_http(key, replace(state, ttl_s=None, is_default_ttl=False))
 
 
 def _may_expire(key: Key, at_ms: int, condition: str) -> bool:
@@ -273,7 +274,9 @@ def persist(space: Keyspace, command: commands.Persist) -> Reply:
         return 0
     space.set_expiry(key, NO_EXPIRY)
     if type(key) is StreamKey:
-        _end_sliding(space, key, "persist")
+        if key.http is not None:
+            _end_sliding(space, key, key.http)
+        space.expiry_event("persist", key)
     else:
         space.event("g", "persist", key.name)
     return 1

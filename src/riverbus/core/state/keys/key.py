@@ -20,7 +20,7 @@ from riverbus.messages.http_streams import JSON
 
 KEY_COST = 200  # memory of a key's object, its name, and its slot in the keyspace
 STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
-HTTP_COST = 250  # memory of an `HttpState`, without its strings and producers
+HTTP_COST = 300  # memory of an `HttpState`, without its strings and producers
 HTTP_PRODUCER_COST = 170
 COLLECTION_COST = 340  # like KEY_COST, with an empty container
 ELEMENT_COST_MIN, ELEMENT_COST_MAX = 48, 136  # what large containers charge for an element beside its strings
@@ -181,9 +181,7 @@ class HttpState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ttl_s: int | None = None  # a sliding TTL
     is_default_ttl: bool = False  # it is the app's, and the PUT has named none
     seq: bytes | None = None  # the last Stream-Seq
-    producers: tuple[
-        StreamProducer, ...
-    ] = ()  # the longest silent first; a closed stream keeps only its closer
+    producers: tuple[StreamProducer, ...] = ()  # the longest silent first; a closed stream keeps only its closer
 
     @property
     def memory(self) -> int:
@@ -227,9 +225,13 @@ class StreamKey(msgspec.Struct, gc=False):
         copied.producers = self.producers.frozen()
         return copied
 
+    @property
+    def http_memory(self) -> int:
+        return 0 if self.http is None else self.http.memory
+
     def record_memory(self) -> int:
         """The memory of all that a record of the catalog can hold."""
-        return KEY_COST + STREAM_COST + len(self.name) + (0 if self.http is None else self.http.memory)
+        return KEY_COST + STREAM_COST + len(self.name) + self.http_memory
 
     def counted(self) -> int:
         """The value that `memory` must have."""

@@ -237,12 +237,15 @@ class Keyspace:
         self.store.charge_keys(memory)
 
     def set_http(self, key: StreamKey, state: HttpState) -> None:
-        growth = state.memory - (0 if key.http is None else key.http.memory)
+        growth = state.memory - key.http_memory
         self.changed(key)
         key.http = state
         self.digest += xxh3_64_intdigest(_encode(state))
         if growth:
             self.charge_stream(key, growth)
+            if key.is_on_disk:
+                self.store.resident_bytes += growth
+                self.store.unflushed_bytes += max(0, growth)
 
     def refile(self, key: StreamKey, memory: int, log_name: bytes = b"") -> None:
         """The key of a disk stream grows by `memory`, and so may leave the catalog or enter it. It was touched."""

@@ -37,7 +37,7 @@ def make_implicit(store: Store, channel: Channel, time_ms: int) -> None:
     store.set_explicit(channel, False)
     if channel.is_on_disk and store.is_hidden(channel):
         store.on_freed(channel)
-    channel.stream = None
+    store.set_key(channel, None)
     if channel.is_on_disk and not store.keeps_on_disk(channel.name, False):
         store.to_memory(channel)
     if channel.home is None and not channel.is_on_disk:

@@ -400,7 +400,7 @@ class KeyspaceRestore:
         channel = self._space.store.log_of(record.name)
         if channel is None or not channel.is_explicit or channel.stream is not None:
             raise ValueError(f"stream {record.name!r} has no channel")
-        self._stream = channel.stream = StreamKey(
+        self._stream = StreamKey(
             name=record.name,
             epoch=0,
             version=record.version,
@@ -419,6 +419,7 @@ class KeyspaceRestore:
             created=record.created,
             http=record.http,
         )
+        self._space.store.set_key(channel, self._stream)
         self._groups_left, self._producers_left = record.groups, record.producers
 
     def _close_stream(self) -> None:

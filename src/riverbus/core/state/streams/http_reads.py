@@ -2,7 +2,8 @@
 
 An offset is only an id, and does not say which stream gave it. But ids of the name's earlier streams are at or below
 the key's `floor`, and those that a restore has lost are below its gap. There an offset counts only if this stream can
-have given it. That leaves one case: a client has chosen the same id in two streams, or RENAME has brought it.
+have given it. Two cases remain: both streams have that id, which takes ids that clients chose, or RENAME; or a client
+had chosen an id that was still in the future when its stream was deleted.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ def read_page(space: Keyspace, query: ReadStream, now_ms: int) -> StreamPage:
         after = facts.tail if after == NOW else facts.floor
     elif after == ID_MIN and channel.added == channel.length:
         after = facts.floor  # the tail of a stream that XGROUP CREATE has made, before its first entry
-    elif not facts.floor <= after <= facts.tail or not _may_be_own(space, key, channel, after):
+    elif not facts.floor <= after <= facts.tail or (
+        query.incarnation is None and not _is_own(space, key, channel, after)
+    ):
         return StreamPage("gone", facts)
     if after == facts.tail:
         return StreamPage("found", facts, [], after)
@@ -46,7 +49,7 @@ def facts_of(key: StreamKey, channel: Channel) -> StreamFacts:
     )
 
 
-def _may_be_own(space: Keyspace, key: StreamKey, channel: Channel, offset: MessageId) -> bool:
+def _is_own(space: Keyspace, key: StreamKey, channel: Channel, offset: MessageId) -> bool:
     """The offset is between the stream's dropped id and its last one."""
     if offset > key.floor and offset >= space.store.restore_gaps.last:
         return True

@@ -181,7 +181,7 @@ def _separate_on_disk(space: Keyspace, key: StreamKey, channel: Channel, log: Ch
     """Two channels can't share rows. So the stream takes them, and the channel gets copies of the newest messages."""
     store = space.store
     move(store, channel, log)
-    log.stream = key
+    store.set_key(log, key)
     space.refile(key, 0, log.name)
     make_implicit(store, channel, space.time_ms)
     if not log.length or log.last_ms > space.time_ms:
