@@ -27,6 +27,12 @@ def test_an_app_s_channels_begin_with_its_id() -> None:
     assert apps_of(()) == (BUILT_IN,)
 
 
+def test_an_app_s_streams_have_a_prefix_a_ttl_and_a_size() -> None:
+    apps = apps_of(configured(ONE, {**TWO, "stream_prefix": "ai:", "stream_ttl": "7d", "stream_bytes": "1KiB"}).app)
+    found = [(app.stream_prefix, app.stream_ttl_s, app.stream_bytes_max) for app in apps]
+    assert found == [(b"1:stream:", None, 64 * 2**20), (b"ai:", 7 * 86_400, 1024)]
+
+
 @pytest.mark.parametrize(
     ("apps", "problem"),
     [
@@ -40,6 +46,11 @@ def test_an_app_s_channels_begin_with_its_id() -> None:
         ([{**ONE, "key": "a/b"}], "app.0.key"),
         ([{**ONE, "secret": ""}], "app.0.secret"),
         ([{**ONE, "prefix": "__riverbus__:"}], "choose another prefix"),
+        ([{**ONE, "stream_prefix": "__riverbus__:"}], "choose another stream_prefix"),
+        ([ONE, {**TWO, "stream_prefix": "1:"}], "stream_prefix of '1' or '2'"),
+        ([{**ONE, "stream_prefix": "ai:"}, {**TWO, "stream_prefix": "ai:x"}], "stream_prefix of '1' or '2'"),
+        ([{**ONE, "stream_ttl": "500ms"}], "app.0.stream_ttl"),
+        ([{**ONE, "stream_bytes": 0}], "app.0.stream_bytes"),
         ([{**ONE, "secrets": "x"}], "did you mean"),
     ],
 )
@@ -54,6 +65,7 @@ def test_apps_that_would_be_taken_for_each_other_are_refused(apps: list[dict[str
         ([{**ONE, "secret": "app-secret"}], "shorter than 16"),
         ([{**ONE, "old_secret": "short"}], "shorter than 16"),
         ([{**ONE, "prefix": ""}], "could hear all Redis channels"),
+        ([{**ONE, "stream_prefix": ""}], "could reach all streams"),
     ],
 )
 def test_what_is_good_enough_for_one_machine_is_refused_on_a_network(apps: list[dict[str, Any]], problem: str) -> None:
