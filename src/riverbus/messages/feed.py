@@ -14,8 +14,9 @@ from typing import Annotated, Any, Literal, TypeAlias
 from msgspec import Meta, Raw, Struct, msgpack
 
 from riverbus.commands import Dismiss, PresenceUpdate, WebClientsLost
-from riverbus.limits import FAILOVER_WAIT_S, FEED_TAILS_AT_ONCE, STREAM_NODE_ENTRIES
+from riverbus.limits import FAILOVER_WAIT_S, FEED_TAILS_AT_ONCE, STREAM_NODE_ENTRIES, STREAM_PAGE_BYTES
 from riverbus.messages import MessageId
+from riverbus.messages.http_streams import Start
 from riverbus.messages.pusher import App
 
 VERSION = 1
@@ -221,6 +222,19 @@ class ForgetTails(Record, tag=29):
     names: list[bytes]
 
 
+class ReadPage(Request, tag=30):
+    """`ReadStream` of core/ports/queries.py, at the feed's position. The answer is the `StreamPage` and a state.
+
+    If it `follows`, that is the stream's `TailState`, and the home feeds its tail from then on.
+    """
+
+    key: bytes
+    after: Start
+    incarnation: Number | None
+    bytes_max: Annotated[int, Meta(ge=0, le=STREAM_PAGE_BYTES)]
+    follows: bool
+
+
 ToHome: TypeAlias = (
     Attach
     | Interest
@@ -242,6 +256,7 @@ ToHome: TypeAlias = (
     | Reported
     | ReadTails
     | ForgetTails
+    | ReadPage
     | Answer
 )
 
@@ -410,11 +425,13 @@ class TailsFed(Record, tag=59):
     """What one entry of the log has done to the streams of `ReadTails`.
 
     A run has its stream, its first id, its bodies, and the id up to which entries may be gone by now. The `states` are
-    those of streams that have changed in another way.
+    those of streams that have changed in another way. `expiries` has the new sliding TTL and expiry of the others, if
+    the home has answered a `ReadPage` about them.
     """
 
     runs: list[tuple[bytes, MessageId, Annotated[list[bytes], Meta(min_length=1)], MessageId]]
     states: list[TailState]
+    expiries: list[tuple[bytes, Number | None, Number | None]] = []
 
 
 class TailsLost(Record, tag=60):

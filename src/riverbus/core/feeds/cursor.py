@@ -71,6 +71,10 @@ class Watches(CountTable):
             self.tails |= new
             self._all_tails.names.update(new.keys())
 
+    def follow_expiry(self, name: bytes) -> None:
+        if name in self.tails:
+            self._all_tails.paged.add(name)
+
     def forget_tails(self, names: Iterable[bytes]) -> None:
         for name in names:
             if name in self.tails:
@@ -213,8 +217,9 @@ class FeedCursor:
         runs = [run for run in item.runs if run[0] in watched]
         if erased:
             runs = [run if erased.get(run[0], -1) < self.number else (*run[:2], [b""], ID_MAX) for run in runs]
-        if (states := [state for state in item.states if state[0] in watched]) or runs:
-            self._frame.add(feed.TailsFed(runs, states))
+        expiries = [each for each in item.expiries if each[0] in watched] if item.expiries else []
+        if (states := [state for state in item.states if state[0] in watched]) or runs or expiries:
+            self._frame.add(feed.TailsFed(runs, states, expiries))
 
     def _withhold_erased(self, shard: int, runs: list[feed.FedRun]) -> list[feed.FedRun]:
         """Returns the other runs."""

@@ -20,7 +20,7 @@ from riverbus.commands import Publish
 from riverbus.core.access.rules import text_of
 from riverbus.core.feeds.cursor import FeedCursor, Watches, room_of
 from riverbus.core.feeds.proxies import PROBE
-from riverbus.core.feeds.tails import answer_to
+from riverbus.core.feeds.tails import answer_to, page_for
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import Write
@@ -257,6 +257,10 @@ class Feed:
                 self._asked.append(lambda: self._answer(request, room_of(backend, channel)))
             case records.ReadHistory():
                 self._asked.append(partial(self._read, request, partial(self._history, request)))
+            case records.ReadPage(_, key):
+                self._check_tails()
+                read = partial(page_for, self._registry, request)
+                self._asked.append(partial(self._read, request, read, [key] if request.follows else []))
             case records.FindStreams(_, channels):
                 self._asked.append(
                     partial(self._read, request, lambda: [backend.history.is_stream(name, True) for name in channels])
@@ -277,9 +281,12 @@ class Feed:
 
         if max(request.shards, default=0) >= len(self._backend.view.shards):
             raise BadMessage("a read index of no shard")
+        self._check_tails()
+        self._backend.await_read_index(request.shards, on_read_index) if request.shards else on_read_index(None)
+
+    def _check_tails(self) -> None:
         if len(self.watches.tails) > limits.FEED_TAILS_MAX:
             raise BadMessage(f"it follows more than {limits.FEED_TAILS_MAX} streams")
-        self._backend.await_read_index(request.shards, on_read_index) if request.shards else on_read_index(None)
 
     def _answer(self, request: records.Request, value: object, error: object = "") -> None:
         if not self.is_closed:
@@ -312,7 +319,7 @@ class Feed:
     def _read(self, request: records.Request, read: Callable[[], object], tails: Collection[bytes] = ()) -> None:
         """While it waits for the disk, entries are applied. The gateway must get those first.
 
-        The `tails` are fed from the answer on.
+        The `tails` are fed from the answer on. A page is for a request over HTTP, which fails if the disk is stuck.
         """
 
         def done(value: object) -> None:
@@ -322,13 +329,15 @@ class Feed:
             if self.is_live and self.has_room:
                 self._answer(request, value)
                 self.watches.follow_tails(tails)
+                if type(request) is records.ReadPage:
+                    self.watches.follow_expiry(request.key)
             else:
                 self._when_live(partial(self._read, request, read, tails))
 
         def failed(error: ErrorReply) -> None:
             self._answer(request, None, error.text)
 
-        self._registry.reads.call(read, done, failed, is_patient=True)
+        self._registry.reads.call(read, done, failed, is_patient=type(request) is not records.ReadPage)
 
     # --- the end of a turn ------------------------------------------------------------------------------------------
 

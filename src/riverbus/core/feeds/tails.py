@@ -1,8 +1,9 @@
 """The home's side of the streams whose tails gateways follow (core/gateway/tails.py).
 
-A watch begins with the answer to `ReadTails`, which shows the stream at the feed's position. From then on the gateway
-gets each entry that XADD appends, and how far trims and deletions have come. After any other change it gets the
-stream's state anew, without entries. A watch ends with its link, so the ring has records only of watched streams.
+A watch begins with the answer to `ReadTails` or `ReadPage`, which shows the stream at the feed's position. From then on
+the gateway gets each appended entry, how far trims and deletions have come, and for readers over HTTP each new expiry.
+After any other change it gets the stream's state anew, without entries. A watch ends with its link, so the ring has
+records only of watched streams.
 """
 
 from __future__ import annotations
@@ -14,12 +15,15 @@ from operator import itemgetter
 
 from riverbus._native import Channel
 from riverbus.core.local.state import machine_of, machines_of, read_time_ms
+from riverbus.core.ports.queries import ReadStream
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.streams.http_reads import facts_of
 from riverbus.core.state.streams.inspection import log_to_read
 from riverbus.messages import ID_MIN, XADD
-from riverbus.messages.feed import ReadTails, TailsFed, TailsLost, TailState
+from riverbus.messages.feed import ReadPage, ReadTails, TailsFed, TailsLost, TailState
+from riverbus.messages.http_streams import StreamPage
 
 _LEAVES_ENTRIES = frozenset(("expire", "persist", "new"))  # keyspace events
 _RUN_COST = 500
@@ -30,11 +34,14 @@ class WatchedTails:
 
     def __init__(self) -> None:
         self.names = Counter[bytes]()  # by how many
+        self.paged: set[bytes] = set()  # those of them whose facts a gateway has read
 
     def release(self, names: Iterable[bytes]) -> None:
         for name in names:
             if left := self.names.pop(name) - 1:
                 self.names[name] = left
+            else:
+                self.paged.discard(name)
 
     def record_of(self, shard: int, machine: StateMachine, applied: AppliedEntry) -> TailsFed | TailsLost | None:
         """What the entry that was just applied has done to them."""
@@ -50,7 +57,8 @@ class WatchedTails:
                 for _, event, name in applied.changes
                 if name in watched and event not in _LEAVES_ENTRIES and not (event == "xtrim" and name in grown)
             }
-        if not runs and not changed:
+        expiring = {it[2]: None for it in applied.changes if it[2] in self.paged} if self.paged else {}
+        if not runs and not changed and not expiring:
             return None
         log_of = store.log_of if store.may_have_apart else store.get
         try:
@@ -59,7 +67,12 @@ class WatchedTails:
                 for name, _, first, bodies in runs
                 if name not in changed and (log := log_of(name)) is not None and log.stream is not None
             ]
-            return TailsFed(appended, [state_of(machine, name) for name in changed])
+            record = TailsFed(appended, [state_of(machine, name) for name in changed])
+            for name in expiring:
+                if name not in changed and (log := log_of(name)) is not None and log.stream is not None:
+                    facts = facts_of(log.stream, log)
+                    record.expiries.append((name, facts.ttl_s, facts.expire_ms))
+            return record
         except OSError:
             return TailsLost(shard)
 
@@ -69,7 +82,7 @@ def size_of_record(record: TailsFed | TailsLost) -> int:
     if isinstance(record, TailsLost):
         return 0
     bodies = chain.from_iterable(map(itemgetter(2), record.runs))
-    return _RUN_COST * (len(record.runs) + len(record.states)) + sum(map(len, bodies))
+    return _RUN_COST * (len(record.runs) + len(record.states) + len(record.expiries)) + sum(map(len, bodies))
 
 
 def state_of(machine: StateMachine, name: bytes) -> TailState:
@@ -80,6 +93,13 @@ def state_of(machine: StateMachine, name: bytes) -> TailState:
     if log.is_explicit:
         return name, "stream", log.last_id, log.last_id if log.length else ID_MIN
     return (name, "other", log.last_id, log.last_id) if log.length else (name, "absent", ID_MIN, ID_MIN)
+
+
+def page_for(registry: Registry, request: ReadPage) -> tuple[StreamPage, TailState | None]:
+    """It may need the disk."""
+    backend, key = registry.backend, request.key
+    page = backend.query(backend.shard_of(key), ReadStream(key, request.after, request.incarnation, request.bytes_max))
+    return page, state_of(machine_of(registry, key), key) if request.follows else None
 
 
 def answer_to(registry: Registry, request: ReadTails) -> tuple[list[TailState], list[int]]:

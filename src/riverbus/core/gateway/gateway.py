@@ -41,6 +41,7 @@ from riverbus.core.ports.interfaces import Done, FeedLink, NodeAddress, Topology
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.ports.writes import Write, hand_out
 from riverbus.core.pusher.service import PusherService
+from riverbus.core.streams.service import StreamService
 from riverbus.core.turn.base import CoreBase
 from riverbus.messages import NotAccepted, OutcomeUnknown, Overloaded, feed
 from riverbus.messages.feed import answer_of
@@ -77,11 +78,12 @@ class Gateway(CoreBase):
         self._set_shards(1)
         self._reads = HomeReads(self.deadline)
         self._home = HomeLink(origin, touch)
-        self._streams = KnownStreams(self._home)
-        self.history = RemoteHistory(self, self._home, self._reads, self._streams)
+        self._known_streams = KnownStreams(self._home)
+        self.history = RemoteHistory(self, self._home, self._reads, self._known_streams)
         self.registry = registry = GatewayRegistry(self, self._reads, origin, self._home)
-        self._forwarding, registry.warming = registry.forwarding, self._streams
+        self._forwarding, registry.warming = registry.forwarding, self._known_streams
         self.pusher = PusherService(registry, origin)
+        self.streams = StreamService(self.pusher, registry.pages)
         self.rooms = Rooms(self.pusher, self._home, self._reads, origin)
         self.follower = Follower(registry, self.history, self.rooms)
         registry.journal.open(journal_bytes, {})
@@ -119,7 +121,8 @@ class Gateway(CoreBase):
         self._dirty.update(range(len(self.routes)))
         self._home.on_tick(now, deadline.too_old)
         self._forwarding.expire(deadline.too_old)
-        self._streams.on_tick(now)
+        self.registry.pages.on_tick(deadline.too_old)
+        self._known_streams.on_tick(now)
         self.history.leases.on_tick()
         self.rooms.leases.on_tick()
         self.follower.on_tick()

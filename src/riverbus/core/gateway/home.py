@@ -24,7 +24,7 @@ from riverbus.messages import feed
 
 Name = tuple[str, bytes]  # with its space
 NO_HOME = "this gateway has no home in reach"
-_OF_ONE_LINK = feed.PublishEphemeral, feed.ReadTails  # these requests go to no other home
+_OF_ONE_LINK = feed.PublishEphemeral, feed.ReadTails, feed.ReadPage  # these requests go to no other home
 _decoder: Callable[[Any], msgspec.msgpack.Decoder[Any]] = cache(msgspec.msgpack.Decoder)
 
 

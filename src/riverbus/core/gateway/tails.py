@@ -1,10 +1,10 @@
-"""XREAD BLOCK at a gateway: it follows the tails of the streams that its clients read (core/feeds/tails.py).
+"""The tails of the streams that a gateway's clients read (core/feeds/tails.py), and XREAD BLOCK on them.
 
 A `Tail` has every entry of its stream above its `floor`, as of the feed's position. Entries stay for a moment, for the
 readers that come back at once. A new reader first waits for a read index, which it shares with all others of its
-`_Round`. Then it is answered from the tails, or blocks.
+`_Round`. Then it is answered from the tails, or blocks. Readers over HTTP do the same (pages.py).
 
-The gateway gives no errors of its own. A reader below a floor, or in any other doubt, goes to its proxy with the ids
+The gateway gives no errors of its own. An XREAD below a floor, or in any other doubt, goes to its proxy with the ids
 and the time that it has left. After a change of home or a skip, blocked readers wait on while their tails are fetched
 again: those that have missed an entry are then below the floor.
 """
@@ -12,21 +12,24 @@ again: those that have missed an entry are then below the floor.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from math import ceil
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 import msgspec
+from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.commands import NEWEST, Pairs, XRead, without_database
 from riverbus.core.handlers.blocking import BlockingCommand
 from riverbus.core.loop.steps import NOTHING
+from riverbus.core.ports.queries import ReadStream
 from riverbus.core.sessions.long_replies import CHUNK_BYTES
-from riverbus.messages import ID_MAX, NULL_ARRAY, SEQ_MAX, XADD, Encoded, Entries, EntryRun, MessageId, Reply
+from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, SEQ_MAX, XADD, Encoded, Entries, EntryRun, MessageId, Reply
 from riverbus.messages.feed import ForgetTails, ReadTails, TailsFed, TailState
+from riverbus.messages.http_streams import NOW, StreamFacts, StreamPage
 
 if TYPE_CHECKING:
     from riverbus.core.delivery.replies import PendingReply
@@ -48,6 +51,7 @@ class Tail(msgspec.Struct, eq=False):
     floor: MessageId = ID_MAX
     runs: list[EntryRun] = []
     is_used: bool = True  # since its lease began
+    facts: StreamFacts | None = None  # of the last page since it was reset, with the present expiry
 
     def after(self, start: MessageId, limit: int) -> list[EntryRun] | None:
         """The first entries above `start`. None if only the home knows them, or if they are many."""
@@ -70,11 +74,48 @@ class Tail(msgspec.Struct, eq=False):
             limit -= len(run.bodies)
         return taken
 
+    def page(self, query: ReadStream) -> StreamPage | None:
+        """What the home would answer at the feed's position, but for the facts' floor. None if only the home knows."""
+        facts, after = self.facts, self.last if query.after == NOW else query.after
+        if facts is None or isinstance(after, str) or query.incarnation not in (None, facts.incarnation):
+            return None
+        if not self._has_offset(after, facts) or (runs := self.after(after, limits.STREAM_PAGE_ENTRIES_MAX)) is None:
+            return None
+        if sum([sum(map(len, run.bodies)) for run in runs]) > query.bytes_max:
+            return None
+        cursor = runs[-1].first.plus(len(runs[-1].bodies) - 1) if runs else after
+        found = [(kind, first, bodies) for first, kind, bodies in runs]
+        return StreamPage("found", replace(facts, tail=self.last), found, cursor)
+
+    def _has_offset(self, offset: MessageId, facts: StreamFacts) -> bool:
+        """An id between two entries may be of a former stream, or lost by a restore."""
+        if offset == ID_MIN or offset < facts.floor:
+            return False
+        if offset in (self.last, self.floor, facts.tail):
+            return True
+        for first, _, bodies in reversed(self.runs):
+            if first <= offset:
+                return first.ms == offset.ms and offset.seq < first.seq + len(bodies)
+        return False
+
+
+class RoundReader(Protocol):
+    """It gets one of the two calls."""
+
+    @property
+    def channels(self) -> tuple[bytes, ...]: ...
+
+    def on_read_index(self, fetched: Collection[bytes], expiring: list[int]) -> None:
+        """In the `expiring` shards, a stream's time may be over, though no entry of the log has removed it yet."""
+
+    def hand_over(self) -> None:
+        """The round has failed, or takes too long."""
+
 
 class _Round(msgspec.Struct, eq=False):
     """The readers that wait for one read index, and the names whose state comes with it."""
 
-    readers: list[FedReader]
+    readers: list[RoundReader]
     names: dict[bytes, None]
     began: float
 
@@ -85,7 +126,8 @@ class Tails:
         self._blocked = registry.blocked
         self.by_name: dict[bytes, Tail] = {}
         self.led: set[int] = set()  # the shards whose leader is in reach
-        self.gathered: deque[FedReader] = deque()  # for the next round
+        self.gathered: deque[RoundReader] = deque()  # for the next round
+        self.rounds = 0  # that have begun
         self._round: _Round | None = None
         self._leases: deque[tuple[float, bytes]] = deque()  # one for each tail, by their ends
         self._names_bytes = 0
@@ -104,11 +146,8 @@ class Tails:
             if self._backend.shard_of(name) not in self.led:
                 return False
             if (tail := self.by_name.get(name)) is None:
-                if self._names_bytes >= limits.GATEWAY_TAIL_NAMES_BYTES:
+                if not self._add(name):
                     return False
-                self.by_name[name] = Tail()
-                self._names_bytes += _TAIL_COST + len(name)
-                self._leases.append((self._backend.time() + limits.GATEWAY_LEASE_S, name))
             elif tail.kind == "other":
                 return False
             else:
@@ -116,6 +155,33 @@ class Tails:
                 if tail.kind == "stream" and after is not None and after < tail.floor:  # type: ignore[operator]
                     return False
         return True
+
+    def _add(self, name: bytes) -> bool:
+        """False if there is no room."""
+        if self._names_bytes >= limits.GATEWAY_TAIL_NAMES_BYTES:
+            return False
+        self.by_name[name] = Tail()
+        self._names_bytes += _TAIL_COST + len(name)
+        self._leases.append((self._backend.time() + limits.GATEWAY_LEASE_S, name))
+        return True
+
+    def pin(self, name: bytes) -> bool:
+        """Keeps a tail until `unpin`, for a request that makes the home follow it. False if there is no room."""
+        if name not in self.by_name and not self._add(name):
+            return False
+        self._asking[name] += 1
+        return True
+
+    def unpin(self, names: Iterable[bytes]) -> None:
+        for name in names:
+            if left := self._asking.pop(name) - 1:
+                self._asking[name] = left
+
+    def is_shown_by(self, name: bytes, page: StreamPage) -> bool:
+        """The stream has not changed since this page was read."""
+        if (tail := self.by_name.get(name)) is None or tail.facts is None or page.facts is None:
+            return False
+        return page.facts == replace(tail.facts, floor=page.facts.floor, tail=tail.last)
 
     def begin_round(self) -> None:
         """Call it at the end of a turn. One round is under way at a time, so a busy home gets few."""
@@ -131,6 +197,7 @@ class Tails:
                 if (tail := self.by_name.get(name)) is not None and tail.kind != "stream":
                     round_.names[name] = None  # no record says that an absent key has got another type
         self._round = round_
+        self.rounds += 1
         self._ask(sorted(shards), list(round_.names), partial(self._end_round, round_))
 
     def _end_round(self, round_: _Round, expiring: list[int] | None) -> None:
@@ -142,9 +209,7 @@ class Tails:
 
     def _ask(self, shards: list[int], names: list[bytes], done: Callable[[list[int] | None], None]) -> None:
         def end(expiring: list[int] | None) -> None:
-            for name in names:
-                if left := self._asking.pop(name) - 1:
-                    self._asking[name] = left
+            self.unpin(names)
             done(expiring)
 
         def on_answer(answer: _Answer) -> None:
@@ -169,8 +234,19 @@ class Tails:
             if name in waiting:
                 self._blocked.on_run(name)
         self._take([state for state in fed.states if self._kind_of(state[0]) != "unknown"])  # else of a former watch
+        for name, ttl_s, expire_ms in fed.expiries:
+            if (tail := self.by_name.get(name)) is not None and tail.facts is not None:
+                tail.facts = replace(tail.facts, ttl_s=ttl_s, expire_ms=expire_ms)
+                self._blocked.on_run(name)
         if self._held_bytes > limits.GATEWAY_TAIL_ENTRIES_BYTES:
             self._drop_entries()
+
+    def on_page(self, name: bytes, page: StreamPage, state: TailState | None) -> None:
+        """The answer to `ReadPage`."""
+        if state is not None and self._kind_of(name) != "stream":
+            self._take([state])
+        if (tail := self.by_name.get(name)) is not None and tail.kind == "stream" and page.facts is not None:
+            tail.facts = page.facts
 
     def _kind_of(self, name: bytes) -> str:
         return self.by_name[name].kind if name in self.by_name else "unknown"
@@ -221,8 +297,9 @@ class Tails:
     def _hand_over_blocked(self, names: list[bytes]) -> None:
         for name in names:
             for reader in self._blocked.waiting.waiters_of(name):
-                assert isinstance(reader, FedReader)
-                reader.hand_over()
+                if isinstance(reader, FedReader):
+                    reader.hand_over()
+            self._blocked.on_run(name)  # the others ask for a page
 
     # --- time -------------------------------------------------------------------------------------------------------
 
@@ -261,7 +338,8 @@ class Tails:
         assert self._held_bytes == sum(size for _, _, size in self._held) <= limits.GATEWAY_TAIL_ENTRIES_BYTES
         assert self._names_bytes == sum(_TAIL_COST + len(name) for name in self.by_name)
         assert len(self._leases) == len(self.by_name)
-        assert all(name in self.by_name for reader in self._blocked.waiting.waiters() for name in reader.channels)
+        readers = [each for each in self._blocked.waiting.waiters() if isinstance(each, FedReader)]
+        assert all(name in self.by_name for reader in readers for name in reader.channels)
 
 
 def xread(session: GatewaySession, command: XRead) -> Reply:
@@ -289,8 +367,7 @@ class FedReader(BlockingCommand):
             reader.session.pipeline.adopt(reader)
             reader.session.registry.tails.gathered.append(reader)
 
-    def on_read_index(self, fetched: dict[bytes, None], expiring: list[int]) -> None:
-        """In the `expiring` shards, a stream's time may be over, though no entry of the log has removed it yet."""
+    def on_read_index(self, fetched: Collection[bytes], expiring: list[int]) -> None:
         session, command = self.session, self.command
         if session.is_closed:
             return

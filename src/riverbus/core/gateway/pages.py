@@ -1,0 +1,188 @@
+"""A gateway's `StreamSource` (core/streams/ports.py): pages come from the tails that it follows, or else from its home.
+
+The reads of one stream wait for a read index together, in a round of tails.py. Those that their tail can't answer ask
+the home, and equal ones share the request. That is safe even if the request is older than the read: answers come in the
+feed's order, so a page shows the feed's position when it arrives, which has passed the read index.
+
+The home follows the stream of a live reader from its page on. Any change but an append resets the tail, and wakes the
+readers, who then ask the home again. So the gateway has no rules of its own for closing, expiry or lost offsets.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Collection
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from riverbus import limits
+from riverbus.core.gateway.home import NO_HOME
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.ports.queries import ReadStream
+from riverbus.core.streams.ports import OnPage
+from riverbus.messages import BusError, NotAccepted, Overloaded
+from riverbus.messages.feed import ReadPage, TailState
+from riverbus.messages.http_streams import Start, StreamPage
+
+if TYPE_CHECKING:
+    from riverbus.core.gateway.registry import GatewayRegistry
+
+_Wanted = tuple[bytes, Start, int | None, int, bool]  # the fields of `ReadPage`
+_Answer = tuple[StreamPage, TailState | None]
+_READ_US = 30
+
+
+class _Reads(msgspec.Struct, eq=False):
+    """The reads of one stream that wait for the same round."""
+
+    source: RemoteSource
+    channels: tuple[bytes]
+    round: int
+    reads: dict[_Wanted, list[OnPage]]
+
+    def on_read_index(self, fetched: Collection[bytes], expiring: list[int]) -> None:
+        self.source.stop_gathering(self)
+        self.source.serve(self, self.source.shard_of(self.channels[0]) in expiring, None)
+
+    def hand_over(self) -> None:
+        self.source.stop_gathering(self)
+        self.source.wait_longer(self)
+
+
+class _Fetch(msgspec.Struct):
+    began: float
+    waiting: list[OnPage]
+
+
+class RemoteSource:
+    def __init__(self, registry: GatewayRegistry) -> None:
+        self._registry = registry
+        self._backend, self._home, self._tails = registry.backend, registry.home, registry.tails
+        self._gathering: dict[bytes, _Reads] = {}
+        self._unsent = OrderedDict[_Wanted, _Fetch]()  # the oldest first
+        self._sent: dict[_Wanted, _Fetch] = {}
+
+    def shard_of(self, key: bytes) -> int:
+        return self._backend.shard_of(key)
+
+    # --- the port ---------------------------------------------------------------------------------------------------
+
+    def read(self, query: ReadStream, is_live: bool, done: OnPage) -> None:
+        key, tails = query.key, self._tails
+        if (refusal := self._refusal(key)) is not None:
+            done(refusal)
+            return
+        if (group := self._gathering.get(key)) is None or group.round != tails.rounds:
+            group = self._gathering[key] = _Reads(self, (key,), tails.rounds, {})
+            tails.gathered.append(group)
+            self._registry.ask_for_turn()
+        group.reads.setdefault((key, query.after, query.incarnation, query.bytes_max, is_live), []).append(done)
+
+    def peek(self, query: ReadStream) -> StreamPage | None:
+        tail = self._tails.by_name.get(query.key)
+        if tail is None:
+            return None
+        tail.is_used = True
+        return tail.page(query)
+
+    def _refusal(self, key: bytes) -> BusError | None:
+        if not self._home.is_attached:
+            return NotAccepted(f"{NO_HOME}; retry is safe")
+        if self._backend.view.level < HTTP_STREAMS:  # its home may not know `ReadPage`
+            return NotAccepted(UPGRADE_IS_UNDER_WAY)
+        if self.shard_of(key) not in self._tails.led:  # it would hold up the round of all other readers
+            return NotAccepted("the shard has no leader in reach; retry is safe")
+        return None
+
+    # --- after the round ----------------------------------------------------------------------------------------------
+
+    def stop_gathering(self, group: _Reads) -> None:
+        if self._gathering.get(key := group.channels[0]) is group:
+            del self._gathering[key]
+
+    def wait_longer(self, group: _Reads) -> None:
+        """A round gives up early. This read index takes as long as a command may, but says nothing about expiry."""
+        self._backend.await_read_index((self.shard_of(group.channels[0]),), partial(self.serve, group, True))
+
+    def serve(self, group: _Reads, may_have_expired: bool, error: BusError | None) -> None:
+        if error is None:
+            self._registry.spawn(self._serve(group, may_have_expired))  # it may have thousands of reads
+        else:
+            self._fail([done for waiting in group.reads.values() for done in waiting], error)
+
+    def _serve(self, group: _Reads, may_have_expired: bool) -> Task[None]:
+        for wanted, waiting in group.reads.items():
+            page = self.peek(ReadStream(*wanted[:-1]))
+            if page is not None and not (may_have_expired and page.facts and page.facts.expire_ms is not None):
+                yield from self._show(wanted[0], waiting, page)
+            else:
+                self._fetch(wanted, waiting)
+                yield _READ_US
+
+    def _fail(self, waiting: list[OnPage], error: BusError) -> None:
+        self._registry.spawn(_hand_out(waiting, error))
+
+    # --- pages from the home ------------------------------------------------------------------------------------------
+
+    def _fetch(self, wanted: _Wanted, waiting: list[OnPage]) -> None:
+        if (fetch := self._sent.get(wanted) or self._unsent.get(wanted)) is None:
+            fetch = self._unsent[wanted] = _Fetch(self._backend.time(), [])
+        fetch.waiting += waiting
+        self._send()
+
+    def _send(self) -> None:
+        while self._unsent and len(self._sent) < limits.GATEWAY_FETCHES_MAX:
+            wanted, fetch = self._unsent.popitem(last=False)
+            request = ReadPage(0, *wanted)
+            if (refusal := self._refusal(request.key)) is None and request.follows:
+                refusal = None if self._tails.pin(request.key) else Overloaded("this gateway follows too many streams")
+            if refusal is not None:
+                self._fail(fetch.waiting, refusal)
+                continue
+            self._sent[wanted] = fetch
+            self._home.request(request, _Answer, partial(self._on_answer, wanted), partial(self._on_error, wanted))
+
+    def _on_answer(self, wanted: _Wanted, answer: _Answer) -> None:
+        page, state = answer
+        self._tails.on_page(wanted[0], page, state)
+        self._registry.spawn(self._show(wanted[0], self._end(wanted), page))
+
+    def _show(self, key: bytes, waiting: list[OnPage], page: StreamPage) -> Task[None]:
+        """The feed goes on meanwhile. A reader that gets its page only after a change must be woken again."""
+        yield from _hand_out(waiting, page)
+        if page.status == "found" and not self._tails.is_shown_by(key, page):
+            self._registry.blocked.on_run(key)
+
+    def _on_error(self, wanted: _Wanted, text: str) -> None:
+        """`text` is that of the home's error reply, or says that the link is lost."""
+        if text.startswith("ERR "):
+            self._fail(self._end(wanted), BusError(text.removeprefix("ERR ")))
+        else:
+            self._fail(self._end(wanted), NotAccepted(text.removeprefix(f"{NotAccepted.code} ")))
+
+    def _end(self, wanted: _Wanted) -> list[OnPage]:
+        """Returns those who wait for it."""
+        key, *_, follows = wanted
+        if follows:
+            self._tails.unpin((key,))
+        fetch = self._sent.pop(wanted)
+        self._send()
+        return fetch.waiting
+
+    def on_tick(self, too_old: float) -> None:
+        """A request that was sent stays open, because the home follows its stream whenever it answers."""
+        late = [fetch for fetch in self._sent.values() if fetch.began <= too_old and fetch.waiting]
+        while self._unsent and next(iter(self._unsent.values())).began <= too_old:
+            late.append(self._unsent.popitem(last=False)[1])
+        for fetch in late:
+            waiting, fetch.waiting, fetch.began = fetch.waiting, [], self._backend.time()
+            self._fail(waiting, NotAccepted("this gateway's home did not answer; retry is safe"))
+
+
+def _hand_out(waiting: list[OnPage], outcome: StreamPage | BusError) -> Task[None]:
+    for done in waiting:
+        done(outcome)
+        yield _READ_US
