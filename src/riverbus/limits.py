@@ -398,7 +398,7 @@ SLOTS = 16_384  # as in Redis Cluster
 # Tokens (core/access/tokens.py).
 TOKEN_BYTES_MAX = 8 * KIB  # proxies refuse a longer header or URL
 TOKEN_RIGHTS_MAX = 100  # each use of a token goes through them
-TOKEN_LIFE_S_MAX = 24 * 3600  # a revocation is kept for so long
+TOKEN_TTL_S_MAX = 24 * 3600  # a revocation is kept for so long
 TOKEN_AHEAD_S = 30  # the clock of the backend that issues a token may be ahead by so much
 TOKEN_SECRET_BYTES_MIN = 32  # RFC 7518, section 3.2: whoever has one token can try secrets offline
 TOKEN_CACHE_BYTES = 16 * MIB  # the tokens that a process has read: about 10,000 usual ones

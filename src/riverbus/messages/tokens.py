@@ -44,8 +44,8 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
     def fault(self) -> str | None:
         """Which limit the claims exceed, or None."""
         rights = (*self.rights.read, *self.rights.write, *self.rights.subscribe)
-        if not 0 < self.exp - self.iat <= limits.TOKEN_LIFE_S_MAX:
-            return f"the token's exp must be after its iat, by at most {limits.TOKEN_LIFE_S_MAX} s"
+        if not 0 < self.exp - self.iat <= limits.TOKEN_TTL_S_MAX:
+            return f"the token's exp must be after its iat, by at most {limits.TOKEN_TTL_S_MAX} s"
         if self.sub is not None and not 0 < len(str(self.sub)) <= limits.WEB_USER_LENGTH_MAX:
             return f"the token's sub must have 1 to {limits.WEB_USER_LENGTH_MAX} characters"
         if "\n" in str(self.sub):  # the path that revokes its tokens could not name it
@@ -64,15 +64,15 @@ def signature_of(secret: str, signed: bytes) -> bytes:
     return _base64(hmac.digest(secret.encode(), signed, "sha256"))
 
 
-def issue(secret: str, rights: Rights, user: str | int | None, info: object, now_s: float, life_s: float) -> str:
+def issue(secret: str, rights: Rights, user: str | int | None, info: object, now_s: float, ttl_s: float) -> str:
     """Makes a token. Raises ValueError if it exceeds a limit.
 
     It needs no JWT library, so that the Python client adds none to an application.
     """
-    if not 1 <= life_s <= limits.TOKEN_LIFE_S_MAX:
-        raise ValueError(f"a token lasts from 1 s to {limits.TOKEN_LIFE_S_MAX // 3600} hours")
+    if not 1 <= ttl_s <= limits.TOKEN_TTL_S_MAX:
+        raise ValueError(f"a token lasts from 1 s to {limits.TOKEN_TTL_S_MAX // 3600} hours")
     about = _NULL if info is None else msgspec.Raw(msgspec.json.encode(info))
-    claims = Claims(int(now_s), int(now_s) + int(life_s), sub=user, info=about, rights=rights)
+    claims = Claims(int(now_s), int(now_s) + int(ttl_s), sub=user, info=about, rights=rights)
     if fault := claims.fault():
         raise ValueError(fault)
     signed = b"%b.%b" % (_base64(_HEADER), _base64(msgspec.json.encode(claims)))

@@ -32,7 +32,7 @@ PLACES = "".join(f"{kind}_temp_path {kind};\n" for kind in ("client_body", "prox
 AROUND = {  # what Debian's files have
     "nginx": "daemon off;\npid pid;\nevents {{}}\nhttp {{\naccess_log off;\n" + PLACES + "{}}}\n",
     "haproxy": "{}",
-    "caddy": "{{\nadmin off\nauto_https off\n}}\n{}",
+    "caddy": "{}",
 }
 APP = App(id="1", key="key", secret="a secret of this app", prefix=b"1:")
 BROWSER = "127.0.0.9"
@@ -48,10 +48,13 @@ async def proxy(name: str, path: Path, nodes: Sequence[Address]) -> AsyncIterato
     assert found is not None
     text = re.sub(r"10\.0\.0\.(\d):6001", lambda node: str(nodes[int(node[1]) - 1]), found[1])
     text = re.sub(r"\b80\b", str(port), text)
+    text = re.sub(r"\A{", "{\nadmin off\nauto_https off", text).replace("/var/log/nginx", str(path))
     (path / "config").write_text(AROUND[name].format(text))
-    process = await asyncio.create_subprocess_exec(
-        *(program, *COMMANDS[name], str(path / "config")), cwd=path, preexec_fn=die_with_parent
-    )
+    command = program, *COMMANDS[name], str(path / "config")
+    with (path / "output.log").open("wb") as log:
+        process = await asyncio.create_subprocess_exec(
+            *command, cwd=path, stdout=log, stderr=log, preexec_fn=die_with_parent
+        )
     try:
         yield f"127.0.0.1:{port}"
     finally:
@@ -113,10 +116,13 @@ async def test_pages_come_back_through_the_proxy_while_nodes_stop(name: str, tmp
             await listen(client, fronts)
             for front in fronts:
                 await stop(front)
-            later = await client.get("/sse/key/news")
+            later = await client.get("/sse/key/news?token=never-logged")
             assert (later.status_code, later.headers["content-type"]) == (200, "text/event-stream")
             assert later.headers["access-control-allow-origin"] == "*"
             assert (await client.post("/apps/1/events")).status_code in (502, 503)
+    logged = "".join(file.read_text() for file in tmp_path.glob("*.log"))  # noqa: ASYNC240
+    assert "/sse/key/news" in logged
+    assert "never-logged" not in logged
 
 
 @pytest.mark.parametrize("name", ["haproxy", "caddy"])  # nginx has no active checks

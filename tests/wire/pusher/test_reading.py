@@ -10,7 +10,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from riverbus.messages import MessageId
-from riverbus.messages.pusher import ClientEvent, Event, Join, Malformed, Ping, Pong, Quit, Said, SignIn
+from riverbus.messages.pusher import ClientEvent, Event, Join, Malformed, Ping, Pong, Quit, Renew, Said, SignIn
 from riverbus.wire.pusher.encoder import read_event
 from riverbus.wire.pusher.reading import read
 
@@ -42,6 +42,8 @@ def test_a_subscription_may_be_an_object_or_its_text(data: object, noun: Join) -
 def test_each_event_of_a_page_is_a_noun() -> None:
     assert said("pusher:unsubscribe", {"channel": "chat"}) == Quit("chat")
     assert said("pusher:signin", {"auth": "a", "user_data": "{}"}) == SignIn("a", "{}")
+    assert said("pusher:signin", {"auth": "a.b.c"}) == SignIn("a.b.c")
+    assert said("riverbus:token", {"token": "a.b.c"}) == Renew("a.b.c")
     assert said("pusher:ping", "") == Ping()  # as pysher has it
     assert read(b'{"event":"pusher:pong"}') == Pong()
     assert said("client-typing", {"who": 1}, channel="private-a") == ClientEvent(

@@ -14,7 +14,7 @@ from itertools import takewhile
 from riverbus import limits
 
 Row = tuple[str, str, int]  # an app's id, a user, and the last second of the tokens that are refused
-_KEPT_S = limits.TOKEN_LIFE_S_MAX + limits.TOKEN_AHEAD_S  # the clock of another node may be behind
+_KEPT_S = limits.TOKEN_TTL_S_MAX + limits.TOKEN_AHEAD_S  # the clock of another node may be behind
 
 
 class Revocations:

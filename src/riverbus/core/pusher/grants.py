@@ -38,7 +38,10 @@ def url_token(query: Mapping[str, str]) -> str | None:
 
 
 def keep(session: WebSession, name: str, grant: Grant) -> None:
-    """Call it before the client gets the channel. What it has by a signature, or as another user, stays as it is."""
+    """Call it before the client gets the channel. What it has by a signature, or as another user, stays as it is.
+
+    A request that still waits for history is replaced by a later one, and so is its grant.
+    """
     held = session.grants.get(name)
     if not _has(session, name) or (held is not None and held.user == grant.user):
         session.grants[name] = grant
@@ -46,7 +49,7 @@ def keep(session: WebSession, name: str, grant: Grant) -> None:
 
 def release(session: WebSession, name: str) -> None:
     """The client has left the channel, or was refused. A refusal does not end a subscription that it has already."""
-    if name in session.grants and name != SIGN_IN and not _has(session, name):
+    if name in session.grants and not _has(session, name) and session.app.prefix + name.encode() not in session.joining:
         del session.grants[name]
 
 
@@ -54,7 +57,7 @@ def _has(session: WebSession, name: str) -> bool:
     if name == SIGN_IN:
         return session.signed_in is not None
     channel = session.app.prefix + name.encode()
-    return channel in session.subscribed["bus"] or channel in session.joining or channel in session.member_of
+    return channel in session.subscribed["bus"] or channel in session.member_of
 
 
 def renew(session: WebSession, said: Renew) -> None:
@@ -87,7 +90,7 @@ def has_lapsed(session: WebSession) -> bool:
 
 
 def revoke(backend: Backend, app: App, user: str, sent_s: int, done: Callable[[object], None]) -> None:
-    """Refuses the tokens that a user has got up to now. `done` gets 1, an ErrorReply or a BusError.
+    """Refuses the tokens that a user has got up to now. It has failed if `done` gets an ErrorReply or a BusError.
 
     `sent_s` is the time of the app's backend. If that is ahead, so is the `iat` of the tokens that it has issued.
     """

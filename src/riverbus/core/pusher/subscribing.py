@@ -66,9 +66,10 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
 
 def refuse(session: WebSession, name: str, error: str, status: int) -> None:
     grants.release(session, name)
-    kind = "AuthError" if status == 401 else "LimitReached"
+    is_unauthorized = status in (401, 403)
+    kind = "AuthError" if is_unauthorized else "LimitReached"
     if status != 400:
-        session.counters.drop(WEB_UNSIGNED if status == 401 else MEMBERS_FULL, session.label)
+        session.counters.drop(WEB_UNSIGNED if is_unauthorized else MEMBERS_FULL, session.label)
     session.notify(FAILED, {"type": kind, "error": error, "status": status}, name)
 
 
@@ -190,9 +191,9 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
         return grant, 401
     if grant is not None:
         if not grant.may_subscribe(name):
-            return _NO_RIGHT.format(name), 401
+            return _NO_RIGHT.format(name), 403
         if grant.user is None and name.startswith(_PRESENCE):
-            return "the token has no sub, which a presence channel needs", 401
+            return "the token has no sub, which a presence channel needs", 403
     elif name.startswith(_PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
@@ -216,12 +217,12 @@ def stream_access(
 ) -> Grant | tuple[str, int] | None:
     """Why an event stream can't begin, and the HTTP status; or else its grant, if it needs one.
 
-    A private channel needs a token or a signature in the URL, or else the token `bearer` from a header.
+    A private channel needs a signature or a token in the URL, or else the token `bearer` from a header.
     """
     if CHANNEL_NAME.fullmatch(name) is None:
         return NO_NAME, 400
-    in_url = grants.url_token(query)
-    if name.startswith(_PRIVATE) and (token := in_url or ("" if "auth" in query else bearer)):
+    in_url, has_signature = grants.url_token(query), ":" in query.get("auth", "")
+    if name.startswith(_PRIVATE) and not has_signature and (token := in_url or bearer):
         if isinstance(grant := tokens.check(app, token, now_s), str):
             return grant, 401
         if in_url and grant.can_write:

@@ -58,10 +58,11 @@ class SignedIn:
         """A refused client goes on without a user."""
         user_data, grant = said.user_data, None
         if is_token(said.auth):
-            grant = grants.grant_of(session, said.auth)
-            if isinstance(grant, str) or grant.user is None:
-                grants.refuse(session, grant if isinstance(grant, str) else "the token has no sub to sign in as")
+            found = grants.grant_of(session, said.auth)
+            if isinstance(found, str) or found.user is None:
+                grants.refuse(session, found if isinstance(found, str) else "the token has no sub to sign in as")
                 return
+            grant = found
             user_data = msgspec.json.encode({"id": grant.user, "user_info": grant.claims.info}).decode()
         elif not is_authorized(session.app, said.auth, f"{session.socket_id}::user::{user_data}"):
             grants.refuse(session, "auth is not the signature of user_data by this app's secret")
