@@ -108,6 +108,7 @@ class Tour:
             self.run("config dashboard", shows="panels"),
             self.run("config alerts", shows="alert"),
             self.run("config password", stdin=b"secret\n", shows="scrypt"),
+            self.run("token --user 42 --read runs/42/*", shows="eyJ"),
             self.run("config check", self.path / "riverbus.toml", shows="ok"),
             self.run("init 127.0.0.1 --dir", self.path / "written", shows="riverbus serve"),
             self.run("sim --nodes 1 --gateways 0 --chaos 0 --rate 5", shows='"failed":0', forms=[JSON]),
