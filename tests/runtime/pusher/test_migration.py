@@ -82,6 +82,7 @@ async def test_each_app_has_its_own_traffic() -> None:
             shop, blog = front.server.pusher.status().values()
         assert 5000 < shop.pop("sent_bytes") < 6000
         assert 0 < shop.pop("received_bytes") < 100
+        assert (shop.pop("stream_reads"), shop.pop("stream_messages")) == (0, 0)
         assert shop == {"connected": 1, "opened": 1, "received_messages": 1, "api_requests": 3, "published_events": 4}
         assert not any(blog.values())
 
