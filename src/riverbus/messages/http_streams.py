@@ -36,7 +36,5 @@ class StreamPage(Struct, frozen=True, array_like=True):
 
     status: Literal["found", "gone", "absent", "other"]
     facts: StreamFacts | None = None  # if it is found or gone
-    runs: list[
-        tuple[int, MessageId, list[bytes]]
-    ] = []  # kind, first id and bodies; the ids are consecutive
+    runs: list[tuple[int, MessageId, list[bytes]]] = []  # kind, first id and bodies; the ids are consecutive
     cursor: MessageId = ID_MIN  # the offset to go on from. The reader is up to date if this is the tail

@@ -1,15 +1,21 @@
 """BUS.CLOSE as a Redis client sees it, and the writes and reads of HTTP through the sessions' port."""
 
+from functools import partial
+
 import pytest
 
 from riverbus.commands import written_of
+from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.ports.queries import ReadStream
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.state.replies import STREAM_CLOSED, WRONG_TYPE
+from riverbus.messages.http_streams import OLDEST
+from tests.core.cold_node import ColdNode
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import connect, each_form
 from tests.core.line_scripts import LineInterpreter
-from tests.core.state.streams.over_http import post, put
+from tests.core.state.streams.over_http import messages_of, post, put
 
 
 def test_bus_close_needs_a_stream(client):
@@ -53,3 +59,30 @@ def test_a_blocked_reader_gets_what_http_appends(node, client):
     submit_one(node.registry.backend, None, post(b"s", b"1", closes=True), results.append)
     node.settle()
     assert client.do() == [[b"s", [[written_of(results[1]).tail.to_bytes(), [b"data", b"1"]]]]]
+
+
+def test_tools_and_pages_show_a_stream_that_has_left_memory():
+    node, pages = ColdNode(1), []
+    backend = node.registry.backend
+    for command in (put(b"empty"), put(b"s", b"1"), post(b"s", b"2", by=(b"p", 0, 0), closes=True)):
+        submit_one(backend, None, command)
+    node.settle()
+    for name, length in (("empty", 0), ("s", 2)):
+        node.cool()
+        assert ask(node.connect(), f"XINFO STREAM {name}")[:2] == [b"length", length]
+        for report in ("history", "channel", "explain"):
+            node.cool()
+            assert isinstance(node.told(report, channel=name), dict)
+    node.cool()
+    reading = fetching(node.storage.volume, partial(backend.query, 0, ReadStream(b"s", OLDEST)))
+
+    def read():
+        pages.append((yield from reading))
+
+    node.storage.reads.drive(read())
+    node.settle()
+    assert (messages_of(pages[0]), pages[0].facts.is_closed, node.storage.volume.blocking_reads) == (
+        [b"1", b"2"],
+        True,
+        0,
+    )

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from riverbus.commands import FlushAll, MemoryShare, Publish, PublishOnce, SetString, Transaction, touched_by
+from riverbus.commands import FlushAll, MemoryShare, Publish, PublishOnce, SetString, Transaction, XNack, touched_by
 from riverbus.core.model.levels import ALL_OR_NOTHING
 from riverbus.core.state.replies import OUT_OF_MEMORY
 from riverbus.core.state.restore import Restore
@@ -25,7 +25,8 @@ def restored(shard):
 def some_transaction(dice, machine):
     nouns = [some_noun(dice, machine) for _ in range(5)]
     nouns.insert(dice.randint(0, 5), Publish(dice.choice(NAMES), dice.choice([0, 2]), [body(b"x")], "id"))
-    return Transaction((), tuple(noun for noun in nouns if touched_by(noun) and type(noun) is not PublishOnce))
+    left_out = PublishOnce, XNack  # a repeated XNACK answers differently at the older level
+    return Transaction((), tuple(noun for noun in nouns if touched_by(noun) and type(noun) not in left_out))
 
 
 @pytest.mark.full

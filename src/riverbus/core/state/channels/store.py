@@ -34,7 +34,6 @@ from riverbus.core.state.channels.channel import check_invariants, last_id_witho
 from riverbus.core.state.channels.ranking import Ranking, rank_of
 from riverbus.core.state.channels.tombstones import Tombstones, unpack
 from riverbus.core.state.channels.windows import PastCut, PastCuts, RestoreGaps, Window
-from riverbus.core.state.keys.key import StreamKey
 from riverbus.limits import RETAINED_BYTES_PER_TOMBSTONE, TOMBSTONES_MAX, TOMBSTONES_MIN
 from riverbus.messages import ID_MIN, MessageId
 
@@ -376,7 +375,7 @@ class Store(ChannelStore):
         self.cuttable_bytes -= sign * channel.stored()
         channel.is_explicit = is_explicit
 
-    def set_key(self, channel: Channel, key: StreamKey | None) -> None:
+    def set_key(self, channel: Channel, key: Any) -> None:
         """What HTTP keeps of a stream may be large, so it counts for the cache while the channel is resident."""
         if channel.is_on_disk:
             old = channel.stream
