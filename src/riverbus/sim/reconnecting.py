@@ -46,6 +46,7 @@ class Reconnecting:
         self.patience_s = Random(f"{name} of {world.options.seed}").choice(PATIENCE_S)
         self.connection: SimConnection | None = None
         self.connections = 0
+        self.refused: SimConnection | None = None  # it got an error after which it may be closed
         self.is_stopped = False
         world.clock.after(self.random.uniform(0.0, 0.5), self.connect)
 
@@ -72,7 +73,7 @@ class Reconnecting:
 
         def on_closed() -> None:
             if self.connection is connection:
-                if self.must_stay and not connection.has_lost_its_process:
+                if self.must_stay and not connection.has_lost_its_process and connection is not self.refused:
                     node.on_sent_away(self.name)
                 self._leave()
 
@@ -204,6 +205,9 @@ class Subscribing(Reconnecting):
         self.record("gap", channel, pattern, until, after)
 
     def is_unreadable(self, reply: object) -> bool:
-        """The node can't read its history. Only a node with a damaged tree may say so."""
+        """The node can't read its history. Only a node with a damaged tree may say so, and then disconnect."""
         is_rotten = self.connection is not None and self.connection.node.may_be_unreadable
-        return is_rotten and isinstance(reply, Exception) and "can't read its history" in str(reply)
+        if is_rotten and isinstance(reply, Exception) and "can't read its history" in str(reply):
+            self.refused = self.connection
+            return True
+        return False
