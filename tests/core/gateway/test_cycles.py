@@ -4,6 +4,8 @@ import gc
 from collections import Counter
 
 from riverbus import limits
+from riverbus.messages.http_streams import OLDEST
+from tests.core.gateway.test_http_streams import Get
 from tests.core.gateway.test_pages import enter, sign_in
 from tests.core.pusher.browser import say
 
@@ -18,12 +20,17 @@ def _visit(home, linked):
     browser.subscribe("news", since=1)
     enter(browser, "ann")
     sign_in(browser, "ann", ["bob"])
+    writer = linked.connect()
+    writer.do("XADD s * data 1")
+    for live in ("", "long-poll", "sse"):
+        Get(linked.gateway, OLDEST, live)
     home.settle()
     for client in clients[:3]:
         client.disconnect()
     linked.cut()
     linked.link()
-    for client in clients[3:]:
+    writer.do("DEL s")
+    for client in [*clients[3:], writer]:
         client.disconnect()
     browser.session.on_closed()
     home.advance(limits.WEB_GRACE_S + 2 * limits.GATEWAY_LEASE_S + 1)

@@ -117,6 +117,20 @@ def test_readers_see_what_they_would_at_a_node(changes):
     assert seen[0][0]
 
 
+def test_the_last_offset_of_a_former_stream_is_gone(home, linked):
+    writer = home.connect()
+    former = MessageId(*map(int, writer.do("XADD s * data 1").split(b"-")))
+    Get(linked.gateway, former, "sse")
+    home.settle()
+    writer.do("DEL s")
+    writer.do("XADD s * data 2")
+    Get(linked.gateway, OLDEST, "sse")
+    home.settle()
+    get = Get(linked.gateway, former)
+    home.settle()
+    assert get.got == ["gone"]
+
+
 def test_a_thousand_readers_share_their_requests(home, linked, writer, asked):
     def crowd(after, live):
         gets = [Get(linked.gateway, after, live) for _ in range(1000)]

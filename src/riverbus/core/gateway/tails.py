@@ -88,10 +88,10 @@ class Tail(msgspec.Struct, eq=False):
         return StreamPage("found", replace(facts, tail=self.last), found, cursor)
 
     def _has_offset(self, offset: MessageId, facts: StreamFacts) -> bool:
-        """An id between two entries may be of a former stream, or lost by a restore."""
-        if offset == ID_MIN or offset < facts.floor:
+        """An id between two entries may be lost by a restore. A new stream's floor is the end of the former one."""
+        if facts.tail == ID_MIN or offset < facts.floor:
             return False
-        if offset in (self.last, self.floor, facts.tail):
+        if offset in (self.last, facts.tail) or offset == self.floor > facts.floor:
             return True
         for first, _, bodies in reversed(self.runs):
             if first <= offset:
