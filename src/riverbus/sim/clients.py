@@ -60,6 +60,7 @@ class SimSocket(ABC):
         self._read_bytes = 0
         self.is_reading = True
         self.is_open = True
+        self.last_written = b""  # by the session. If it then closes the connection, this does not arrive
         node.connections.append(self)
 
     @property
@@ -118,6 +119,7 @@ class SimSocket(ABC):
 
     def write(self, data: bytes) -> None:
         """Bytes of the session, at the end of a turn."""
+        self.last_written = data
         if self._is_shut:
             return
         if self.is_open:

@@ -20,6 +20,7 @@ from riverbus.sim.process import SimProcess
 
 # Without a reply a client goes elsewhere: sooner than redis-py, or after the longest wait.
 PATIENCE_S = (4.0, 16.0)
+_UNREADABLE = "can't read its history"  # a subscriber that gets this error is disconnected
 
 Pause = tuple[float, float]  # the shortest and the longest, in seconds
 OnReply = Callable[[object], None]
@@ -46,7 +47,6 @@ class Reconnecting:
         self.patience_s = Random(f"{name} of {world.options.seed}").choice(PATIENCE_S)
         self.connection: SimConnection | None = None
         self.connections = 0
-        self.refused: SimConnection | None = None  # it got an error after which it may be closed
         self.is_stopped = False
         world.clock.after(self.random.uniform(0.0, 0.5), self.connect)
 
@@ -73,7 +73,8 @@ class Reconnecting:
 
         def on_closed() -> None:
             if self.connection is connection:
-                if self.must_stay and not connection.has_lost_its_process and connection is not self.refused:
+                is_unreadable = node.may_be_unreadable and _UNREADABLE.encode() in connection.last_written
+                if self.must_stay and not connection.has_lost_its_process and not is_unreadable:
                     node.on_sent_away(self.name)
                 self._leave()
 
@@ -205,9 +206,6 @@ class Subscribing(Reconnecting):
         self.record("gap", channel, pattern, until, after)
 
     def is_unreadable(self, reply: object) -> bool:
-        """The node can't read its history. Only a node with a damaged tree may say so, and then disconnect."""
+        """The node can't read its history. Only a node with a damaged tree may say so."""
         is_rotten = self.connection is not None and self.connection.node.may_be_unreadable
-        if is_rotten and isinstance(reply, Exception) and "can't read its history" in str(reply):
-            self.refused = self.connection
-            return True
-        return False
+        return is_rotten and isinstance(reply, Exception) and _UNREADABLE in str(reply)
