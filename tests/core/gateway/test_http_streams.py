@@ -238,7 +238,7 @@ def test_below_its_level_the_home_is_not_asked(home, linked, writer, asked):
     linked.gateway.view.level, refusals = HTTP_STREAMS - 1, []
     with pytest.raises(NotAccepted, match=UPGRADE_IS_UNDER_WAY):
         Get(linked.gateway)
-    linked.registry.pages.read(ReadStream(b"s", OLDEST), True, refusals.append)
+    linked.gateway.pages.read(ReadStream(b"s", OLDEST), True, refusals.append)
     home.settle()
     assert ([each.reason for each in refusals], asked) == ([UPGRADE_IS_UNDER_WAY], [])
 
@@ -249,7 +249,7 @@ def test_followed_streams_are_bounded_and_forgotten(home, linked, writer, monkey
     Get(linked.gateway, live="long-poll")
     home.settle()
     plain, refusals = Get(linked.gateway, OLDEST, key=b"t"), []
-    linked.registry.pages.read(ReadStream(b"t", OLDEST), True, refusals.append)
+    linked.gateway.pages.read(ReadStream(b"t", OLDEST), True, refusals.append)
     writer.do("BUS.CLOSE s")
     assert (plain.got, list(map(type, refusals))) == ([1], [Overloaded])
     home.advance(2 * limits.GATEWAY_LEASE_S + 0.5)

@@ -26,6 +26,7 @@ from riverbus.core.gateway.follower import Follower, HomeAccess
 from riverbus.core.gateway.forwarding import Forwarding
 from riverbus.core.gateway.history import RemoteHistory
 from riverbus.core.gateway.home import NO_HOME, HomeLink
+from riverbus.core.gateway.pages import RemoteSource
 from riverbus.core.gateway.registry import GatewayRegistry, Reporter
 from riverbus.core.gateway.route import GatewayRoute
 from riverbus.core.handlers import client_list
@@ -83,7 +84,8 @@ class Gateway(CoreBase):
         self.registry = registry = GatewayRegistry(self, self._reads, origin, self._home)
         self._forwarding, registry.warming = registry.forwarding, self._known_streams
         self.pusher = PusherService(registry, origin)
-        self.streams = StreamService(self.pusher, registry.pages)
+        self.pages = RemoteSource(registry, self._home, registry.tails)
+        self.streams = StreamService(self.pusher, self.pages)
         self.rooms = Rooms(self.pusher, self._home, self._reads, origin)
         self.follower = Follower(registry, self.history, self.rooms)
         registry.journal.open(journal_bytes, {})
@@ -121,7 +123,7 @@ class Gateway(CoreBase):
         self._dirty.update(range(len(self.routes)))
         self._home.on_tick(now, deadline.too_old)
         self._forwarding.expire(deadline.too_old)
-        self.registry.pages.on_tick(deadline.too_old)
+        self.pages.on_tick(deadline.too_old)
         self._known_streams.on_tick(now)
         self.history.leases.on_tick()
         self.rooms.leases.on_tick()

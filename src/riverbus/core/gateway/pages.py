@@ -13,12 +13,13 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Collection
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from riverbus import limits
-from riverbus.core.gateway.home import NO_HOME
+from riverbus.core.delivery.subscriber import Delivery
+from riverbus.core.gateway.home import NO_HOME, HomeLink
+from riverbus.core.gateway.tails import Tails
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.queries import ReadStream
@@ -26,9 +27,6 @@ from riverbus.core.streams.ports import OnPage
 from riverbus.messages import BusError, NotAccepted, Overloaded
 from riverbus.messages.feed import ReadPage, TailState
 from riverbus.messages.http_streams import Start, StreamPage
-
-if TYPE_CHECKING:
-    from riverbus.core.gateway.registry import GatewayRegistry
 
 _Wanted = tuple[bytes, Start, int | None, int, bool]  # the fields of `ReadPage`
 _Answer = tuple[StreamPage, TailState | None]
@@ -58,9 +56,9 @@ class _Fetch(msgspec.Struct):
 
 
 class RemoteSource:
-    def __init__(self, registry: GatewayRegistry) -> None:
+    def __init__(self, registry: Delivery, home: HomeLink, tails: Tails) -> None:
         self._registry = registry
-        self._backend, self._home, self._tails = registry.backend, registry.home, registry.tails
+        self._backend, self._home, self._tails = registry.backend, home, tails
         self._gathering: dict[bytes, _Reads] = {}
         self._unsent = OrderedDict[_Wanted, _Fetch]()  # the oldest first
         self._sent: dict[_Wanted, _Fetch] = {}

@@ -13,7 +13,6 @@ from riverbus.core.delivery.reports import Given
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.gateway.forwarding import Forwarding
 from riverbus.core.gateway.home import HomeLink
-from riverbus.core.gateway.pages import RemoteSource
 from riverbus.core.gateway.placement import KEY_WRITES, OWN_COMMANDS
 from riverbus.core.gateway.session import GatewaySession
 from riverbus.core.gateway.tails import Tails, xread
@@ -49,7 +48,6 @@ class GatewayRegistry(Registry):
         self.serves_keys = False  # the level KEYS_AT_GATEWAYS is in force, so every home knows it
         self.home = home
         self.tails = Tails(self)
-        self.pages = RemoteSource(self)
         home.watch_for(self.fanout)
         self.forwarding = Forwarding(self.home)
         self.monitors = _RemoteMonitors(self.home)
