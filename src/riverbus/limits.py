@@ -508,11 +508,11 @@ ONLY_HOME_SILENT_S = 5.0  # ... or so long, if it knows no other home
 GATEWAY_LEASE_S = 3.0  # a channel whose history or members a gateway has read stays watched for so long
 GATEWAY_TAIL_S = 0.5  # a gateway keeps a stream's new entry for so long, for the readers that come back at once
 GATEWAY_TAIL_ENTRIES_BYTES = 32 * MIB  # ... and at most so much of them; then the oldest go
-GATEWAY_TAIL_NAMES_BYTES = 64 * MIB  # 60,000 streams whose tails a gateway follows; readers of others are forwarded
+GATEWAY_TAIL_NAMES_BYTES = 64 * MIB  # 60,000 streams whose tails a gateway follows; XREAD of others is forwarded
 FEED_TAILS_MAX = 262_144  # those at the home
 FEED_TAILS_AT_ONCE = 256  # streams whose state one request asks for: a millisecond
 GATEWAY_STREAMS_S = 0.5  # a gateway believes for up to twice as long that a channel is no stream
-GATEWAY_FETCHES_MAX = 128  # pages of history that a gateway asks for at a time; further readers wait in line
+GATEWAY_FETCHES_MAX = 128  # pages of history, and as many of streams, that a gateway asks for at a time; others wait
 GATEWAY_FORWARDED_BYTES = 16 * MIB  # large commands that a gateway has under way at its home; further ones wait
 GATEWAY_LINE_BYTES = 1 * MIB  # a client's commands that wait for its proxy; then its socket is not read
 

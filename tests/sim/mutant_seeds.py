@@ -25,6 +25,7 @@ from tests.sim.member_mutants import MEMBER_MUTANTS
 from tests.sim.memory_mutants import MEMORY_MUTANTS
 from tests.sim.mutants import MUTANTS, NO_DISK
 from tests.sim.pusher_mutants import PUSHER_MUTANTS
+from tests.sim.stream_mutants import STREAM_MUTANTS
 from tests.sim.transaction_mutants import TRANSACTION_MUTANTS
 from tests.sim.upgrade_mutants import UPGRADE_MUTANTS
 
@@ -43,6 +44,7 @@ ALL = {
     **HISTORY_MUTANTS,
     **MEMORY_MUTANTS,
     **MEMBER_MUTANTS,
+    **STREAM_MUTANTS,
     **TRANSACTION_MUTANTS,
     **UPGRADE_MUTANTS,
 }

@@ -26,7 +26,8 @@ def run(options: Options) -> Report:
 @pytest.mark.parametrize("at", [0, *map(variation, range(1, SLICES))])
 def test_no_promise_is_broken_whatever_the_seed_brings(at: int) -> None:
     for seed in range(at * SEEDS_PER_SLICE + 1, (at + 1) * SEEDS_PER_SLICE + 1):
-        outcome = run_seed(Options(seed, chaos_s=SLICE_CHAOS_S, gateways=GATEWAYS if at % 2 else (0, 0)))
+        gateways = GATEWAYS if at % 2 else (0, 0)
+        outcome = run_seed(Options(seed, chaos_s=SLICE_CHAOS_S, gateways=gateways, has_http_streams=None))
         assert not outcome.is_failed, "\n".join([f"seed {seed}", *outcome.problems, *outcome.fault_log])
 
 

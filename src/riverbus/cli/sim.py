@@ -49,6 +49,9 @@ def sim(
     crowd: Annotated[
         int, typer.Option(metavar="N", min=0, help="Give each gateway a subscriber that is counted N times.")
     ] = 0,
+    http_streams: Annotated[
+        bool | None, typer.Option(help="Add readers and writers of streams over HTTP. By default each seed decides.")
+    ] = None,
     jobs: Annotated[int, typer.Option(min=0, help="Number of processes. 0: one for each core.")] = 0,
     minutes: Annotated[
         float, typer.Option(metavar="N", parser=as_minutes, help="Begin no new seed after this time. 0: run all.")
@@ -77,7 +80,7 @@ def sim(
         _play_story(story)
         return
     only = None if only_faults is None else _numbers(only_faults)
-    first = Options(seed, nodes, chaos, faults, only, rate, crowd=crowd)
+    first = Options(seed, nodes, chaos, faults, only, rate, crowd=crowd, has_http_streams=http_streams)
     first.gateways = GATEWAYS if gateways is None else _range(gateways)
     all_options = [replace(first, seed=number) for number in range(seed, seed + seeds)]
     outcomes = run_seeds(all_options, jobs or os.cpu_count() or 1)

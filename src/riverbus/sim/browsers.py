@@ -130,12 +130,14 @@ class WebClients:
         self.is_stopped = False
         self._random = random
         self._count = count
-        for gateway in world.gateways if count else ():
+        self._has_apps = bool(count or world.swarm.stream_readers)
+        for gateway in world.gateways if self._has_apps else ():
             gateway.on_dial = self.configure  # a real node has its apps from the start
 
     def begin(self) -> None:
         if self._count:
             self.checker.begin()
+        if self._has_apps:
             self.keep_configured()
         for number in range(self._count):
             random = Random(self._random.getrandbits(64))

@@ -165,6 +165,8 @@ def replay_command(options: Options) -> str:
         parts += ["--rate", f"{options.publishes_per_s:g}"]
     if options.gateways != GATEWAYS:
         parts += ["--gateways", "-".join(map(str, dict.fromkeys(options.gateways)))]
+    if options.has_http_streams is not None:
+        parts += ["--http-streams" if options.has_http_streams else "--no-http-streams"]
     if options.crowd:
         parts += ["--crowd", str(options.crowd)]
     if not options.has_faults:

@@ -22,7 +22,7 @@ from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Observer
 from riverbus.sim.process import SimProcess
-from riverbus.sim.swarm import DRAIN_KINDS, Swarm, Weather, Window, draw, with_gateways
+from riverbus.sim.swarm import DRAIN_KINDS, Swarm, Weather, Window, draw, with_gateways, with_http_streams
 from riverbus.sim.wait_checker import Calm, WaitChecker
 
 WAITS_S = (10.0, 10.0, 3.0, 0.8)  # the short ones make more commands run out of time
@@ -44,6 +44,7 @@ class Options:
     changes: Mapping[str, object] = field(default_factory=dict)  # new values for the swarm's fields
     gateways: tuple[int, int] = (0, 0)  # the least and the most
     crowd: int = 0  # the subscribers that each gateway stands for
+    has_http_streams: bool | None = False  # None: the seed decides
 
 
 @dataclass
@@ -65,6 +66,9 @@ class Tally:
     homes_lost: int = 0
     fallbacks: int = 0  # how often a gateway's subscribers had to read on from history
     counted: int = 0  # the subscribers at gateways that every node and gateway counted in the end
+    stream_messages: int = 0  # that readers of streams over HTTP got
+    stream_ends: int = 0
+    streams_gone: int = 0  # responses with the status 410
 
 
 class SimCluster:
@@ -79,6 +83,7 @@ class SimCluster:
         if options.publishes_per_s is not None:
             self.swarm = replace(self.swarm, publishes_per_s=options.publishes_per_s)
         self.swarm = with_gateways(self.swarm, Random(f"gateways of {options.seed}"), *options.gateways)
+        self.swarm = with_http_streams(self.swarm, Random(f"streams of {options.seed}"), options.has_http_streams)
         own = Random(f"wait of {options.seed}")
         self.swarm = replace(self.swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
         self.swarm = replace(self.swarm, has_small_steps=own.random() < 0.45 and self.swarm.turn_s <= 0.001)

@@ -129,6 +129,7 @@ class Observer:
         self.on_members: Callable[[list[MemberChange]], None] = lambda changes: None  # once for each entry
         self.watched: dict[bytes, list[tuple[MessageId, bytes]]] = {}  # by channel: its messages, as the log has them
         self.on_runs: Callable[[Runs], None] | None = None  # gets all messages once, each shard's in the log's order
+        self.on_entry: Callable[[AppliedEntry], None] | None = None  # likewise each committed entry
         self.trace = Trace()
         self.violations: list[Violation] = []
         self.members = MemberChecker(self.violations)
@@ -188,6 +189,8 @@ class Observer:
                         self.restore_gaps.add(MessageId(applied.time_ms - 1, 0))
                 if not was_early:
                     self._note_runs(batch.appended.select())
+            if self.on_entry is not None:
+                self.on_entry(applied)
             return
         if known[0] != digest:
             text = f"after entry {index} node {node} has {digest.hex()}, node {known[2]} had {known[0].hex()}"

@@ -135,6 +135,7 @@ class Swarm:
     gateway_fault_pace_s: float = 3.0
     has_tight_feeds: bool = False  # the bounds of feeds are so small that this world's traffic reaches them
     has_small_steps: bool = False  # nearly every transaction is applied in steps. Each takes a turn, so turns are short
+    stream_readers: int = 0  # of streams over HTTP, which then have their writers too
     crowd: int = 0  # each gateway has one more subscriber, which counts so many times
 
 
@@ -243,6 +244,12 @@ def with_gateways(swarm: Swarm, random: Random, least: int, most: int) -> Swarm:
         gateway_fault_pace_s=random.uniform(1.5, 6.0),
         has_tight_feeds=random.random() < 0.5,
     )
+
+
+def with_http_streams(swarm: Swarm, random: Random, is_wanted: bool | None) -> Swarm:
+    """None: one seed in four has them."""
+    is_drawn, readers = random.random() < 0.25, random.choice((3, 6, 9))
+    return replace(swarm, stream_readers=readers) if (is_drawn if is_wanted is None else is_wanted) else swarm
 
 
 def for_restored(swarm: Swarm, size: int, behind_ms: int) -> dict[str, object]:

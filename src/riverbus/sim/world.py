@@ -42,6 +42,7 @@ from riverbus.sim.node import ObservedEngine, SimNode
 from riverbus.sim.observer import count_unread, without_excused, without_lost
 from riverbus.sim.operator import Operator, Upgrader
 from riverbus.sim.reconnecting import Reconnecting, Subscribing
+from riverbus.sim.stream_workload import StreamClients
 from riverbus.sim.swarm import for_restored
 from riverbus.sim.transaction_workload import Transactor, check_transactions
 from riverbus.sim.wait_checker import ANSWER_S
@@ -103,6 +104,7 @@ class World(SimCluster):
         self.observer.on_members = self.web_clients.checker.on_changes
         has_names = self.time_checker is not None and self.upgrader is None
         self.listeners = Listeners(self.web_clients, Random(options.seed * 2 + 3), has_names)
+        self.stream_clients = StreamClients(self.web_clients, Random(f"clients of streams of {options.seed}"))
 
     # --- the run ----------------------------------------------------------------------------------------------------
 
@@ -253,6 +255,7 @@ class World(SimCluster):
             self.clients.append(Administrator(self, "a", Random(f"administrator of {self.options.seed}")))
         self.web_clients.begin()
         self.listeners.begin()
+        self.stream_clients.begin()
 
     # --- peace ------------------------------------------------------------------------------------------------------
 
@@ -281,11 +284,13 @@ class World(SimCluster):
             client.stop()
         self.web_clients.stop()
         self.listeners.stop()
+        self.stream_clients.is_stopped = True
         if self.upgrader is not None:
             self.upgrader.finish()
             self._demand(CALM_S, self.upgrader.is_finished, "the upgrade did not end")
         if self.operator is not None:
             self._demand(CALM_S, self.operator.is_settled, "the groups did not follow the membership")
+        self._await(CALM_S, "S5", self.stream_clients.unsettled)
         self._demand(CALM_S, self._is_converged, "replicas did not converge")
         if self.swarm.producers and self._is_converged():
             self._finish_collections()

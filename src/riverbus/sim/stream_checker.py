@@ -1,0 +1,239 @@
+"""Judges the readers and writers of streams over HTTP (stream_workload.py) by what the log has done to their streams.
+
+A `Life` is one stream of a name, from its creation to its deletion. It is built from the operations of committed
+entries, and not from what a read answers. So the checker knows of a message before it is acknowledged.
+
+S1: a reader gets the messages of one life, each once and in order, and is up to date only if it has all that were
+committed before its request. S2: the end comes with the last message of a closed stream, and not before. S3: a 404 or a
+410 has a cause. S4: no append is stored twice, an acknowledged one is stored, and a refused one is not. S5: while the
+cluster is well, no reader is kept waiting for a message, for the end, or for the news that its stream is gone.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any, NamedTuple
+
+from riverbus import commands
+from riverbus._native import Run
+from riverbus.commands import StreamVerdict, StreamWritten, written_of
+from riverbus.commands.fields import decode_fields
+from riverbus.core.ports.results import AppliedEntry
+from riverbus.messages import ErrorReply, MessageId
+from riverbus.sim.cluster import SimCluster
+from riverbus.sim.process import SimProcess
+
+_DELETIONS = commands.StreamDelete, commands.Del, commands.Rename
+_PROMPT_S = 3.0  # far below the time after which a long poll or an event stream ends by itself
+
+
+@dataclass(eq=False)
+class Life:
+    number: int
+    values: list[int] = field(default_factory=list)  # a message is a number
+    times: list[float] = field(default_factory=list)  # when each was committed
+    trimmed: int = 0  # so many of the first are gone
+    may_expire: bool = False
+    closed_at: float = inf
+    deleted_at: float = inf
+
+
+class Place(NamedTuple):
+    """What an offset stands for."""
+
+    life: Life
+    position: int  # the number of messages before it
+
+
+class Due(NamedTuple):
+    """A stream when a request began. The response must not show anything older."""
+
+    number: int  # of the life, or of the next one if there was none
+    length: int = 0
+    trimmed: int = 0
+    is_closed: bool = False
+    exists: bool = False
+
+
+class Page(NamedTuple):
+    """A response with the status 200 or 204, or a data event with its control event."""
+
+    values: list[int]
+    offset: MessageId
+    is_up_to_date: bool
+    is_end: bool
+
+
+class _Operation(NamedTuple):
+    op: Any
+    outcome: Any
+    appended: list[tuple[MessageId, bytes]]
+
+
+class LoggedStream:
+    def __init__(self, world: SimCluster, name: str, key: bytes) -> None:
+        self.name, self.key = name, key
+        self.lives: list[Life] = []
+        self.places: dict[MessageId, Place] = {}
+        self._world = world
+        self._stored: dict[int, Life] = {}  # by value: the last life that has got it
+        self._repeatable: set[int] = set()  # values that a producer sends until it has an answer
+        self._refused: set[int] = set()
+
+    @property
+    def life(self) -> Life | None:
+        return self.lives[-1] if self.lives and self.lives[-1].deleted_at == inf else None
+
+    def due(self) -> Due:
+        if (life := self.life) is None:
+            return Due(len(self.lives))
+        return Due(life.number, len(life.values), life.trimmed, life.closed_at < inf, exists=True)
+
+    def _say(self, rule: str, text: str) -> None:
+        self._world.say(rule, self.name, text)
+
+    # --- the log ------------------------------------------------------------------------------------------------------
+
+    def on_entry(self, operations: list[_Operation], removals: int) -> None:
+        """A removal that no operation accounts for is an expiry. That holds for all operations of its entry."""
+        done = [each for each in operations if _has_effect(each.op, each.outcome)]
+        if removals > sum(type(each.op) in _DELETIONS for each in done):
+            if self.life is None or not self.life.may_expire:
+                self._say("S3", "the stream was removed without a cause")
+            self._delete()
+        for operation in done:
+            self._delete() if type(operation.op) in _DELETIONS else self._write(*operation)
+
+    def _write(self, op: Any, outcome: Any, appended: list[tuple[MessageId, bytes]]) -> None:
+        written = written_of(outcome) if type(op) is commands.StreamWrite else None
+        if written is not None and written.verdict is StreamVerdict.CREATED:
+            assert self.life is None, f"{self.name} was created twice"
+        if self.life is None and (appended or written is not None):
+            self.lives.append(Life(len(self.lives)))
+        if (life := self.life) is not None:
+            for id_, body in appended:
+                self._append(life, id_, int(decode_fields(body)[1]))
+            if written is not None:
+                self.places.setdefault(written.tail, Place(life, len(life.values)))
+            self._change(life, op)
+
+    def _append(self, life: Life, id_: MessageId, value: int) -> None:
+        earlier = self._stored.get(value)
+        if earlier is life or (earlier is not None and value not in self._repeatable):
+            self._say("S4", f"{value} was stored twice")
+        if value in self._refused:
+            self._say("S4", f"{value} was stored after it was refused")
+        if life.closed_at < inf:
+            self._say("S2", f"{value} was stored after the end")
+        self._stored[value] = life
+        life.values.append(value)
+        life.times.append(self._world.clock.now)
+        self.places[id_] = Place(life, len(life.values))
+
+    def _change(self, life: Life, op: Any) -> None:
+        if type(op) is commands.BusClose or getattr(op, "closes", False):
+            life.closed_at = min(life.closed_at, self._world.clock.now)
+        if type(op) is commands.Expire or getattr(op, "ttl_s", None) is not None:
+            life.may_expire = True
+        if (trim := getattr(op, "trim", None)) is not None:
+            life.trimmed = max(life.trimmed, len(life.values) - trim.maxlen)
+
+    def _delete(self) -> None:
+        if (life := self.life) is not None:
+            life.deleted_at = self._world.clock.now
+
+    # --- writers ------------------------------------------------------------------------------------------------------
+
+    def allow_retries(self, values: list[int]) -> None:
+        """A later stream of the name does not know the producer, and may store these again."""
+        self._repeatable.update(values)
+
+    def on_acknowledged(self, values: list[int], last: MessageId | None) -> None:
+        """`last` is the id that the writer was given for the last value. A duplicate has none."""
+        place = None if last is None else self.places.get(last)
+        stored = place and place.life.values[place.position - len(values) : place.position]
+        if not self._stored.keys() >= set(values) or (last is not None and stored != values):
+            self._say("S4", f"{values} were acknowledged with the id {last}, where the log has {stored}")
+
+    def on_written(self, values: list[int], written: StreamWritten) -> None:
+        if written.has_appended or written.verdict is StreamVerdict.DUPLICATE:
+            self.on_acknowledged(values, written.tail if written.has_appended else None)
+        else:
+            self.on_refused(values)
+
+    def on_refused(self, values: list[int]) -> None:
+        for value in values:
+            if value not in self._repeatable:
+                self._refused.add(value)
+                if value in self._stored:
+                    self._say("S4", f"{value} was refused, and is stored")
+
+    # --- readers ------------------------------------------------------------------------------------------------------
+
+    def on_page(self, who: str, start: Place | None, is_from_now: bool, due: Due, page: Page) -> Place | None:
+        """Returns where the reader is now. Without a `start` it has asked for the oldest message, or for now."""
+        if (place := self.places.get(page.offset)) is None:
+            self._say("S1", f"{who} got the offset {page.offset}, which the log does not have")
+            return None
+        life, position = place
+        first, now = position - len(page.values), due if life.number == due.number else Due(life.number)
+        if start is not None:
+            is_at_start = start == (life, first)
+        else:
+            is_at_start = first >= now.length if is_from_now else 0 <= first <= life.trimmed
+        if not is_at_start or life.values[first:position] != page.values:
+            at = "no offset" if start is None else f"message {start.position} of stream {start.life.number}"
+            self._say("S1", f"{who} had {at}, and got {page.values} up to message {position} of stream {life.number}")
+        if life.number < due.number or first < now.trimmed or (page.is_up_to_date and position < now.length):
+            self._say("S1", f"{who} got {page} of stream {life.number}, which is older than {due}")
+        if page.is_end and (life.closed_at == inf or position < len(life.values)):
+            self._say("S2", f"{who} got the end after message {position} of {len(life.values)}")
+        if page.is_up_to_date and now.is_closed and not page.is_end:
+            self._say("S2", f"{who} is up to date with a closed stream, and did not get the end")
+        return place
+
+    def on_absent(self, who: str, due: Due) -> None:
+        """A node's clock hides an expired key before the log removes it."""
+        if due.exists and (life := self.lives[due.number]).deleted_at == inf and not life.may_expire:
+            self._say("S3", f"{who} got 404, though the stream was there all the time")
+
+    def on_gone(self, who: str, start: Place | None, due: Due) -> None:
+        places = [Place(life, 0) for life in self.lives[due.number :]] if start is None else [start]
+        if not any(life.deleted_at < inf or life.trimmed > position for life, position in places):
+            self._say("S3", f"{who} got 410, though nothing that it lacks is gone")
+
+    def on_waiting(self, who: str, place: Place, server: SimProcess, since: float) -> bool:
+        """A live reader has listened from then on. True if it has waited for too long."""
+        life, position = place
+        news_at = min(*life.times[position : position + 1], life.closed_at, life.deleted_at)
+        waited_s = self._world.clock.now - max(since, news_at)
+        if waited_s < _PROMPT_S or server.lost_because or self._world.calm.lasted_s(server) < _PROMPT_S:
+            return False
+        self._say("S5", f"{who} at {server} has waited for {waited_s:.1f} s for what follows message {position}")
+        return True
+
+
+def follow_log(streams: dict[bytes, LoggedStream], applied: AppliedEntry) -> None:
+    """Call it once for each committed entry."""
+    operations = defaultdict[bytes, list[_Operation]](list)
+    for batch in applied.results:
+        for at, op in enumerate(batch.ops):
+            if (key := _key_of(op)) in streams:
+                runs = batch.appended.between(at, at + 1).select()
+                appended = [(first.plus(n), body) for _, _, first, bodies in runs for n, body in enumerate(bodies)]
+                operations[key].append(_Operation(op, batch.outcomes[at], appended))
+    for key, stream in streams.items():
+        if (removals := applied.changes.count(("g", "del", key))) or key in operations:
+            stream.on_entry(operations[key], removals)
+
+
+def _key_of(op: Any) -> Any:
+    return op.channel if type(op) is Run else op.keys[0] if type(op) is commands.Del else getattr(op, "key", None)
+
+
+def _has_effect(op: Any, outcome: Any) -> bool:
+    if isinstance(outcome, ErrorReply) or outcome == 0:
+        return False
+    return type(op) not in (commands.StreamWrite, commands.StreamDelete) or written_of(outcome).has_appended

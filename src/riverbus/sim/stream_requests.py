@@ -1,0 +1,146 @@
+"""One simulated HTTP request about a stream. It stands for runtime/streams/, and calls core/streams/ as that does.
+
+Requests and responses cross as objects. Their bodies and events go through wire/streams/, and are read as a client
+would read them. Every stream is JSON, and each message is a number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Any, Literal
+
+import msgspec
+
+from riverbus.core.pusher.session import WebSession
+from riverbus.core.streams.ports import Shared
+from riverbus.core.streams.reading import LiveReader, Read
+from riverbus.core.streams.writing import Attempt, Change, Outcome, Writes
+from riverbus.messages import MessageId, NotAccepted
+from riverbus.messages.http_streams import StreamPage
+from riverbus.sim.clients import SimSocket
+from riverbus.sim.cluster import SimCluster
+from riverbus.sim.process import SimProcess
+from riverbus.sim.stream_checker import Page
+from riverbus.wire.streams.pages import PageEncoder, body_of
+
+Mode = Literal["page", "long-poll", "sse"]
+_ENCODER = PageEncoder("streams")
+
+
+class Exchange(SimSocket):
+    """`on_response` gets a `StreamWritten`, an error, the status of a page that was not found, or each `Page`.
+
+    `on_closed` follows, unless the client has hung up.
+    """
+
+    def __init__(
+        self,
+        world: SimCluster,
+        random: Random,
+        server: SimProcess,
+        on_response: Callable[[Any], None],
+        on_closed: Callable[[], None],
+    ) -> None:
+        super().__init__(world.clock, random, server, on_closed)
+        self._on_response = on_response
+        self._reader: LiveReader | None = None
+        self._has_session = False
+        self._text = b""  # an event that has not ended
+        self._values: list[int] = []  # of a data event, until its control event
+
+    # --- the client's side ------------------------------------------------------------------------------------------
+
+    def change(self, command: Change) -> None:
+        self._request(partial(self._change, command))
+
+    def read(self, read: Read, mode: Mode) -> None:
+        self._request(partial(self._read, read, mode))
+
+    def _request(self, handle: Callable[[], None]) -> None:
+        def serve() -> None:
+            try:
+                if self in self.node.connections:
+                    handle()
+            except NotAccepted as error:
+                self.fail(error)
+
+        self._after_delay(0, partial(self.node.on_client_bytes, serve))
+
+    def on_received(self, data: bytes) -> None:
+        *events, self._text = (self._text + data).split(b"\n\n")
+        for event in events:
+            fields = dict(line.partition(b":")[::2] for line in event.split(b"\n"))
+            if fields.get(b"event") == b" data":
+                self._values = msgspec.json.decode(fields[b"data"])
+            elif b"event" in fields and self.is_open:
+                assert fields[b"event"] == b" control", f"a reader got {event!r}"
+                control, values, self._values = msgspec.json.decode(fields[b"data"]), self._values, []
+                offset = MessageId(*[int(part, 16) for part in control["streamNextOffset"].split("_")])
+                self._on_response(Page(values, offset, "upToDate" in control, "streamClosed" in control))
+
+    # --- the server's side --------------------------------------------------------------------------------------------
+
+    def on_sent(self, data: bytes) -> None:
+        raise AssertionError("a request crosses as an object")
+
+    def _change(self, command: Change) -> None:
+        writes = Writes[None](self.node.input().registry, self._on_written)
+        writes.add(command, None)
+        writes.submit()
+
+    def _on_written(self, attempts: list[Attempt[None]], outcomes: list[Outcome]) -> None:
+        self._respond(outcomes[0])
+
+    def _read(self, read: Read, mode: Mode) -> None:
+        streams = self.node.input().streams
+        if mode == "page":
+            streams.read(read, self)
+        else:
+            self._reader = streams.follow(read, self, as_events=mode == "sse")
+
+    def answer(self, page: StreamPage, shared: Shared) -> None:
+        if page.status != "found" or (facts := page.facts) is None:
+            self._respond(page.status)
+        else:
+            is_last = page.cursor == facts.tail
+            self._respond(Page(msgspec.json.decode(body_of(page)), page.cursor, is_last, is_last and facts.is_closed))
+
+    def fail(self, error: Exception) -> None:
+        self._respond(error)
+
+    def open_events(self, page: StreamPage) -> tuple[Exchange, PageEncoder] | None:
+        return (self, _ENCODER) if self in self.node.connections else None
+
+    def on_session(self, session: WebSession) -> None:
+        self.session, self._has_session = session, True
+
+    def _respond(self, response: object) -> None:
+        def arrive() -> None:
+            if self.is_open:
+                self._on_response(response)
+
+        if not self._is_shut:
+            self._after_delay(1, arrive)
+        self._finish()
+
+    def close(self) -> None:
+        """What was written arrives first: it may be the stream's end."""
+        self.session.on_closed()
+        self._finish()
+
+    def _finish(self) -> None:
+        self._reader = None
+        if self._forget():
+            self._after_delay(1, self._client_learns)
+
+    def _node_learns(self) -> None:
+        if self.node.boot == self.boot and self._forget():
+            self.node.on_client_bytes(self._on_hang_up)
+
+    def _on_hang_up(self) -> None:
+        if self._has_session:
+            self.node.on_hang_up(self.session)
+        elif self._reader is not None:
+            self._reader.hurry()
