@@ -20,6 +20,7 @@ from riverbus.sim.process import SimProcess
 
 # Without a reply a client goes elsewhere: sooner than redis-py, or after the longest wait.
 PATIENCE_S = (4.0, 16.0)
+_UNREADABLE = "can't read its history"  # a subscriber that gets this error is disconnected
 
 Pause = tuple[float, float]  # the shortest and the longest, in seconds
 OnReply = Callable[[object], None]
@@ -72,7 +73,8 @@ class Reconnecting:
 
         def on_closed() -> None:
             if self.connection is connection:
-                if self.must_stay and not connection.has_lost_its_process:
+                is_unreadable = node.may_be_unreadable and _UNREADABLE.encode() in connection.last_written
+                if self.must_stay and not connection.has_lost_its_process and not is_unreadable:
                     node.on_sent_away(self.name)
                 self._leave()
 
@@ -206,4 +208,4 @@ class Subscribing(Reconnecting):
     def is_unreadable(self, reply: object) -> bool:
         """The node can't read its history. Only a node with a damaged tree may say so."""
         is_rotten = self.connection is not None and self.connection.node.may_be_unreadable
-        return is_rotten and isinstance(reply, Exception) and "can't read its history" in str(reply)
+        return is_rotten and isinstance(reply, Exception) and _UNREADABLE in str(reply)

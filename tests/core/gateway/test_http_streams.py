@@ -117,6 +117,20 @@ def test_readers_see_what_they_would_at_a_node(changes):
     assert seen[0][0]
 
 
+def test_the_last_offset_of_a_former_stream_is_gone(home, linked):
+    writer = home.connect()
+    former = MessageId(*map(int, writer.do("XADD s * data 1").split(b"-")))
+    Get(linked.gateway, former, "sse")
+    home.settle()
+    writer.do("DEL s")
+    writer.do("XADD s * data 2")
+    Get(linked.gateway, OLDEST, "sse")
+    home.settle()
+    get = Get(linked.gateway, former)
+    home.settle()
+    assert get.got == ["gone"]
+
+
 def test_a_thousand_readers_share_their_requests(home, linked, writer, asked):
     def crowd(after, live):
         gets = [Get(linked.gateway, after, live) for _ in range(1000)]
@@ -224,7 +238,7 @@ def test_below_its_level_the_home_is_not_asked(home, linked, writer, asked):
     linked.gateway.view.level, refusals = HTTP_STREAMS - 1, []
     with pytest.raises(NotAccepted, match=UPGRADE_IS_UNDER_WAY):
         Get(linked.gateway)
-    linked.registry.pages.read(ReadStream(b"s", OLDEST), True, refusals.append)
+    linked.gateway.pages.read(ReadStream(b"s", OLDEST), True, refusals.append)
     home.settle()
     assert ([each.reason for each in refusals], asked) == ([UPGRADE_IS_UNDER_WAY], [])
 
@@ -235,7 +249,7 @@ def test_followed_streams_are_bounded_and_forgotten(home, linked, writer, monkey
     Get(linked.gateway, live="long-poll")
     home.settle()
     plain, refusals = Get(linked.gateway, OLDEST, key=b"t"), []
-    linked.registry.pages.read(ReadStream(b"t", OLDEST), True, refusals.append)
+    linked.gateway.pages.read(ReadStream(b"t", OLDEST), True, refusals.append)
     writer.do("BUS.CLOSE s")
     assert (plain.got, list(map(type, refusals))) == ([1], [Overloaded])
     home.advance(2 * limits.GATEWAY_LEASE_S + 0.5)
