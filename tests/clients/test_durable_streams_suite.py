@@ -20,13 +20,16 @@ OPTIONS = ["--testNamePattern=^(?!Fork - )", "--testTimeout=60000", "--sequence.
 pytestmark = pytest.mark.needs("node", MODULES / "@durable-streams/server-conformance-tests")
 
 
-async def run_suite(folder: Path, server: Node) -> None:
-    """Its streams are under the folder's name, so that several suites can share a cluster."""
-    folder.mkdir()
-    (folder / "node_modules").mkdir()  # vitest writes its cache there
+def make_project(folder: Path) -> None:
+    (folder / "node_modules").mkdir(parents=True)  # vitest writes its cache there
     for package in ("@durable-streams", "vitest"):
         (folder / "node_modules" / package).symlink_to(MODULES / package)
     shutil.copy(Path(__file__).with_name("node") / "durable_streams_suite.mjs", folder / "suite.test.mjs")
+
+
+async def run_suite(folder: Path, server: Node) -> None:
+    """Its streams are under the folder's name, so that several suites can share a cluster."""
+    make_project(folder)
     url = f"http://127.0.0.1:{server.http_port}/streams/app-key/{folder.name}"
     words = [MODULES / "vitest/vitest.mjs", "run", "--pool=threads", "--reporter=json", "--outputFile=report.json"]
     process = await asyncio.create_subprocess_exec(

@@ -15,8 +15,8 @@ import msgspec
 
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.streams.ports import Shared
-from riverbus.core.streams.reading import LiveReader, Read
-from riverbus.core.streams.writing import Attempt, Change, Outcome, Writes
+from riverbus.core.streams.reading import LiveReader, StreamRead
+from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
 from riverbus.messages import MessageId, NotAccepted
 from riverbus.messages.http_streams import StreamPage
 from riverbus.sim.clients import SimSocket
@@ -55,7 +55,7 @@ class Exchange(SimSocket):
     def change(self, command: Change) -> None:
         self._request(partial(self._change, command))
 
-    def read(self, read: Read, mode: Mode) -> None:
+    def read(self, read: StreamRead, mode: Mode) -> None:
         self._request(partial(self._read, read, mode))
 
     def _request(self, handle: Callable[[], None]) -> None:
@@ -90,10 +90,10 @@ class Exchange(SimSocket):
         writes.add(command, None)
         writes.submit()
 
-    def _on_written(self, attempts: list[Attempt[None]], outcomes: list[Outcome]) -> None:
+    def _on_written(self, attempts: list[PendingWrite[None]], outcomes: list[Outcome]) -> None:
         self._respond(outcomes[0])
 
-    def _read(self, read: Read, mode: Mode) -> None:
+    def _read(self, read: StreamRead, mode: Mode) -> None:
         streams = self.node.input().streams
         if mode == "page":
             streams.read(read, self)

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from riverbus.commands import StreamDelete, StreamVerdict, StreamWritten
-from riverbus.core.streams.reading import Read
+from riverbus.core.streams.reading import StreamRead
 from riverbus.core.streams.writing import Change
 from riverbus.messages import NotAccepted
 from riverbus.messages.http_streams import JSON, NOW, OLDEST, Start
@@ -269,7 +269,7 @@ class _Reader(_Client):
             self._mode = random.choice(_MODES)
         self.patience_s = random.choice(_READER_PATIENCE_S)
         self._due, self._listens_since = self.stream.due(), self.world.clock.now
-        self.connect(self._on_response).read(Read(APP, self.stream.key, self._after), self._mode)
+        self.connect(self._on_response).read(StreamRead(APP, self.stream.key, self._after), self._mode)
 
     def _on_response(self, response: Page | str | Exception) -> None:
         stream, tally = self.stream, self.world.tally

@@ -8,7 +8,7 @@ from riverbus.commands import StreamVerdict, StreamWrite, stream_entry
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.queries import ReadStream
-from riverbus.core.streams.reading import Read
+from riverbus.core.streams.reading import StreamRead
 from riverbus.core.streams.writing import Writes
 from riverbus.messages import MessageId, NotAccepted, Overloaded, feed
 from riverbus.messages.http_streams import JSON, NOW, OLDEST
@@ -44,7 +44,7 @@ class Get:
 
     def __init__(self, core, after=FIRST, live="", key=b"s"):
         self.got, self.output, self.page = [], FakeOutput(), None
-        read = Read(APP, key, after)
+        read = StreamRead(APP, key, after)
         core.streams.follow(read, self, live == "sse") if live else core.streams.read(read, self)
 
     def answer(self, page, shared):

@@ -11,7 +11,7 @@ import pytest
 from riverbus import limits
 from riverbus.commands import BusClose, XAdd
 from riverbus.commands.http_streams import stream_entry
-from riverbus.core.streams.reading import Reader
+from riverbus.core.streams.reading import PageReader
 from riverbus.wire.streams import pages
 from tests.runtime.pusher.serving import serving
 from tests.runtime.streams.streaming import APP, KEY, SECRET, URL, WRITER, append, events, streaming, submit
@@ -47,7 +47,8 @@ async def test_an_event_source_resumes_by_its_last_id_and_stops_after_the_end():
         assert clock() - began == pytest.approx(limits.STREAM_EVENTS_S, abs=0.2)
         await submit(front, XAdd(KEY, stream_entry(b'"missed"')))
         async with events(front, "offset=now", **{"last-event-id": last_id}) as read:
-            assert [(await anext(read))[0] for _ in range(2)][0] == ["missed"]
+            (data, _), (control, _) = await anext(read), await anext(read)
+            assert (data, control["upToDate"]) == (["missed"], True)
             await submit(front, BusClose(KEY))
             [(control, last_id)] = [each async for each in read]
         assert control["streamClosed"]
@@ -67,7 +68,7 @@ async def test_readers_of_one_stream_share_the_encoding_and_leave_no_garbage():
                 for read in (one, two):
                     assert [data async for data, _ in read][1] == ["a"]
             await asyncio.sleep(1)
-            assert not [each for each in gc.get_objects() if isinstance(each, Reader)]
+            assert not [each for each in gc.get_objects() if isinstance(each, PageReader)]
         finally:
             gc.enable()
         assert checked.call_count == 2, "once for the long polls, and once for the event streams"

@@ -54,9 +54,8 @@ def events_of(data):
 
 def value(random, depth=0):
     items = [value(random, depth + 1) for _ in range(random.randrange(3) if depth < 3 else 0)]
-    return random.choice(
-        [random.choice(SCALARS), f"[{' ,'.join(items)}]", "{%s}" % ",\n".join(f'"k":{it}' for it in items)]
-    )  # noqa: UP031
+    fields = ",\n".join(f'"k":{item}' for item in items)
+    return random.choice([random.choice(SCALARS), f"[{' ,'.join(items)}]", f"{{{fields}}}"])
 
 
 def is_json(text):

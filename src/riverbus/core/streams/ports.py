@@ -40,7 +40,7 @@ class StreamSource(Protocol):
 
 
 class EventEncoder(WebEncoder, Protocol):
-    """wire/streams/events.py has the one for server-sent events."""
+    """wire/streams/pages.py has the one for server-sent events."""
 
     def page(self, page: StreamPage, cursor: int) -> bytes:
         """A data event if the page has entries, and then a control event."""

@@ -4,12 +4,13 @@ Each holds one offset, and no messages. Its first page comes after a read index.
 `BlockedReads`, and reads on from its offset when it is woken, so it gets each message once and in order. The end is a
 fact of the page that has the last message. Readers that are woken together share their page and its bytes.
 
-An event stream is also a `WebSession`, which has its output, its share of the clients' memory, and its place in a
-drain. While its socket is full it reads nothing, and the stream itself is its buffer.
+An event stream is also a `WebSession`, which has its output, its share of the clients' memory, and which a drain
+ends. While its socket is full it reads nothing, and the stream itself is its buffer.
 """
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from typing import Any, Protocol
 
 import msgspec
@@ -30,7 +31,7 @@ _RETURN = 4200  # a `Failure` that ends the response: its client comes back
 _ENTRY_US = 2
 
 
-class Read(msgspec.Struct):
+class StreamRead(msgspec.Struct):
     """A GET or HEAD that has been authorized."""
 
     app: App
@@ -50,14 +51,14 @@ class Readers(Protocol):
     def renew(self, key: bytes, facts: StreamFacts) -> None: ...
 
 
-class Reader:
+class PageReader:
     """A read that does not wait for new messages."""
 
     __slots__ = ("_asked_at", "backend", "client", "query", "read", "renews", "service")
     is_live = False
     page_bytes = limits.STREAM_PAGE_BYTES
 
-    def __init__(self, service: Readers, read: Read, client: ReadClient, renews: bool = True) -> None:
+    def __init__(self, service: Readers, read: StreamRead, client: ReadClient, renews: bool = True) -> None:
         self.service, self.read, self.renews = service, read, renews
         self.client: ReadClient | None = client  # until it has its response
         self.backend = service.pusher.registry.backend
@@ -91,7 +92,7 @@ class Reader:
             self.client.fail(error)
 
 
-class LiveReader(Reader, BlockedRead):
+class LiveReader(PageReader, BlockedRead):
     """It is in the queue of its key from `start` to `leave`. While it has its `client`, no session counts for it."""
 
     __slots__ = ("_ends_at", "_is_fetching", "_was_woken", "channels", "facts", "ticket")
@@ -165,9 +166,9 @@ class LiveReader(Reader, BlockedRead):
                 shared = None
         self.take(page, shared)
 
+    @abstractmethod
     def take(self, page: StreamPage, shared: Shared) -> None:
         """The page follows the reader's offset. It may have nothing new, and only a fetched one is not "found"."""
-        raise NotImplementedError
 
     # --- time ---------------------------------------------------------------------------------------------------------
 

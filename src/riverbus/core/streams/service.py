@@ -15,12 +15,12 @@ from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.streams.ports import ReadClient, StreamSource
-from riverbus.core.streams.reading import EventReader, LiveReader, LongPoll, Read, Reader
+from riverbus.core.streams.reading import EventReader, LiveReader, LongPoll, PageReader, StreamRead
 from riverbus.messages import NotAccepted
 from riverbus.messages.http_streams import StreamFacts
 from riverbus.messages.pusher import App, BadRequest
 
-_CURSOR_EPOCH_MS, _CURSOR_MS = 1_728_432_000_000, 20_000  # PROTOCOL.md, section 10.1
+_CURSOR_EPOCH_MS, _CURSOR_MS = 1_728_432_000_000, 20_000  # Durable Streams, section 10.1
 
 
 class StreamService:
@@ -31,7 +31,7 @@ class StreamService:
         self._renewing: set[bytes] = set()
 
     def authorize(self, app: App, name: str, writes: bool, bearer: bytes | None, in_url: str | None) -> Grant | None:
-        """None for the app's secret. Raises BadRequest, without a look at the stream.
+        """None for the app's secret. Raises BadRequest, whether or not the stream exists.
 
         `bearer` is from the header Authorization, and goes before the token `in_url`.
         """
@@ -60,19 +60,19 @@ class StreamService:
 
     # --- reads. All raise NotAccepted ---------------------------------------------------------------------------------
 
-    def read(self, read: Read, client: ReadClient, renews: bool = True) -> None:
+    def read(self, read: StreamRead, client: ReadClient, renews: bool = True) -> None:
         """HEAD renews no TTL."""
         self._admit(read)
-        Reader(self, read, client, renews).fetch()
+        PageReader(self, read, client, renews).fetch()
 
-    def follow(self, read: Read, client: ReadClient, as_events: bool) -> LiveReader:
+    def follow(self, read: StreamRead, client: ReadClient, as_events: bool) -> LiveReader:
         """A long poll or an event stream. Call the reader's `hurry` if its client goes before it has a response."""
         self._admit(read)
         reader = (EventReader if as_events else LongPoll)(self, read, client)
         reader.start()
         return reader
 
-    def _admit(self, read: Read) -> None:
+    def _admit(self, read: StreamRead) -> None:
         if self._backend.view.level < HTTP_STREAMS:
             raise NotAccepted(UPGRADE_IS_UNDER_WAY)
         self.pusher.traffic[read.app.id].stream_reads += 1

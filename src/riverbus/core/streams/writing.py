@@ -30,15 +30,15 @@ _MESSAGES_PER_WORK = 16  # see `work` of StreamWrite
 _ERRORS = {error.code: error for error in (OutOfMemory, DiskFull, NotAccepted, OutcomeUnknown)}
 
 
-class Attempt(msgspec.Struct, Generic[Asker]):
+class PendingWrite(msgspec.Struct, Generic[Asker]):
     command: Change
     asker: Asker
     began: float
     may_be_done: bool = False  # an earlier attempt has an unknown outcome
 
 
-class _Batch(msgspec.Struct, Generic[Asker]):
-    attempts: list[Attempt[Asker]] = []
+class _Gathered(msgspec.Struct, Generic[Asker]):
+    attempts: list[PendingWrite[Asker]] = []
     commands: list[Change] = []
     messages: int = 0
     size: int = 0
@@ -48,11 +48,11 @@ class _Batch(msgspec.Struct, Generic[Asker]):
 class Writes(Generic[Asker]):
     """Collects writes. The caller must `submit` them within the turn."""
 
-    def __init__(self, registry: Delivery, notify: Callable[[list[Attempt[Asker]], list[Outcome]], None]) -> None:
+    def __init__(self, registry: Delivery, notify: Callable[[list[PendingWrite[Asker]], list[Outcome]], None]) -> None:
         """`notify` gets the outcomes of many requests at once."""
         self._backend, self._counters = registry.backend, registry.counters
         self._notify = notify
-        self._batches = defaultdict[int, _Batch[Asker]](_Batch)  # by shard
+        self._batches = defaultdict[int, _Gathered[Asker]](_Gathered)  # by shard
 
     def add(self, command: Change, asker: Asker) -> None:
         """Raises BadRequest, or NotAccepted."""
@@ -61,9 +61,9 @@ class Writes(Generic[Asker]):
             raise NotAccepted(UPGRADE_IS_UNDER_WAY)
         if view.has_special_rules and isinstance(ack_of(command, view.rule_of), ErrorReply):
             raise BadRequest(413, f"a message of this stream has at most {view.rule_of(command.key).payload} bytes")
-        self._add(Attempt(command, asker, self._backend.time()))
+        self._add(PendingWrite(command, asker, self._backend.time()))
 
-    def _add(self, attempt: Attempt[Asker]) -> None:
+    def _add(self, attempt: PendingWrite[Asker]) -> None:
         backend, command = self._backend, attempt.command
         shard = backend.shard_of(command.key) if len(backend.view.shards) > 1 else 0
         batch, messages = self._batches[shard], len(command.bodies) if type(command) is StreamWrite else 0
@@ -79,12 +79,12 @@ class Writes(Generic[Asker]):
         while self._batches:
             self._submit(self._batches.popitem()[1])
 
-    def _submit(self, batch: _Batch[Asker]) -> None:
+    def _submit(self, batch: _Gathered[Asker]) -> None:
         count = len(batch.commands) if batch.is_plain else 0
         self._backend.submit(Write(batch.commands, self._on_written, None, batch, QUORUM, count, batch.size))
 
     def _on_written(self, write: Write) -> None:
-        attempts: list[Attempt[Asker]] = write.slot.attempts
+        attempts: list[PendingWrite[Asker]] = write.slot.attempts
         seconds = self._backend.time() - attempts[0].began
         if write.may_have_errors:
             attempts, outcomes = self._settle(attempts, write.results)
@@ -99,8 +99,8 @@ class Writes(Generic[Asker]):
             self._notify(attempts, outcomes)
 
     def _settle(
-        self, attempts: Sequence[Attempt[Asker]], results: Sequence[Result]
-    ) -> tuple[list[Attempt[Asker]], list[Outcome]]:
+        self, attempts: Sequence[PendingWrite[Asker]], results: Sequence[Result]
+    ) -> tuple[list[PendingWrite[Asker]], list[Outcome]]:
         """Those that have ended, and how. The others are submitted again after a pause."""
         backend, ended, again = self._backend, [], []
         outcomes: list[Outcome] = []
@@ -119,7 +119,7 @@ class Writes(Generic[Asker]):
             backend.schedule(backend.time() + limits.STREAM_RETRY_S, partial(self._repeat, again))
         return ended, outcomes
 
-    def _repeat(self, attempts: Sequence[Attempt[Asker]]) -> None:
+    def _repeat(self, attempts: Sequence[PendingWrite[Asker]]) -> None:
         for attempt in attempts:
             self._add(attempt)
         self.submit()

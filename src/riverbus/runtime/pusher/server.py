@@ -247,6 +247,12 @@ class PusherServer:
             request.connection.detach()
         return None
 
+    def take_over(self, request: Request) -> WebConnection:
+        """The rest of the connection is an event stream, whose head is written. It still needs its session."""
+        connection = WebConnection(self, request.connection.transport)
+        request.connection.detach()
+        return connection
+
     def _admit(self, app_key: str, request: Request, address: str) -> App | Failure:
         self.turn.enter()
         refusal = self.pusher.refusal(app_key) or origins.refusal(self.pusher.apps[app_key], request.headers)

@@ -1,4 +1,4 @@
-"""The statuses and headers of the Durable Streams protocol (PROTOCOL.md, section 5).
+"""The statuses and headers of the Durable Streams protocol (its section 5).
 
 A writer chooses a stream's content type, and a browser would run HTML, SVG or JavaScript from this origin. So every
 response forbids sniffing, scripts and embedding, and data is only ever a download.

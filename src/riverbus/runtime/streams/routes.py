@@ -2,7 +2,7 @@
 
 https://github.com/durable-streams/durable-streams/blob/main/PROTOCOL.md
 
-A request is authorized before its body is read, and before its stream is looked at. The query may hold a token, so it
+A request is authorized before its body is read, and whether or not its stream exists. The query may hold a token, so it
 appears in no response and no log. The writes of one poll are one batch. core/streams/ decides everything else.
 """
 
@@ -11,34 +11,31 @@ from __future__ import annotations
 from collections.abc import Sequence
 from math import inf
 from random import randrange
-from typing import TYPE_CHECKING
+from typing import Protocol
 from urllib.parse import quote
 
 from riverbus import limits
 from riverbus._native import Request
 from riverbus.commands.http_streams import StreamDelete, StreamVerdict, StreamWrite
 from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED, WEB_UNSIGNED
+from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.streams.ports import EventEncoder, Shared
-from riverbus.core.streams.reading import LiveReader, Read
-from riverbus.core.streams.writing import Attempt, Change, Outcome, Writes
+from riverbus.core.streams.reading import LiveReader, StreamRead
+from riverbus.core.streams.writing import Change, Outcome, PendingWrite, Writes
 from riverbus.messages import BusError
 from riverbus.messages.http_streams import NOW, StreamPage
 from riverbus.messages.pusher import BadRequest
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import connection_of
 from riverbus.runtime.pusher import origins
-from riverbus.runtime.pusher.connection import WebConnection
-from riverbus.runtime.pusher.dispatch import GET, Exchange, Route, Target, is_prefix, one_by_one, respond
+from riverbus.runtime.pusher.dispatch import GET, Exchange, Port, Route, Target, is_prefix, one_by_one, respond
 from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
 from riverbus.runtime.streams import responses
-from riverbus.runtime.turn import Core
+from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.streams import requests
 from riverbus.wire.streams.pages import ENDED, PageEncoder
-
-if TYPE_CHECKING:
-    from riverbus.runtime.pusher.server import PusherServer
 
 FOLDER = "/streams/"
 NO_APP = responses.text(404, "there is no app with this key: streams are at /streams/KEY/NAME")
@@ -53,8 +50,23 @@ _IN_PATHS = "/%:@!$&'()*+,;="
 _DONE = StreamVerdict.DONE  # an enum lookup takes as long as a call
 
 
+class SessionOutput(Output, Protocol):
+    session: WebSession | None
+
+
+class StreamPort(Port, Protocol):
+    """runtime/pusher/server.py implements this."""
+
+    turn: Turn
+    web_clients_max: int
+
+    def weigh(self, exchange: Exchange) -> None: ...
+
+    def take_over(self, request: Request) -> SessionOutput: ...
+
+
 class StreamRoutes:
-    def __init__(self, server: PusherServer, core: Core) -> None:
+    def __init__(self, server: StreamPort, core: Core) -> None:
         self.server = server
         self._core = core
         self._pusher = core.pusher
@@ -133,7 +145,7 @@ class StreamRoutes:
                 exchange.fail(error)
         self._writes.submit()
 
-    def _on_written(self, attempts: Sequence[Attempt[Exchange]], outcomes: Sequence[Outcome]) -> None:
+    def _on_written(self, attempts: Sequence[PendingWrite[Exchange]], outcomes: Sequence[Outcome]) -> None:
         exchanges, answers = [], []
         for attempt, outcome in zip(attempts, outcomes, strict=True):
             exchanges.append(exchange := attempt.asker)
@@ -154,7 +166,7 @@ class StreamRoutes:
         request, streams, (key, grant) = exchange.request, self._core.streams, exchange.subject
         self.server.turn.enter()
         if request.method == "HEAD":
-            streams.read(Read(exchange.app, key, NOW), _Get(self, exchange, "head"), renews=False)
+            streams.read(StreamRead(exchange.app, key, NOW), _Get(self, exchange, "head"), renews=False)
             return None
         last_event_id = request.header(b"last-event-id")
         live, after, cursor = requests.read_reading(exchange.query, last_event_id.removesuffix(ENDED))
@@ -163,12 +175,13 @@ class StreamRoutes:
         cursor = streams.cursor_after(cursor)
         client = _Get(self, exchange, live, cursor if live else None, has_tag=after != NOW)
         if not live:
-            streams.read(Read(exchange.app, key, after), client)
+            streams.read(StreamRead(exchange.app, key, after), client)
             return None
         address = str(self.server.address_of(exchange))
+        read = StreamRead(exchange.app, key, after, grant, cursor, address)
         try:
             self._admit(exchange, address, is_new=live == "sse")
-            client.hold(streams.follow(Read(exchange.app, key, after, grant, cursor, address), client, live == "sse"))
+            client.hold(streams.follow(read, client, as_events=live == "sse"))
         except (BadRequest, BusError) as error:
             client.fail(error)
         if client.reader is not None and self.server.http.service.is_draining:
@@ -218,6 +231,7 @@ class _Get:
     def answer(self, page: StreamPage, shared: Shared) -> None:
         self._release()
         exchange, request = self._exchange, self._exchange.request
+        response: Response | None
         if self._mode == "head":
             response = responses.of_head(page)
             request.begin(response.status, response.lines(request))  # without a length, which would be that of GET
@@ -247,7 +261,7 @@ class _Get:
         else:
             self._exchange.respond(response)
 
-    def open_events(self, page: StreamPage) -> tuple[WebConnection, EventEncoder] | None:
+    def open_events(self, page: StreamPage) -> tuple[Output, EventEncoder] | None:
         """The response has no length, and ends with its connection."""
         request, transport = self._exchange.request, self._exchange.request.connection.transport
         self._release()
@@ -256,8 +270,7 @@ class _Get:
         request.keep_alive = False
         request.begin(200, responses.of_events(page.facts).lines(request))
         request.write(event_stream.retry(randrange(*_RESUME_MS))[:-1])  # a line of the first event, not an event
-        self._connection = WebConnection(self._routes.server, transport)
-        request.connection.detach()
+        self._connection = self._routes.server.take_over(request)
         return self._connection, _ENCODER
 
     def on_session(self, session: WebSession) -> None:

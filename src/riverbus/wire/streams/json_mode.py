@@ -1,4 +1,4 @@
-"""The messages of JSON streams (PROTOCOL.md, section 9.1). They are checked and cut, and never rewritten.
+"""The messages of JSON streams (Durable Streams, section 9.1). They are checked and cut, and never rewritten.
 
 So a number keeps its digits, and half an emoji (`"\\ud83d"`) stays for the reader to join with the next message.
 """

@@ -1,4 +1,4 @@
-"""A page of a stream as a response's body, or as server-sent events (PROTOCOL.md, sections 5.6, 5.8 and 9.1).
+"""A page of a stream as a response's body, or as server-sent events (Durable Streams, sections 5.6, 5.8 and 9.1).
 
 XADD checks no JSON, so each entry is checked here: one bad entry could otherwise break the array, or forge messages.
 """

@@ -1,4 +1,4 @@
-"""Reads the requests of the Durable Streams protocol (PROTOCOL.md, sections 5 and 8). All raise BadRequest.
+"""Reads the requests of the Durable Streams protocol (its sections 5 and 8). All raise BadRequest.
 
 Header names are in lower case. No error quotes a query, which may hold a token.
 """
@@ -158,7 +158,7 @@ def _entries(content_type: bytes, body: bytes) -> tuple[bytes, ...]:
         raise BadRequest(400, f"the body is not valid JSON: {error}") from None
     if len(messages) > limits.STREAM_MESSAGES_MAX:
         raise BadRequest(413, f"a request may have {limits.STREAM_MESSAGES_MAX} messages")
-    return tuple(map(stream_entry, messages))  # type: ignore[arg-type]  # a Raw is a buffer
+    return tuple(map(stream_entry, messages))
 
 
 def _closes(headers: Headers) -> bool:
