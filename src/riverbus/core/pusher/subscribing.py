@@ -158,7 +158,7 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
     elif start != last:
         session.need_catch_up().restart(("bus", channel, None), start)
         session.want_turn()
-    elif not since and _CACHE.match(name):
+    elif not isinstance(since, MessageId) and _CACHE.match(name):
         session.pusher.on_cache_miss(session, channel)
 
 
