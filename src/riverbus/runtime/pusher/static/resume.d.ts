@@ -4,5 +4,19 @@ export interface Gap {
   until: string
 }
 
+/** Where a subscription begins: with the newest events, 1,000 at most, or after an event's id. */
+export type History = { last: number; since?: undefined } | { since: string; last?: undefined }
+
 /** Makes a `Pusher` go on where it was when its connection is lost. Returns the same object. See resume.js. */
 export function resumable<P extends object>(pusher: P): P
+
+/**
+ * Begins a subscription with the channel's history. Returns the same channel.
+ *
+ * Give it what `pusher.subscribe` or Echo has just returned. It throws if `history` is invalid, if the `Pusher` is not
+ * resumable, or if the subscription has begun already.
+ */
+export function withHistory<C extends object>(channel: C, history: History): C
+
+/** The id to give as `since` in order to go on from here. In a handler, that of its event. Undefined until subscribed. */
+export function lastEventId(channel: object): string | undefined
