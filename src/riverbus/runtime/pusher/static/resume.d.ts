@@ -20,3 +20,10 @@ export function withHistory<C extends object>(channel: C, history: History): C
 
 /** The id to give as `since` in order to go on from here. In a handler, that of its event. Undefined until subscribed. */
 export function lastEventId(channel: object): string | undefined
+
+/**
+ * Authorizes a `Pusher`'s private and presence channels, and its sign-in, by one token. Returns the same object.
+ *
+ * `fetchToken` asks the backend for a new one. It is called again before that expires, and after a refusal.
+ */
+export function withToken<P extends object>(pusher: P, fetchToken: () => string | Promise<string>): P

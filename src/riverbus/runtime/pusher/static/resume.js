@@ -1,12 +1,16 @@
 /**
- * Additions to pusher-js and Laravel Echo: resuming, and history at the first subscription.
+ * Additions to pusher-js and Laravel Echo: resuming, history at the first subscription, and tokens.
  *
- *     import { resumable, withHistory } from './resume.js'
+ *     import { resumable, withHistory, withToken } from './resume.js'
  *     const pusher = resumable(new Pusher('KEY', { wsHost, wsPort, … }))       // or resumable(Echo.connector.pusher)
+ *     withToken(pusher, () => fetch('/token').then((answer) => answer.text()))
  *     withHistory(pusher.subscribe('chat'), { last: 50 }).bind('say', …)
  */
 
 const HISTORY_EVENTS_MAX = 1000 // as in core/pusher/subscribing.py
+const FETCH_MS_MAX = 15000 // a backend that never answers must not stop all later attempts
+const TOKEN_PAUSE_MS_MAX = 30000 // between requests to the backend, while it fails or its tokens are refused
+const TOKEN_LIFE_MS_MAX = 86400000 // nodes refuse a longer one, whose timer could overflow
 const resuming = new WeakSet() // the objects that `resumable` was called with
 const positions = new WeakMap() // a channel of pusher-js -> { start, isSent, id }: what it asks for, and how far it is
 
@@ -55,6 +59,182 @@ export function withHistory(channel, history) {
 /** The id to give as `since` in order to go on from here. In a handler, that of its event. Undefined until subscribed. */
 export function lastEventId(channel) {
   return positions.get(channel.subscription ?? channel)?.id
+}
+
+/**
+ * Authorizes private and presence channels, and `pusher.signin()`, by one token. Needs pusher-js 7.1 or later.
+ *
+ * The token is fetched when it is first needed, and again before it expires. After a refusal or a failed request, it
+ * is fetched anew with growing pauses, and the channels subscribe again. Encrypted channels still ask the backend.
+ *
+ * @param pusher a `Pusher` that has no private channels yet
+ * @param fetchToken asks the backend for a new token, and returns its text or a promise of that
+ * @returns the same object
+ */
+export function withToken(pusher, fetchToken) {
+  const { config, connection } = pusher
+  if (typeof fetchToken !== 'function') throw new TypeError('withToken needs a function that fetches a token')
+  if (!config.channelAuthorizer) throw new TypeError('withToken needs pusher-js 7.1 or later')
+  // An asker is a channel, or `pusher.user`.
+  const unanswered = new Map() // by asker: the token that it has sent
+  const askedAfter = new WeakMap() // by asker: how many requests had begun when it first asked
+  let inUse // the newest token that this connection has sent
+
+  const tokens = new TokenSource(connection, fetchToken, (token) => {
+    if (inUse && inUse.user !== token.user) connection.retryIn(0) // a connection has one user
+    else if (inUse) pusher.send_event('riverbus:token', { token: (inUse = token).text })
+  })
+
+  const authorize = (asker, more, done) => {
+    if (!askedAfter.has(asker)) askedAfter.set(asker, tokens.requests)
+    tokens.get(asker, (error, token) => {
+      if (token) unanswered.set(asker, (inUse = token))
+      done(error, token && { auth: token.text, ...more(token.user) })
+      if (error) askAgain(asker)
+    })
+  }
+
+  const askAgain = (asker) => {
+    if (asker === pusher.user) asker._signin()
+    else if (asker !== pusher.channel(asker.name) || asker.subscriptionPending) return // a handler has seen to it
+    else if (asker.subscriptionCancelled) pusher.unsubscribe(asker.name)
+    else if (connection.state === 'connected') asker.subscribe()
+  }
+
+  // About rights, a token that was made after the page asked for the channel is the backend's last word.
+  const onRefused = (asker, token, { status = 401, error }) => {
+    asker.subscriptionPending = false // pusher-js would never subscribe or unsubscribe it again
+    const mayHelp = /rights\.subscribe/.test(error) ? token.number <= askedAfter.get(asker) : status === 401
+    if (mayHelp) tokens.discard(token)
+    else askedAfter.delete(asker)
+    if (mayHelp || asker.subscriptionCancelled) askAgain(asker)
+  }
+
+  // pusher-js reads its own id from `channel_data`. Nodes take the member from the token.
+  const askBackend = config.channelAuthorizer
+  config.channelAuthorizer = (asked, done) => {
+    const name = asked.channelName
+    if (name.startsWith('private-encrypted-')) return askBackend(asked, done)
+    const member = (user_id) => name.startsWith('presence-') && { channel_data: JSON.stringify({ user_id }) }
+    authorize(pusher.channel(name), member, done)
+  }
+  config.userAuthenticator = (_, done) => authorize(pusher.user, (id) => ({ user_data: JSON.stringify({ id }) }), done)
+
+  connection.bind('message', ({ event, channel, data }) => {
+    const asker = channel ? pusher.channel(channel) : pusher.user
+    const token = unanswered.get(asker)
+    const code = event === 'pusher:error' && data.code
+    if (token && (event === 'pusher:subscription_error' || code === 4009)) {
+      unanswered.delete(asker)
+      onRefused(asker, token, data)
+    } else if (token && (event === 'pusher_internal:subscription_succeeded' || event === 'pusher:signin_success')) {
+      unanswered.delete(asker)
+      tokens.pauseMs = 0
+    } else if (code && /\btoken\b/.test(data.message)) {
+      tokens.discard(inUse) // it was refused as a renewal, or has expired, or is revoked
+    }
+  })
+  connection.bind('state_change', ({ previous }) => {
+    if (previous !== 'connected') return
+    inUse = undefined
+    unanswered.clear()
+  })
+  return pusher
+}
+
+/** Holds one token, and decides when to fetch the next. It asks the backend only while there is a connection. */
+class TokenSource {
+  constructor(connection, fetchToken, onToken) {
+    Object.assign(this, { connection, fetchToken, onToken, waiting: new Map(), requests: 0, pauseMs: 0 })
+    connection.bind('state_change', ({ previous, current }) => {
+      if (previous === 'connected') {
+        this.waiting.clear() // pusher-js asks again for the next connection
+        this.timer = clearTimeout(this.timer)
+      }
+      if (current === 'disconnected') this.token = this.request = undefined // the next user may be another
+      if (current === 'connected' && this.token) this.planRenewal()
+    })
+  }
+
+  /** Calls `done(error, token)`, at once if there is a token. */
+  get(asker, done) {
+    if (this.token && Date.now() < this.token.expiresAt) return done(null, this.token)
+    this.waiting.set(asker, done)
+    if (this.token) this.discard(this.token)
+    else if (!this.timer) this.planAttempt()
+  }
+
+  /** All refusals of one token cost one request. */
+  discard(token) {
+    if (!token || token !== this.token) return
+    this.token = undefined
+    this.planAttempt()
+  }
+
+  planAttempt() {
+    if (this.request) return
+    this.plan(this.pauseMs * (0.75 + Math.random() / 2), Math.min(2 * this.pauseMs || 1000, TOKEN_PAUSE_MS_MAX))
+  }
+
+  planRenewal() {
+    this.plan(this.token.renewAt - Date.now(), 1000)
+  }
+
+  /** `pauseMs` goes before the attempt after this one. */
+  plan(delayMs, pauseMs) {
+    this.timer = clearTimeout(this.timer)
+    if (this.connection.state !== 'connected') return
+    this.timer = setTimeout(() => {
+      Object.assign(this, { timer: undefined, pauseMs })
+      if (!this.request) this.fetch()
+    }, delayMs)
+  }
+
+  async fetch() {
+    const number = (this.request = ++this.requests)
+    let error = null
+    let token
+    try {
+      token = { ...readToken(await within(FETCH_MS_MAX, this.fetchToken)), number }
+    } catch (reason) {
+      error = reason instanceof Error ? reason : new Error(String(reason))
+    }
+    if (this.request !== number) return
+    this.request = undefined
+    if (token) {
+      this.token = token
+      this.planRenewal()
+      this.onToken(token)
+    } else if (this.token) {
+      this.planAttempt()
+    }
+    const waiting = [...this.waiting.values()]
+    this.waiting.clear()
+    for (const done of waiting) done(error, token)
+  }
+}
+
+function within(ms, fetchToken) {
+  let timer
+  return new Promise((resolve, reject) => {
+    timer = setTimeout(() => reject(new Error(`no token came within ${ms / 1000} s`)), ms)
+    Promise.resolve(fetchToken()).then(resolve, reject)
+  }).finally(() => clearTimeout(timer))
+}
+
+/** The browser's clock may be wrong, and the backend may have kept the token for a while. Both only hasten a renewal. */
+function readToken(text) {
+  let claims
+  try {
+    const bytes = atob(text.split('.')[1].replace(/-/g, '+').replace(/_/g, '/'))
+    claims = JSON.parse(new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0))))
+  } catch {} // the parser's error could quote the token
+  const lifeMs = 1000 * (claims?.exp - claims?.iat)
+  if (!(lifeMs > 0)) throw new TypeError('fetchToken must return the text of a JWT that has iat and exp')
+  const now = Date.now()
+  const leftMs = Math.min(Math.max(1000 * claims.exp - now, lifeMs / 4), lifeMs, TOKEN_LIFE_MS_MAX)
+  const user = claims.sub == null ? undefined : String(claims.sub)
+  return { text: text.trim(), user, expiresAt: now + lifeMs, renewAt: now + Math.max(0.75 * leftMs, 1000) }
 }
 
 /** The `since` of `pusher:subscribe`. A node could not say which channel has a malformed one, so it is checked here. */
