@@ -76,7 +76,7 @@ export function withToken(pusher, fetchToken) {
   if (typeof fetchToken !== 'function') throw new TypeError('withToken needs a function that fetches a token')
   if (!config.channelAuthorizer) throw new TypeError('withToken needs pusher-js 7.1 or later')
   // An asker is a channel, or `pusher.user`.
-  const unanswered = new Map() // by asker: the token that it has sent
+  let unanswered = new WeakMap() // by asker: the token that it has sent
   const askedAfter = new WeakMap() // by asker: how many requests had begun when it first asked
   let inUse // the newest token that this connection has sent
 
@@ -137,7 +137,7 @@ export function withToken(pusher, fetchToken) {
   connection.bind('state_change', ({ previous }) => {
     if (previous !== 'connected') return
     inUse = undefined
-    unanswered.clear()
+    unanswered = new WeakMap()
   })
   return pusher
 }
