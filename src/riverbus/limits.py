@@ -423,6 +423,7 @@ WEB_USER_LENGTH_MAX = 128  # a member's id, as Pusher has it
 WEB_USER_BYTES_MAX = 2 * KIB  # all that an app says about a member: each member gets the whole list
 WEB_MEMBERS_MAX = 1000  # in one channel, unless the app says otherwise: joining costs the square of it
 WEB_WATCHED_MAX = 100  # users of whom a client learns whether they are online, as Pusher has it
+DEMO_ANSWERS_MAX = 100  # that a node's demo writes at once: each costs ten commits a second
 WEB_GRACE_S = 3.0  # a member whose client is gone stays so long: a tab that reloads is back by then
 WEB_ALONE_S = 10  # a node without a majority for so long sends its web clients elsewhere
 WEB_LEAVE_S = 5  # about one in so many clients leaves each second, so that others need not take all at once

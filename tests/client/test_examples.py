@@ -25,7 +25,7 @@ from tests.kit.ports import free_ports
 pytestmark = pytest.mark.full
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
-SERVERS = {"chat_fastapi", "worker"}
+SERVERS = {"answer_fastapi", "chat_fastapi", "worker"}  # tests/browser/test_streams.py runs the first
 ENDING = sorted(path for path in EXAMPLES.glob("*.py") if path.stem not in SERVERS)
 
 

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
 BASE_PORT, HTTP_PORT, CONSOLE_PORT = 6380, 6001, 9601
 STRIDE_MIN = 10
 READY_DEADLINE_S = 60.0
+_ANSWER = "reload it while it streams"
 POLL_S = 0.1
 _PROGRAM = (sys.executable, "-m", "riverbus.cli")
 REVIVE_S = 5.0  # long enough to see that the others go on without it
@@ -347,6 +348,7 @@ def _introduce(members: list[Node], config: Config, revive_s: float, chat: str, 
             )
         if chat:
             output.say(f"chat  {chat}  open it twice")
+            output.say(f"answer  {chat}/answer  {_ANSWER}")
         output.say(f"console  {console_url}  see the cluster, its channels and messages; kill nodes by a click")
         for shown, command in commands:
             output.say(f"try: {command}  # {shown}")
@@ -360,6 +362,7 @@ def _introduce(members: list[Node], config: Config, revive_s: float, chat: str, 
     console.print(Panel(Group(*parts), title=title, title_align="left", border_style="cyan", expand=False))
     if chat:
         console.print(Text.assemble(("\nchat", "bold"), "  ", (chat, "bold green"), "  open it twice"))
+        console.print(Text.assemble(("answer", "bold"), "  ", (f"{chat}/answer", "bold green"), f"  {_ANSWER}"))
     console.print(Text.assemble(("console", "bold"), "  ", (console_url, "bold green")), soft_wrap=True)
     console.print("  see the cluster, its channels and messages; kill nodes by a click")
     console.print("\nIn another terminal:\n")

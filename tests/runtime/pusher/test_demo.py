@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
+from riverbus import limits
 from riverbus.core.pusher.signatures import is_authorized
 from riverbus.messages import ID_MAX, ID_MIN
 from riverbus.runtime.config.apps import BUILT_IN
+from riverbus.runtime.pusher import demo_answer
 from tests.runtime.pusher.edges import serving
 from tests.runtime.pusher.test_server import OWN
 
@@ -23,6 +25,7 @@ async def test_only_pages_of_this_machine_get_the_built_in_apps() -> None:
     async with asyncio.timeout(30):
         async with serving(OWN) as front:
             assert (await front.client.get("/")).text == "OK"
+            assert (await front.client.get("/answer")).status_code == 404
             script = await front.client.get("/resume.js")
             assert "export function resumable" in script.text
             assert script.headers["content-type"].startswith("text/javascript")
@@ -33,6 +36,7 @@ async def test_only_pages_of_this_machine_get_the_built_in_apps() -> None:
             for headers in ({"host": "evil.example.org"}, {"origin": "https://evil.example.org"}):
                 assert (await front.client.get("/", headers=headers)).text == "OK"
                 assert (await front.client.post("/chat", json=SAID, headers=headers)).status_code == 404
+                assert (await front.client.post("/answer/0123abcd", headers=headers)).status_code == 404
                 assert (await front.client.post("/pusher/auth", data=form, headers=headers)).status_code == 404
             answer = await front.client.post("/pusher/auth", data=form, headers={"origin": "http://localhost:8000"})
             assert answer.headers["access-control-allow-origin"] in ("*", "http://localhost:8000")
@@ -65,3 +69,20 @@ async def test_what_is_said_again_with_the_same_number_is_there_once() -> None:
         for wrong in (b"", b"[]", b'{"page":1}', b"\xff"):
             assert (await front.client.post("/chat", content=wrong)).status_code == 400
         assert (await front.client.post("/chat", content=b"x" * 20_000)).status_code == 413
+
+
+async def test_an_answer_is_written_once_however_often_it_is_asked_for_and_goes_on_after_another_writer(monkeypatch):
+    monkeypatch.setattr(demo_answer, "_WORD_S", 0)
+    words = [{"number": number, "text": text} for number, text in enumerate(demo_answer.WORDS)]
+    url, producer = "/streams/app-key/answers/0123abcd", {"producer-id": "demo", "producer-epoch": "0"}
+    async with asyncio.timeout(30), serving() as front:
+        await front.client.put(url, headers={"content-type": "application/json", "stream-ttl": "3600"})
+        for number, word in enumerate(words[:3]):
+            await front.client.post(url, json=word, headers={**producer, "producer-seq": str(number)})
+        while "stream-closed" not in (read := await front.client.get(url)).headers:
+            assert "process" in (await front.client.post("/answer/0123abcd")).json()
+        assert read.json() == words
+        assert (await front.client.post("/answer/0123abcd")).status_code == 200
+        assert (await front.client.post("/answer/other")).status_code == 400
+        monkeypatch.setattr(limits, "DEMO_ANSWERS_MAX", 0)
+        assert (await front.client.post("/answer/00000000")).status_code == 429

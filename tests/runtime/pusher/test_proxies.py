@@ -39,15 +39,15 @@ BROWSER = "127.0.0.9"
 
 
 @asynccontextmanager
-async def proxy(name: str, path: Path, nodes: Sequence[Address]) -> AsyncIterator[str]:
+async def proxy(name: str, path: Path, nodes: Sequence[Address], page: Path = PAGE) -> AsyncIterator[str]:
     """Its address."""
     program = shutil.which(name, path="/usr/sbin") or name
     need(program)
     [port] = free_ports(1)
-    found = re.search(rf"^```{name}\n(.*?)^```", PAGE.read_text(), re.M | re.S)
+    found = re.search(rf"^```{name}\n(.*?)^```", await asyncio.to_thread(page.read_text), re.M | re.S)
     assert found is not None
     text = re.sub(r"10\.0\.0\.(\d):6001", lambda node: str(nodes[int(node[1]) - 1]), found[1])
-    text = re.sub(r"\b80\b", str(port), text)
+    text = re.sub(r"\b(80|443)\b", str(port), text)
     (path / "config").write_text(AROUND[name].format(text))
     process = await asyncio.create_subprocess_exec(
         *(program, *COMMANDS[name], str(path / "config")), cwd=path, preexec_fn=die_with_parent

@@ -1,4 +1,4 @@
-"""The built-in app's demo chat and its backend. Also serves static/resume.js, which the clients of any app may load.
+"""The built-in app's demos, and the chat's backend. Also serves static/resume.js, which clients of any app may load.
 
 Only clients on this machine may use the built-in app, because everybody knows its secret. /pusher/auth and the similar
 endpoints sign whatever they are asked, so that somebody who tries pusher-js or Laravel Echo needs no backend of their
@@ -7,6 +7,7 @@ own.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -20,6 +21,7 @@ from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Event
 from riverbus.runtime.pusher import origins
 from riverbus.runtime.pusher.api import acknowledge, decode
+from riverbus.runtime.pusher.demo_answer import Answers
 from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Responder, Route, one_by_one
 from riverbus.runtime.pusher.responses import HEALTHY, Response, json
 from riverbus.runtime.turn import Core, Turn
@@ -37,7 +39,9 @@ class _Line(msgspec.Struct, rename={"sender": "page"}):
     text: str
 
 
-def routes(core: Core, turn: Turn) -> list[Route]:
+def routes(core: Core, turn: Turn, about: Callable[[], dict[str, object]]) -> list[Route]:
+    """`about` names this node and its process."""
+
     def built_in(exchange: Exchange) -> App | None:
         """The built-in app, if there is one and this request may use it."""
         app = next((app for app in core.pusher.apps.values() if app.is_local), None)
@@ -46,7 +50,7 @@ def routes(core: Core, turn: Turn) -> list[Route]:
     def home(exchange: Exchange) -> Response:
         if built_in(exchange) is None or exchange.target.prefix:  # the chat's own URLs have no prefix
             return HEALTHY
-        return Response(200, (_STATIC / "chat.html").read_bytes(), "text/html; charset=utf-8")
+        return _html("chat.html", exchange)
 
     def authorize(exchange: Exchange) -> None:
         if (app := built_in(exchange)) is None:
@@ -59,12 +63,18 @@ def routes(core: Core, turn: Turn) -> list[Route]:
     return [
         Route("/", PROBE, one_by_one(home)),
         local("/chat", partial(_say, core, turn)),
+        Route("/answer", GET, one_by_one(partial(_html, "answer.html")), authorize=authorize),
+        local("/answer/{id}", Answers(core, turn, about).begin),
         local("/pusher/auth", _sign_channel),
         local("/broadcasting/auth", _sign_channel),
         local("/pusher/user-auth", _sign_user),
         Route("/resume.js", GET, one_by_one(partial(_file, "resume.js", "text/javascript"))),
         Route("/resume.d.ts", GET, one_by_one(partial(_file, "resume.d.ts", "text/plain"))),
     ]
+
+
+def _html(name: str, _: Exchange) -> Response:
+    return Response(200, (_STATIC / name).read_bytes(), "text/html; charset=utf-8")
 
 
 def _file(name: str, media_type: str, _: Exchange) -> Response:

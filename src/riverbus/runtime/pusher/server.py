@@ -82,16 +82,17 @@ class PusherServer:
         self._encoders: dict[str, tuple[PusherEncoder, PusherEncoder]] = {}  # by the app's key
         self._websocket = Route("/app/{key}", GET, one_by_one(partial(self._hand_over, self._open_websocket)))
         self._stream = Route("/sse/{key}/{channel}", GET, one_by_one(partial(self._hand_over, self._open_stream)))
+        demos = demo.routes(core, turn, lambda: self.about)
         checks = [  # at Reverb's and soketi's paths. The port is public, so they give no details.
             Route("/up", PROBE, one_by_one(lambda _: json({"health": "OK"}, UNCACHED))),
             Route("/ready", PROBE, one_by_one(self._readiness)),
             Route("/accept-traffic", PROBE, one_by_one(self._readiness)),
         ]
-        self._router = Router([*Api(core, turn).routes, *checks, *demo.routes(core, turn), self._stream], _MISSING)
+        self._router = Router([*Api(core, turn).routes, *checks, *demos, self._stream], _MISSING)
 
     @property
     def about(self) -> dict[str, object]:
-        """For the demo chat: the node, which at a gateway is its present home."""
+        """For the demos: the node, which at a gateway is its present home."""
         if (now := self.loop.time()) >= self._about_until:
             shown, node = self._core.access().config(), name_of(self._core.topology().node)
             self._about = {"node": node, "process": int(shown.get("process-id", 0)), "redis": shown.get("port")}

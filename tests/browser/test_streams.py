@@ -1,0 +1,138 @@
+"""Streams over HTTP in a real browser: the example, the guide's `EventSource` and proxy, the demo, and hostile content."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from pathlib import Path
+
+import httpx
+import pytest
+
+from examples.answer_fastapi import CANNED
+from riverbus.contrib.pusher import App
+from riverbus.runtime.config.units import Address
+from riverbus.runtime.pusher.demo_answer import TEXT
+from tests.browser.chromium import CHROMIUM, Tab, chromium
+from tests.browser.test_chat import kill_node_of
+from tests.client.test_examples import started, until_it_serves
+from tests.docs.test_streams_guide import GUIDE, snippet
+from tests.kit.cluster import running
+from tests.kit.ports import free_ports
+from tests.kit.processes import dev
+from tests.runtime.certificates import Authority
+from tests.runtime.pusher.edges import serving
+from tests.runtime.pusher.test_proxies import proxy
+
+pytestmark = pytest.mark.needs(CHROMIUM)
+
+SHOWN = "document.querySelector('p')?.textContent"
+DEMO_TEXT = """[...document.getElementById('answer')?.childNodes ?? []].map((node) => node.data ?? '').join('')"""
+DEMO_STATE = "document.getElementById('state').textContent"
+READERS = 8  # more than a browser would connect by HTTP/1.1
+SCRIPT = "localStorage.ran = 1"
+HOSTILE = {
+    "text/html": f"<script>{SCRIPT}</script>",
+    "image/svg+xml": f"<svg xmlns='http://www.w3.org/2000/svg'><script>{SCRIPT}</script></svg>",
+    "text/javascript": SCRIPT,
+}
+# Each way to run what a URL has. It resolves when all have ended, or have had their time.
+EMBED = """(url) => Promise.all([
+  ...[['script', 'src'], ['iframe', 'src'], ['object', 'data'], ['embed', 'src']].map(([tag, key]) => new Promise((done) => {
+    document.body.append(Object.assign(document.createElement(tag), { [key]: url, onload: done, onerror: done }))
+    setTimeout(done, 500)
+  })),
+  import(url).catch(() => {}),
+]).then(() => localStorage.ran ?? null)"""
+
+
+async def reload(tab: Tab) -> None:
+    await tab.run("window.isOld = true")
+    await tab.do("Page.reload")
+    await tab.until("!window.isOld")
+
+
+async def test_a_reload_and_a_killed_node_in_the_middle_of_an_answer_leave_the_same_text(tmp_path: Path) -> None:
+    """The example shows it once, and the guide's `EventSource` some more times: with and without its call of `close`."""
+    whole = f"What if I reload?\n\n{' '.join(CANNED.split())} "
+    (tmp_path / "bus.pem").write_bytes(b"".join(file.read_bytes() for file in Authority(tmp_path).issue("proxy")))
+    [port] = free_ports(1)
+    async with (
+        running(tmp_path) as cluster,
+        proxy("haproxy", tmp_path, [Address("127.0.0.1", node.http_port) for node in cluster.nodes], GUIDE) as front,
+        started("answer_fastapi", RIVERBUS_URL=cluster.url, RIVERBUS_HTTP_URL=f"https://{front}", PORT=str(port)) as backend,
+        chromium(tmp_path / "profile") as browser,
+    ):
+        await until_it_serves(backend)
+        async with browser.tab(f"http://127.0.0.1:{port}/") as tab:
+            await tab.do("Security.setIgnoreCertificateErrors", ignore=True)
+            await tab.until("document.querySelector('form')?.onsubmit != null")
+            await tab.run("document.querySelector('form').requestSubmit()")
+            await tab.until(f"{SHOWN}?.length > 40")
+            await reload(tab)
+            await tab.until(f"{SHOWN}?.length > 100")
+            [victim] = [node for node in cluster.nodes if (await node.status())["apps"]["1"]["connected"]]
+
+            name = "answers/" + (await tab.run("location.search")).removeprefix("?answer=")
+            token = App("app-key", "app-secret", prefix="").token(read=[name])
+            closing = snippet("js", "new EventSource").replace("http://127.0.0.1:6001", f"https://{front}").replace("runs/7", name)
+            await tab.run("window.readers = []")
+            for listing in (closing, closing.replace("source.close()", "{}")) * (READERS // 2):
+                await tab.run(f"{{ const token = '{token}', output = new DocumentFragment(); {listing}; readers.push({{ source, output }}) }}")
+            await tab.until("readers.every(({ output }) => output.textContent)")
+            await victim.kill()
+            assert len(await tab.run(SHOWN)) < len(whole) - 20
+
+            await tab.until("document.querySelector('small').textContent === 'Done.'", 40)
+            await tab.until("readers.every(({ source }) => source.readyState === source.CLOSED)")
+            assert await tab.run(f"[{SHOWN}, ...readers.map(({{ output }}) => output.textContent)]") == [whole] * (1 + READERS)
+            assert tab.errors == []
+
+
+async def test_html_svg_and_javascript_in_a_stream_do_not_run(tmp_path: Path) -> None:
+    async with serving() as front, chromium(tmp_path / "profile") as browser, browser.tab(f"http://{front.address}/up") as tab:
+        await tab.do("Browser.setDownloadBehavior", behavior="deny")
+        await tab.until("location.pathname === '/up' && document.readyState === 'complete'")
+        for number, (content_type, text) in enumerate(HOSTILE.items()):
+            url = f"http://{front.address}/streams/app-key/{number}"
+            (await front.client.put(url, content=text, headers={"content-type": content_type})).raise_for_status()
+            assert await tab.run(f"fetch('{url}').then((answer) => answer.text())") == text
+            assert await tab.run(f"({EMBED})('{url}')") is None
+            assert (await tab.do("Page.navigate", url=url))["errorText"] == "net::ERR_ABORTED"  # it is a download
+            assert await tab.run("[location.pathname, localStorage.length]") == ["/up", 0]
+            # The same bytes do run without the node's headers.
+            blob = f"URL.createObjectURL(new Blob([{text!r}], {{ type: '{content_type}' }}))"
+            assert await tab.run(f"({EMBED})({blob})") == "1"
+            await tab.run("document.body.replaceChildren(); localStorage.clear()")
+
+
+async def test_the_demo_goes_on_after_a_reload_and_fits_a_phone(tmp_path: Path) -> None:
+    async with serving() as front, chromium(tmp_path / "profile") as browser, browser.tab(f"http://{front.address}/", 320, 600) as tab:
+        await tab.until("document.querySelector('header a') !== null")
+        await tab.run("document.querySelector('header a').click()")
+        await tab.until(f"{DEMO_TEXT}.length > 20")
+        before, address = await tab.run(f"[{DEMO_TEXT}, location.href]")
+        await reload(tab)
+        await tab.until(f"{DEMO_TEXT}.length > {len(before) + 20}")
+        assert TEXT.startswith(await tab.run(DEMO_TEXT))
+        assert await tab.run("location.href") == address
+        too_wide = "[...document.querySelectorAll('html, main, aside')].some((it) => it.scrollWidth > it.clientWidth)"
+        assert not await tab.run(too_wide)
+        assert tab.errors == []
+
+
+@pytest.mark.variation
+async def test_the_demo_of_riverbus_dev_is_whole_after_its_writer_is_killed(tmp_path: Path) -> None:
+    with dev(tmp_path / "dev") as cluster:
+        [url] = re.findall(r"^answer  (http://\S+)", "\n".join(cluster.lines), re.M)
+        async with chromium(tmp_path / "profile") as browser, browser.tab(url, 1100, 640) as tab:
+            await tab.until(f"{DEMO_TEXT}.length > 100")
+            await reload(tab)
+            await tab.until(f"{DEMO_TEXT}.length > 400")
+            await kill_node_of(tab)
+            await tab.until(f"{DEMO_STATE}.startsWith('Complete')", 40)
+            await asyncio.to_thread((tmp_path / "answer.png").write_bytes, await tab.picture())
+            assert await tab.run(DEMO_TEXT) == TEXT
+            assert await tab.run(DEMO_STATE) == f"Complete. {len(TEXT.split())} words, 0 missing, 0 twice"
+            assert re.fullmatch(r"node \d writes on", await tab.run("[...document.querySelectorAll('small')].at(-1).textContent"))
+            assert tab.errors == []

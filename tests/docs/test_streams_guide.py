@@ -1,0 +1,76 @@
+"""The programs of docs/use/browser-streams.md, as they stand there, at a node whose app checks secrets and tokens.
+
+Only addresses and the secret are changed. tests/browser/test_streams.py has the guide's `EventSource` and its proxy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import sys
+from pathlib import Path
+
+import httpx
+import pytest
+
+from tests.kit.cluster import running
+
+ROOT = Path(__file__).parents[2]
+GUIDE = ROOT / "docs/use/browser-streams.md"
+CLIENTS = ROOT / ".venv-clients"
+MODULES = CLIENTS / "node/node_modules"
+SECRET = "a secret that is long enough for tokens"
+APP = f'[[app]]\nid = "1"\nkey = "app-key"\nsecret = "{SECRET}"\n'
+MODEL = "async function* model() { yield* ['Hel', 'lo', '!'] }\n"
+# The route and the transport, joined without a web server. `streamText` has a model of the SDK's own test kit.
+CHAT = """
+import { readUIMessageStream, streamText } from "ai";
+import { MockLanguageModelV3, convertArrayToReadableStream } from "ai/test";
+
+const deltas = ["Hel", "lo", "!"].map((delta) => ({ type: "text-delta", id: "t", delta }));
+const parts = [{ type: "text-start", id: "t" }, ...deltas, { type: "text-end", id: "t" }];
+const model = new MockLanguageModelV3({ doStream: { stream: convertArrayToReadableStream(parts) } });
+const plainFetch = fetch;
+globalThis.fetch = (url, options) =>
+  url === "/api/chat" ? respond(streamText({ model, prompt: "Hi" }), "runs/9", TOKEN) : plainFetch(url, options);
+let last;
+for await (last of readUIMessageStream({ stream: await transport.sendMessages({ chatId: "9", messages: [] }) }));
+console.log(last.parts.at(-1).text);
+"""
+
+
+def snippet(language: str, word: str) -> str:
+    """The guide's only listing in this language that has the word."""
+    listings = re.findall(rf"^```{language}\n(.*?)^```", GUIDE.read_text(), re.M | re.S)
+    [found] = [listing for listing in listings if word in listing]
+    return found
+
+
+@pytest.mark.needs("node", MODULES / "@durable-streams/aisdk-transport", CLIENTS / "bin/python")
+async def test_what_the_guide_writes_its_readers_get(tmp_path: Path) -> None:
+    async def run(text: str, *program: object) -> list[str]:
+        text = text.replace("6001", str(node.http_port)).replace("6380", str(node.resp_port))
+        text = text.replace("app-secret", SECRET).replace('"stream:', '"1:stream:')
+        process = await asyncio.create_subprocess_exec(
+            *map(str, program), text, cwd=MODULES.parent, stdout=asyncio.subprocess.PIPE
+        )
+        said, _ = await process.communicate()
+        assert process.returncode == 0
+        return said.decode().splitlines()
+
+    async def run_js(text: str) -> list[str]:
+        return await run(text, "node", "--input-type=module", "--eval")
+
+    pieces = ["Hel", "lo", "!"]
+    async with asyncio.timeout(60), running(tmp_path, count=1, config=APP) as cluster, httpx.AsyncClient() as client:
+        [node] = cluster.nodes
+        [token] = await run(snippet("python", "xadd").replace('["runs/7"]', '["runs/*"]'), sys.executable, "-c")
+        assert await run_js(f"const currentToken = () => '{token}';\n{snippet('js', 'jsonStream')}") == pieces
+        assert await run(snippet("py", "iter_json"), CLIENTS / "bin/python", "-c") == pieces
+        await run_js(MODEL + snippet("js", "new IdempotentProducer"))
+        written = await client.get(f"http://127.0.0.1:{node.http_port}/streams/app-key/runs/8?token={token}")
+        assert written.json() == [{"text": text} for text in pieces]
+        assert written.headers["stream-closed"] == "true"
+        chat = snippet("js", "function respond") + snippet("js", "const transport") + CHAT
+        assert await run_js(chat.replace("TOKEN", json.dumps(token))) == ["Hello!"]
