@@ -130,9 +130,9 @@ async def test_the_demo_of_riverbus_dev_is_whole_after_its_writer_is_killed(tmp_
             await reload(tab)
             await tab.until(f"{DEMO_TEXT}.length > 400")
             await kill_node_of(tab)
-            await tab.until(f"{DEMO_STATE}.startsWith('Complete')", 40)
+            await tab.until(f"{DEMO_STATE}.startsWith('Complete')", 60)
             await asyncio.to_thread((tmp_path / "answer.png").write_bytes, await tab.picture())
             assert await tab.run(DEMO_TEXT) == TEXT
             assert await tab.run(DEMO_STATE) == f"Complete. {len(TEXT.split())} words, 0 missing, 0 twice"
-            assert re.fullmatch(r"node \d writes on", await tab.run("[...document.querySelectorAll('small')].at(-1).textContent"))
+            assert re.fullmatch(r"node \d takes over", await tab.run("[...document.querySelectorAll('small')].at(-1).textContent"))
             assert tab.errors == []

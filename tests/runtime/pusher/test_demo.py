@@ -80,8 +80,8 @@ async def test_an_answer_is_written_once_however_often_it_is_asked_for_and_goes_
         for number, word in enumerate(words[:3]):
             await front.client.post(url, json=word, headers={**producer, "producer-seq": str(number)})
         while "stream-closed" not in (read := await front.client.get(url)).headers:
-            assert "process" in (await front.client.post("/answer/0123abcd")).json()
-        assert read.json() == words
+            assert (await front.client.post("/answer/0123abcd")).status_code == 200
+        assert [{"number": word["number"], "text": word["text"]} for word in read.json()] == words
         assert (await front.client.post("/answer/0123abcd")).status_code == 200
         assert (await front.client.post("/answer/other")).status_code == 400
         monkeypatch.setattr(limits, "DEMO_ANSWERS_MAX", 0)

@@ -39,7 +39,7 @@ missing or comes twice.
 Your own backend needs two commands: XADD for each token of its model, and BUS.CLOSE at the end. It gives the browser a \
 signed token, and has no connection to hold open. This stream is closed now, and expires an hour after its last reader."""
 WORDS = re.findall(r"\S+\s*", TEXT)
-_WORD_S = 0.1
+_WORD_S = 0.15  # time enough to copy a command and kill a node
 _TTL_S = 3600
 _ID = re.compile("[0-9a-f]{8}")
 
@@ -63,13 +63,15 @@ class Answers:
                 raise BadRequest(429, f"this node writes {limits.DEMO_ANSWERS_MAX} answers already")
             self._writing.add(key)
             http.spawn(self._write(http, key))
-        return json(self._about())
+        return json({})
 
     async def _write(self, http: HttpServer, key: bytes) -> None:
         number, has_written = 0, False
         with suppress(BadRequest, BusError):  # the browser asks again
             while number < len(WORDS) and not http.service.is_draining:
-                entry = stream_entry(msgspec.json.encode({"number": number, "text": WORDS[number]}))
+                about = self._about()
+                word = {"number": number, "text": WORDS[number], "node": about["node"], "process": about["process"]}
+                entry = stream_entry(msgspec.json.encode(word))
                 is_last, producer = number == len(WORDS) - 1, StreamProducer(b"demo", 0, number)
                 written = await self._submit(StreamWrite(key, "append", (entry,), JSON, is_last, producer=producer))
                 if written.verdict is StreamVerdict.DONE:
