@@ -21,12 +21,12 @@ PATIENCE_S = 150
 WRITES = 8  # of each program, between two events
 
 
-def node_script(name):
+def node_script(name, installed=NODE):
     """The command that runs it. Node.js looks for modules beside the file, so all scripts are copied there."""
     for script in HERE.glob("node/*.mjs"):
         # Another process of this run may be reading it.
-        Path(shutil.copy(script, NODE / f"{script.name}.{os.getpid()}")).replace(NODE / script.name)
-    return "node", NODE / name
+        Path(shutil.copy(script, installed / f"{script.name}.{os.getpid()}")).replace(installed / script.name)
+    return "node", installed / name
 
 
 class Scenario:

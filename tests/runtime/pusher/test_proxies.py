@@ -39,15 +39,17 @@ BROWSER = "127.0.0.9"
 
 
 @asynccontextmanager
-async def proxy(name: str, path: Path, nodes: Sequence[Address]) -> AsyncIterator[str]:
-    """Its address."""
+async def proxy(
+    name: str, path: Path, nodes: Sequence[Address | str], balance: str = "leastconn"
+) -> AsyncIterator[str]:
+    """Its address. `balance` is for HAProxy: with `first`, all requests go to the first node that is up."""
     program = shutil.which(name, path="/usr/sbin") or name
     need(program)
     [port] = free_ports(1)
     found = re.search(rf"^```{name}\n(.*?)^```", PAGE.read_text(), re.M | re.S)
     assert found is not None
     text = re.sub(r"10\.0\.0\.(\d):6001", lambda node: str(nodes[int(node[1]) - 1]), found[1])
-    text = re.sub(r"\b80\b", str(port), text)
+    text = re.sub(r"\b80\b", str(port), text).replace("balance leastconn", f"balance {balance}")
     (path / "config").write_text(AROUND[name].format(text))
     process = await asyncio.create_subprocess_exec(
         *(program, *COMMANDS[name], str(path / "config")), cwd=path, preexec_fn=die_with_parent
