@@ -1,4 +1,4 @@
-"""An AI answer that survives a reload and a dead node. The backend writes it by XADD, and browsers read it from the bus.
+"""An AI answer that survives a reload and a dead node. The backend writes it by XADD, and browsers read the stream.
 
 Needs `pip install . fastapi uvicorn` in a clone, and nodes: `make run`. Run it, and open http://127.0.0.1:8000. It uses
 the built-in app of nodes on this machine. No model is called: `model` has a canned text.

@@ -1,4 +1,4 @@
-"""Streams over HTTP in a real browser: the example, the guide's `EventSource` and proxy, the demo, and hostile content."""
+"""Streams in a real browser: the example, the guide's `EventSource` and proxy, the demo, and content that could run."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import re
 from pathlib import Path
 
-import httpx
 import pytest
 
 from examples.answer_fastapi import CANNED
@@ -29,6 +28,7 @@ pytestmark = pytest.mark.needs(CHROMIUM)
 SHOWN = "document.querySelector('p')?.textContent"
 DEMO_TEXT = """[...document.getElementById('answer')?.childNodes ?? []].map((node) => node.data ?? '').join('')"""
 DEMO_STATE = "document.getElementById('state').textContent"
+AROUND = "const output = new DocumentFragment(); LISTING; readers.push({ source, output })"
 READERS = 8  # more than a browser would connect by HTTP/1.1
 SCRIPT = "localStorage.ran = 1"
 HOSTILE = {
@@ -38,7 +38,8 @@ HOSTILE = {
 }
 # Each way to run what a URL has. It resolves when all have ended, or have had their time.
 EMBED = """(url) => Promise.all([
-  ...[['script', 'src'], ['iframe', 'src'], ['object', 'data'], ['embed', 'src']].map(([tag, key]) => new Promise((done) => {
+  ...['script', 'iframe', 'object', 'embed'].map((tag) => new Promise((done) => {
+    const key = tag === 'object' ? 'data' : 'src'
     document.body.append(Object.assign(document.createElement(tag), { [key]: url, onload: done, onerror: done }))
     setTimeout(done, 500)
   })),
@@ -53,14 +54,18 @@ async def reload(tab: Tab) -> None:
 
 
 async def test_a_reload_and_a_killed_node_in_the_middle_of_an_answer_leave_the_same_text(tmp_path: Path) -> None:
-    """The example shows it once, and the guide's `EventSource` some more times: with and without its call of `close`."""
+    """The example shows it, and so does the guide's `EventSource`, with and without its call of `close`."""
     whole = f"What if I reload?\n\n{' '.join(CANNED.split())} "
     (tmp_path / "bus.pem").write_bytes(b"".join(file.read_bytes() for file in Authority(tmp_path).issue("proxy")))
     [port] = free_ports(1)
     async with (
         running(tmp_path) as cluster,
-        proxy("haproxy", tmp_path, [Address("127.0.0.1", node.http_port) for node in cluster.nodes], GUIDE) as front,
-        started("answer_fastapi", RIVERBUS_URL=cluster.url, RIVERBUS_HTTP_URL=f"https://{front}", PORT=str(port)) as backend,
+        proxy(
+            "haproxy", tmp_path, [Address("127.0.0.1", node.http_port) for node in cluster.nodes], page=GUIDE
+        ) as front,
+        started(
+            "answer_fastapi", RIVERBUS_URL=cluster.url, RIVERBUS_HTTP_URL=f"https://{front}", PORT=str(port)
+        ) as backend,
         chromium(tmp_path / "profile") as browser,
     ):
         await until_it_serves(backend)
@@ -75,22 +80,35 @@ async def test_a_reload_and_a_killed_node_in_the_middle_of_an_answer_leave_the_s
 
             name = "answers/" + (await tab.run("location.search")).removeprefix("?answer=")
             token = App("app-key", "app-secret", prefix="").token(read=[name])
-            closing = snippet("js", "new EventSource").replace("http://127.0.0.1:6001", f"https://{front}").replace("runs/7", name)
+            closing = (
+                snippet("js", "new EventSource")
+                .replace("http://127.0.0.1:6001", f"https://{front}")
+                .replace("runs/7", name)
+            )
             await tab.run("window.readers = []")
             for listing in (closing, closing.replace("source.close()", "{}")) * (READERS // 2):
-                await tab.run(f"{{ const token = '{token}', output = new DocumentFragment(); {listing}; readers.push({{ source, output }}) }}")
+                await tab.run(f"{{ const token = '{token}'; {AROUND.replace('LISTING', listing)} }}")
             await tab.until("readers.every(({ output }) => output.textContent)")
             await victim.kill()
             assert len(await tab.run(SHOWN)) < len(whole) - 20
 
             await tab.until("document.querySelector('small').textContent === 'Done.'", 40)
             await tab.until("readers.every(({ source }) => source.readyState === source.CLOSED)")
-            assert await tab.run(f"[{SHOWN}, ...readers.map(({{ output }}) => output.textContent)]") == [whole] * (1 + READERS)
+            assert await tab.run(f"[{SHOWN}, ...readers.map(({{ output }}) => output.textContent)]") == [whole] * (
+                1 + READERS
+            )
             assert tab.errors == []
+    logged = (tmp_path / "output.log").read_text()
+    assert f"GET /streams/app-key/{name} 200" in logged
+    assert token not in logged
 
 
 async def test_html_svg_and_javascript_in_a_stream_do_not_run(tmp_path: Path) -> None:
-    async with serving() as front, chromium(tmp_path / "profile") as browser, browser.tab(f"http://{front.address}/up") as tab:
+    async with (
+        serving() as front,
+        chromium(tmp_path / "profile") as browser,
+        browser.tab(f"http://{front.address}/up") as tab,
+    ):
         await tab.do("Browser.setDownloadBehavior", behavior="deny")
         await tab.until("location.pathname === '/up' && document.readyState === 'complete'")
         for number, (content_type, text) in enumerate(HOSTILE.items()):
@@ -107,7 +125,11 @@ async def test_html_svg_and_javascript_in_a_stream_do_not_run(tmp_path: Path) ->
 
 
 async def test_the_demo_goes_on_after_a_reload_and_fits_a_phone(tmp_path: Path) -> None:
-    async with serving() as front, chromium(tmp_path / "profile") as browser, browser.tab(f"http://{front.address}/", 320, 600) as tab:
+    async with (
+        serving() as front,
+        chromium(tmp_path / "profile") as browser,
+        browser.tab(f"http://{front.address}/", 320, 600) as tab,
+    ):
         await tab.until("document.querySelector('header a') !== null")
         await tab.run("document.querySelector('header a').click()")
         await tab.until(f"{DEMO_TEXT}.length > 20")
@@ -134,5 +156,7 @@ async def test_the_demo_of_riverbus_dev_is_whole_after_its_writer_is_killed(tmp_
             await asyncio.to_thread((tmp_path / "answer.png").write_bytes, await tab.picture())
             assert await tab.run(DEMO_TEXT) == TEXT
             assert await tab.run(DEMO_STATE) == f"Complete. {len(TEXT.split())} words, 0 missing, 0 twice"
-            assert re.fullmatch(r"node \d takes over", await tab.run("[...document.querySelectorAll('small')].at(-1).textContent"))
+            assert re.fullmatch(
+                r"node \d takes over", await tab.run("[...document.querySelectorAll('small')].at(-1).textContent")
+            )
             assert tab.errors == []

@@ -25,7 +25,8 @@ APP = App("app-key", "app-secret", prefix="")
 ROOMS = [f"room.{number}" for number in range(40)]
 # `listen(name)` subscribes with history. `heard` and `errors` are by channel.
 OPEN = """import('/resume.js').then(({ resumable, withHistory, withToken }) => {
-  const options = { cluster: '-', wsHost: '127.0.0.1', wsPort: location.port, forceTLS: false, enabledTransports: ['ws'] }
+  const address = { wsHost: location.hostname, wsPort: location.port }
+  const options = { cluster: '-', ...address, forceTLS: false, enabledTransports: ['ws'] }
   const echo = USES_ECHO && new (Echo.default ?? Echo)({ broadcaster: 'pusher', key: 'app-key', ...options })
   window.pusher = echo ? echo.connector.pusher : new Pusher('app-key', options)
   withToken(resumable(pusher), () => fetch(BACKEND).then((answer) => answer.text()))
@@ -33,8 +34,9 @@ OPEN = """import('/resume.js').then(({ resumable, withHistory, withToken }) => {
   pusher.connection.bind('connected', () => connections++)
   window.listen = (name) => {
     const [hear, fail] = [heard[name] = [], errors[name] = []].map((list) => (data) => list.push(data))
-    if (echo) withHistory(echo.private(name), { last: 2 }).listen('.number', hear).error(fail)
-    else withHistory(pusher.subscribe(`private-${name}`), { last: 2 }).bind('number', hear).bind('pusher:subscription_error', fail)
+    const channel = withHistory(echo ? echo.private(name) : pusher.subscribe(`private-${name}`), { last: 2 })
+    if (echo) channel.listen('.number', hear).error(fail)
+    else channel.bind('number', hear).bind('pusher:subscription_error', fail)
   }
 })"""
 
@@ -138,7 +140,9 @@ async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_af
         await until(lambda: len(requests) >= 2, "a second attempt")
         backend.is_broken = False
         await APP.trigger(bus, "private-room.1", "number", 100)
-        await tab.until("heard['room.1'].includes(100) && hall.subscribed && pusher.user.serverToUserChannel?.subscribed")
+        await tab.until(
+            "heard['room.1'].includes(100) && hall.subscribed && pusher.user.serverToUserChannel?.subscribed"
+        )
         assert await tab.run("[heard['room.1'], connections]") == [list(range(101)), 2]
         assert "must return the text of a JWT" in await tab.run("errors['room.1'].at(-1).error")
         assert all(later - earlier > 0.7 for earlier, later in itertools.pairwise(requests))

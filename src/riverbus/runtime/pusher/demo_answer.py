@@ -26,18 +26,18 @@ from riverbus.runtime.pusher.dispatch import Exchange
 from riverbus.runtime.pusher.responses import Response, json
 from riverbus.runtime.turn import Core, Turn
 
-TEXT = """Nothing happens to it. Each word is appended to a stream, and a majority of the nodes has it on disk before \
-you see it. Your browser reads that stream with a plain EventSource.
-
-Reload now, and it reads the stream from its beginning, and then goes on live. A second tab does the same, and so would \
-another device. The writer notices none of this.
-
-Or kill the node that writes these words. The others elect a leader, one of them takes over, and the browser asks for \
-whatever follows the last offset that it has. The words are numbered, so the line at the top would show one that is \
-missing or comes twice.
-
-Your own backend needs two commands: XADD for each token of its model, and BUS.CLOSE at the end. It gives the browser a \
-signed token, and has no connection to hold open. This stream is closed now, and expires an hour after its last reader."""
+TEXT = (
+    "Nothing happens to it. Each word is appended to a stream, and a majority of the nodes has it on disk before "
+    "you see it. Your browser reads that stream with a plain EventSource.\n\n"
+    "Reload now, and it reads the stream from its beginning, and then goes on live. A second tab does the same, "
+    "and so would another device. The writer notices none of this.\n\n"
+    "Or kill the node that writes these words. The others elect a leader, one of them takes over, and the browser "
+    "asks for whatever follows the last offset that it has. The words are numbered, so the line at the top would "
+    "show one that is missing or comes twice.\n\n"
+    "Your own backend needs two commands: XADD for each token of its model, and BUS.CLOSE at the end. It gives "
+    "the browser a signed token, and has no connection to hold open. This stream is closed now, and expires an "
+    "hour after its last reader."
+)
 WORDS = re.findall(r"\S+\s*", TEXT)
 _WORD_S = 0.15  # time enough to copy a command and kill a node
 _TTL_S = 3600
