@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import signal
 from pathlib import Path
 
 import pytest
@@ -76,6 +77,7 @@ async def test_a_reload_and_a_killed_node_in_the_middle_of_an_answer_leave_the_s
             await tab.until(f"{SHOWN}?.length > 40")
             await reload(tab)
             await tab.until(f"{SHOWN}?.length > 100")
+            backend.send_signal(signal.SIGSTOP)  # on a slow machine, the answer would end before the kill
             [victim] = [node for node in cluster.nodes if (await node.status())["apps"]["1"]["connected"]]
 
             name = "answers/" + (await tab.run("location.search")).removeprefix("?answer=")
@@ -89,6 +91,7 @@ async def test_a_reload_and_a_killed_node_in_the_middle_of_an_answer_leave_the_s
             for listing in (closing, closing.replace("source.close()", "{}")) * (READERS // 2):
                 await tab.run(f"{{ const token = '{token}'; {AROUND.replace('LISTING', listing)} }}")
             await tab.until("readers.every(({ output }) => output.textContent)")
+            backend.send_signal(signal.SIGCONT)
             await victim.kill()
             assert len(await tab.run(SHOWN)) < len(whole) - 20
 
@@ -120,7 +123,8 @@ async def test_html_svg_and_javascript_in_a_stream_do_not_run(tmp_path: Path) ->
             assert await tab.run("[location.pathname, localStorage.length]") == ["/up", 0]
             # The same bytes do run without the node's headers.
             blob = f"URL.createObjectURL(new Blob([{text!r}], {{ type: '{content_type}' }}))"
-            assert await tab.run(f"({EMBED})({blob})") == "1"
+            await tab.run(f"({EMBED})({blob})")
+            await tab.until("localStorage.ran")
             await tab.run("document.body.replaceChildren(); localStorage.clear()")
 
 

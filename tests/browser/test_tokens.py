@@ -17,6 +17,7 @@ from riverbus.contrib.pusher import App
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
 from tests.browser.test_chat import PUSHER_JS
 from tests.kit.cluster import Node, running, until
+from tests.kit.plugin import variation
 
 ECHO_JS = PUSHER_JS.parents[3] / "laravel-echo/dist/echo.iife.js"
 pytestmark = pytest.mark.needs(CHROMIUM, PUSHER_JS, ECHO_JS)
@@ -49,6 +50,8 @@ class Backend:
         self.rights = ["private-room.*", "presence-hall"]
         self.ttl = 3600
         self.is_broken = False
+        self.other_user = ""
+        self.pusher_js = PUSHER_JS
         self.requests: defaultdict[str, list[float]] = defaultdict(list)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -56,7 +59,7 @@ class Backend:
             await reader.readuntil(b"\r\n\r\n")
             user = line.split()[1][1:].decode()
             self.requests[user].append(time.monotonic())
-            body = "sorry" if self.is_broken else APP.token(user, subscribe=self.rights, ttl=self.ttl)
+            body = "sorry" if self.is_broken else APP.token(self.other_user or user, subscribe=self.rights, ttl=self.ttl)
             writer.write(f"HTTP/1.0 200 OK\r\naccess-control-allow-origin: *\r\n\r\n{body}".encode())
         writer.close()
 
@@ -64,7 +67,7 @@ class Backend:
     async def tab(self, browser: Chromium, node: Node, user: str, uses_echo: bool = False) -> AsyncIterator[Tab]:
         async with browser.tab(f"http://127.0.0.1:{node.http_port}/up") as tab:
             await tab.until("location.pathname === '/up' && document.readyState === 'complete'")
-            for script in (PUSHER_JS, ECHO_JS):
+            for script in (self.pusher_js, ECHO_JS):
                 await tab.run(await asyncio.to_thread(script.read_text) + "\n;0")
             await tab.run(OPEN.replace("USES_ECHO", json.dumps(uses_echo)).replace("BACKEND", f"'{self.url}/{user}'"))
             yield tab
@@ -72,8 +75,9 @@ class Backend:
 
 
 @asynccontextmanager
-async def token_backend() -> AsyncIterator[Backend]:
+async def token_backend(package: str = "pusher-js") -> AsyncIterator[Backend]:
     backend = Backend()
+    backend.pusher_js = PUSHER_JS.parents[3] / package / "dist/web/pusher.js"
     async with await asyncio.start_server(backend.serve, "127.0.0.1") as server:
         backend.url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         yield backend
@@ -110,7 +114,8 @@ async def test_forty_private_channels_with_history_and_a_killed_node_cost_one_re
         assert [len(backend.requests[user]) for user in ("ann", "bob")] == [1, 1]
 
 
-async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_after_a_refusal(tmp_path: Path) -> None:
+@pytest.mark.parametrize("package", ["pusher-js", variation("pusher-js7")])
+async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_after_a_refusal(package, tmp_path):
     async def renewals_keep_the_connection() -> None:
         backend.ttl = 3
         await tab.run("listen('room.1'); pusher.signin(); window.hall = pusher.subscribe('presence-hall'); 0")
@@ -147,10 +152,17 @@ async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_af
         assert "must return the text of a JWT" in await tab.run("errors['room.1'].at(-1).error")
         assert all(later - earlier > 0.7 for earlier, later in itertools.pairwise(requests))
 
+    async def another_user_gets_another_connection() -> None:
+        backend.other_user = "bob"
+        backend.rights.append("private-bob")
+        await tab.run("listen('bob')")
+        await tab.until("pusher.channel('private-bob').subscribed && hall.members.me?.id === 'bob'")
+        await tab.until("pusher.user.user_data?.id === 'bob' && connections === 3")
+
     async with (
         running(tmp_path, count=1) as cluster,
         cluster.connect() as bus,
-        token_backend() as backend,
+        token_backend(package) as backend,
         chromium(tmp_path / "profile") as browser,
         backend.tab(browser, node := cluster.nodes[0], "ann") as tab,
     ):
@@ -158,3 +170,4 @@ async def test_a_token_is_renewed_without_a_loss_and_fetched_anew_with_pauses_af
         await renewals_keep_the_connection()
         await a_new_right_costs_one_request_and_so_does_a_missing_one()
         await a_revoked_token_is_replaced_once_the_backend_works()
+        await another_user_gets_another_connection()
