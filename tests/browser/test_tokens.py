@@ -59,7 +59,9 @@ class Backend:
             await reader.readuntil(b"\r\n\r\n")
             user = line.split()[1][1:].decode()
             self.requests[user].append(time.monotonic())
-            body = "sorry" if self.is_broken else APP.token(self.other_user or user, subscribe=self.rights, ttl=self.ttl)
+            body = (
+                "sorry" if self.is_broken else APP.token(self.other_user or user, subscribe=self.rights, ttl=self.ttl)
+            )
             writer.write(f"HTTP/1.0 200 OK\r\naccess-control-allow-origin: *\r\n\r\n{body}".encode())
         writer.close()
 
