@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import http.client
 import itertools
 import json
 import shlex
 import shutil
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -18,17 +19,20 @@ from benchmarks.harness import SUSTAINED, BenchmarkError, Budget
 from benchmarks.load import Option, consume, interactive, talking_to
 from benchmarks.peers import CHANNEL, DELIVERED, Cluster
 from riverbus.client.connection import encode_command
+from riverbus.runtime.config.apps import BUILT_IN
 
 GROUPS = 50
 GROUP_RATE = 120  # entries of a run for each of its seconds
 NAMES = 5_000
 MEMBERS = 100  # of a collection
 _BATCH = 500  # commands in one pipeline, while a server is filled
-# native/traffic.c overwrites the markers in these four with numbers.
+# native/traffic.c overwrites the markers in these five with numbers.
 _MEMBER = "%%%%%%%"
 NAME = f"{CHANNEL}.@@@@"
 PAYLOAD = "#########".ljust(200, "x")
+JSON_PAYLOAD = '{"text":"#########'.ljust(198, "x") + '"}'
 _INBOX = "_INBOX.^^^^"
+STREAM_PATH, STREAM_PREFIX = f"/streams/{BUILT_IN.key}/", "stream:"  # before a name, in its URL and in its key
 _SCRIPT = """
 local id = redis.call('XADD', KEYS[1], 'MAXLEN', '~', 5000, '*', 'data', ARGV[2])
 redis.call('EXPIRE', KEYS[1], 600)
@@ -64,36 +68,38 @@ Load = Callable[[list[Cluster], Budget], AbstractContextManager[Run]]
 
 @dataclass(frozen=True, slots=True)
 class Traffic:
-    """Writers send `commands` for each message. Writers and readers are spread over all nodes."""
+    """Writers send `commands` for each message, or else POST it. Writers and readers are spread over all nodes."""
 
     commands: tuple[str, ...]
-    readers: str = ""  # "subscribe" or "xread": how each NAME is read
+    readers: str = ""  # "subscribe", "xread" or "sse": how each NAME is read
     writers: int = 51
     pipeline: int = 1
     patience_seconds: float = 30
     prefill: str = ""  # a command that is sent for each NAME beforehand
+    names: int = NAMES
+    over_http: bool = False  # each NAME is a JSON stream, which a PUT creates beforehand
 
     @contextmanager
     def __call__(self, servers: list[Cluster], budget: Budget) -> Iterator[Run]:
-        protocol = servers[0].protocol
-        if protocol == "nats":
-            request, source = f"PUB {NAME} {_INBOX} {len(PAYLOAD)}\r\n{PAYLOAD}\r\n", DELIVERED
-        else:
-            encoded = (encode_command(*map(str.encode, shlex.split(command))) for command in self.commands)
-            request, source = b"".join(encoded).decode(), CHANNEL
+        protocol, names = servers[0].protocol if self.commands else "http", budget.scaled(self.names)
+        source = DELIVERED if protocol == "nats" else CHANNEL
+        if self.over_http:
+            source = (STREAM_PATH if self.readers == "sse" else STREAM_PREFIX) + source
+            _create_streams(servers[0], names)
         options: dict[str, Option] = {self.readers: f"{source}."} if self.readers else {}
         if servers[0].ca is not None:
             options |= {"ca": str(servers[0].ca), "user": peers.USER, "password": peers.PASSWORD}
         if self.prefill:
-            _fill(servers[0], (named(self.prefill, number) for number in range(budget.scaled(NAMES))))
+            _fill(servers[0], (named(self.prefill, number) for number in range(names)))
         with interactive(
             "traffic",
             protocol=protocol,
             ports=[port for server in servers for port in server.all],
-            request=request,
-            replies=len(self.commands),
-            payload=PAYLOAD,
-            names=budget.scaled(NAMES),
+            http_ports=[server.pages for server in servers],
+            request=self._request(protocol),
+            replies=len(self.commands) or 1,
+            payload=JSON_PAYLOAD if self.over_http else PAYLOAD,
+            names=names,
             members=MEMBERS,
             writers=self.writers,
             pipeline=self.pipeline,
@@ -102,8 +108,22 @@ class Traffic:
         ) as generator:
             yield lambda seconds: _result(generator.do(seconds))
 
+    def _request(self, protocol: str) -> str:
+        if protocol == "nats":
+            return f"PUB {NAME} {_INBOX} {len(PAYLOAD)}\r\n{PAYLOAD}\r\n"
+        if protocol == "http":
+            headers = f"Host: 127.0.0.1\r\nContent-Type: application/json\r\nContent-Length: {len(JSON_PAYLOAD)}\r\n"
+            return f"POST {STREAM_PATH}{NAME} HTTP/1.1\r\n{headers}\r\n{JSON_PAYLOAD}"
+        return b"".join(encode_command(*map(str.encode, shlex.split(command))) for command in self.commands).decode()
+
 
 TOKENS = Traffic((f"XADD {NAME} MAXLEN ~ 5000 * data {PAYLOAD}", f"EXPIRE {NAME} 600"), "xread")
+HTTP_APPENDS = Traffic((), "sse", names=1_000, over_http=True)
+_KEY = STREAM_PREFIX + NAME
+TOKENS_TO_HTTP = Traffic(
+    (f"XADD {_KEY} MAXLEN ~ 5000 * data '{JSON_PAYLOAD}'", f"EXPIRE {_KEY} 600"), "sse", over_http=True
+)
+TOKENS_TO_XREAD = replace(TOKENS_TO_HTTP, readers="xread")
 SCRIPTS = Traffic((f'EVAL "{_SCRIPT}" 1 history:{{{NAME}}} {NAME} {PAYLOAD}',), "subscribe")
 QUEUE = Traffic((f'EVAL "{_QUEUE_SCRIPT}" 6 {_QUEUE_KEYS} {PAYLOAD}',), writers=50)
 LONE_QUEUE = Traffic(QUEUE.commands, writers=1)
@@ -137,6 +157,16 @@ def _fill(server: Cluster, commands: Iterator[str]) -> None:
             for _ in some:
                 if not (reply := replies.readline()).startswith((b":", b"+")):
                     raise BenchmarkError(f"refused: {reply!r}")
+
+
+def _create_streams(server: Cluster, count: int) -> None:
+    with closing(http.client.HTTPConnection("127.0.0.1", server.pages, timeout=30)) as link:
+        for number in range(count):
+            link.request("PUT", named(STREAM_PATH + NAME, number), headers={"Content-Type": "application/json"})
+            response = link.getresponse()
+            reason = response.read()
+            if response.status != http.HTTPStatus.CREATED:
+                raise BenchmarkError(f"refused: {response.status} {reason!r}")
 
 
 @contextmanager

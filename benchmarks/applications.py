@@ -28,7 +28,7 @@ from benchmarks import application_loads as loads
 from benchmarks import peers, report
 from benchmarks.costs import Profiler, cpu_seconds, print_profile
 from benchmarks.harness import FULL, QUICK, Budget, Row, Samples, interleave, scratch_directory
-from benchmarks.peers import CENTRIFUGO, NATS, REDIS, THIS, Checkout, Cluster
+from benchmarks.peers import CENTRIFUGO, DURABLE_STREAMS, NATS, REDIS, THIS, Checkout, Cluster
 
 PROFILE_SECONDS = 0.5
 CALLS = "Python calls"
@@ -39,6 +39,7 @@ _VOLATILE_REDIS = f"{REDIS}, no disk"
 _DURABLE_SECURED_REDIS = f"{_DURABLE_REDIS}, TLS and a user"
 _ONE_SHARD = "1 shard"
 _AT_LEADER = "all at the leader"
+_BY_XREAD = "readers in XREAD BLOCK"
 
 Start = Callable[[Checkout], AbstractContextManager[list[Cluster]]]
 
@@ -66,6 +67,8 @@ _PEERS: dict[str, Start] = {
     _DURABLE_SECURED_REDIS: _redis(is_durable=True, is_secured=True),
     NATS: lambda _: _listed(peers.nats_cluster(NATS, republishes=True)),
     CENTRIFUGO: lambda _: _listed(peers.centrifugo()),
+    DURABLE_STREAMS: lambda _: _listed(peers.durable_streams()),
+    _BY_XREAD: _one_node,
     _ONE_SHARD: _three_nodes,
     _AT_LEADER: _three_nodes,
 }
@@ -102,6 +105,12 @@ CASES: dict[str, AnyCase] = {
     "tokens": Case("tokens: XADD MAXLEN and EXPIRE, readers in XREAD BLOCK", loads.TOKENS, 0.8, 1.4),
     "tokens-tls": Case(
         "tokens, TLS and a restricted user", loads.TOKENS, 0.7, 1.3, _DURABLE_SECURED_REDIS, _secured_node
+    ),
+    "tokens-http": Case(
+        "tokens, readers over HTTP", loads.TOKENS_TO_HTTP, 0.8, 1, _BY_XREAD, peer_load=loads.TOKENS_TO_XREAD
+    ),
+    "appends-http": Case(
+        "appends over HTTP to 1,000 streams with a live reader each", loads.HTTP_APPENDS, 0.3, 0.8, DURABLE_STREAMS
     ),
     "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.5, 1),
     "queue-lone": Case("a queue's script of 10 calls on shared keys, 1 caller", loads.LONE_QUEUE, 0.3, 0.6),

@@ -167,7 +167,7 @@ def main(arguments: list[str] | None = None) -> int:
     rows = measure(budget, streams)
     report.show(rows, Console(width=None if sys.stdout.isatty() else 180))
     if streams == STREAMS:
-        report.save_history(report.entries_of(rows, report.machine()))
+        report.save_apart("history", "History on disk", report.entries_of(rows, report.machine()))
     return 1 if any(row.fails(budget) for row in rows) else 0
 
 

@@ -4,7 +4,8 @@ Riverbus is started as its users start it (`riverbus dev`, `riverbus serve`). re
 without persistence, as Pub/Sub needs none, or for Streams with an fsync before each answer. NATS JetStream is three
 servers with a stream of three replicas on file and limits like Riverbus' own window: once with an fsync before each
 acknowledgement, as Riverbus does it, and once as it comes, without. Where clients connect is part of what is measured:
-`leader` and `others`. Centrifugo serves pages, by a protocol of its own.
+`leader` and `others`. Centrifugo serves pages, by a protocol of its own. The crate durable-streams serves streams over
+HTTP, with an fsync before each acknowledgement.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ _FORMING_SECONDS = 0.5  # a NATS cluster that is still forming may never answer 
 NATS_SYNCED = "JetStream R3, fsync always"  # what Riverbus promises
 NATS = "JetStream R3, no fsync"  # as it comes
 CENTRIFUGO = "Centrifugo"
+DURABLE_STREAMS = "durable-streams 0.1.5, fsync"
 REDIS = "redis-server"
 VALKEY = "valkey-server"
 # The only user of a secured server. The names of the loads match the second pattern of each kind.
@@ -374,6 +376,21 @@ def centrifugo(redis_url: str = "", channels: Mapping[str, object] | None = None
         with child([program, "--config", str(config)], log) as process:
             wait_until(lambda: _is_healthy(port), "centrifugo", process, log)
             yield Cluster("centrifugo", port, [], process.pid, pages=port)
+
+
+# --- Durable Streams --------------------------------------------------------------------------------------------------
+
+
+@contextlib.contextmanager
+def durable_streams() -> Iterator[Cluster]:
+    """The crate's server. In the mode `wal`, its default, an append is answered after the fdatasync of its batch."""
+    program = find_program("durable-streams-server", "make peers")
+    with scratch_directory() as directory:
+        port, log = free_ports(1), directory / "log"
+        options = ["--port", str(port), "--data-dir", str(directory / "data"), "--durability", "wal"]
+        with child([program, "--host", "127.0.0.1", *options], log) as process:
+            wait_until(lambda: _is_healthy(port), "durable-streams-server", process, log)
+            yield Cluster("http", port, [], process.pid, pages=port)
 
 
 def _is_healthy(port: int) -> bool:

@@ -171,11 +171,13 @@ def _publish(entries: Sequence[Entry], directory: Path) -> None:
     _plot(entries, directory / "results.png")
 
 
-def save_history(entries: Sequence[Entry]) -> None:
-    """history.py is no part of a whole run, so its results have their own file."""
-    made = "Made by `python -m benchmarks.history`; do not edit. See the [method](README.md#history-on-disk)."
-    lines = ["# History on disk", "", made, *_where_and_when(entries), "", *_results(entries)]
-    (RESULTS / "history.md").write_text("\n".join(lines) + "\n")
+def save_apart(module: str, title: str, entries: Sequence[Entry], *, has_details: bool = False) -> None:
+    """The own file of a benchmark that is measured without the others. `title` is also that of its method."""
+    method = f"README.md#{title.lower().replace(' ', '-')}"
+    made = f"Made by `python -m benchmarks.{module}`; do not edit. See the [method]({method})."
+    lines = [f"# {title}", "", made, *_where_and_when(entries), "", *_results(entries)]
+    lines += _details_section(entries) if has_details else []
+    (RESULTS / f"{module.replace('_', '-')}.md").write_text("\n".join(lines) + "\n")
 
 
 TITLES = {
@@ -213,9 +215,12 @@ def markdown(entries: Sequence[Entry]) -> str:
     ]
     for benchmark, group in groupby(entries, itemgetter("benchmark")):
         lines += ["", f"## {TITLES[benchmark]}", "", *_results(list(group))]
-    lines += ["", "## Costs and other details", ""]
+    return "\n".join(lines + _details_section(entries)) + "\n"
+
+
+def _details_section(entries: Sequence[Entry]) -> list[str]:
     details = ([row.figure, _details(row)] for row in map(_row, entries) if _details(row))
-    return "\n".join(lines + _table(("load", "details"), details, "---")) + "\n"
+    return ["", "## Costs and other details", "", *_table(("load", "details"), details, "---")]
 
 
 def headlines(entries: Sequence[Entry]) -> str:

@@ -1,10 +1,11 @@
 /* Writers that send any request to names picked at random, and a reader for each name on its own connection.
  *
  * Arguments are key=value, see `options`. `request` is the bytes of one message's commands. Markers in it are overwritten
- * by as many digits: the name's number, the writer's number, and a serial number with which the payload begins.
+ * by as many digits: the name's number, the writer's number, and a serial number in the payload.
  * Each member marker gets a random number of its own, below `members`.
  * A writer sends `pipeline` requests and reads all their replies before it sends again.
  * With `ca`, connections use TLS. With `user` and `password`, they begin with AUTH.
+ * With `sse`, readers follow JSON streams by the Durable Streams protocol at `http_ports`. Servers end those after 60 s.
  *
  * Each line on stdin is a number of seconds. The writers work for that long, then everything outstanding is awaited, and
  * a line of JSON gives the messages and the time, including that wait. An error reply, or a message that is lost, repeated,
@@ -36,9 +37,12 @@
 #define EVENTS_MAX 256
 #define CIPHER_SUITE "TLS_AES_256_GCM_SHA384" /* the only one offered, so that all servers do the same work */
 
+enum protocol { RESP, NATS, HTTP };
+
 static struct {
-    bool nats, xread;   /* xread: readers block in XREAD; otherwise they subscribe */
-    struct ports ports; /* connections are dealt over them in turn */
+    enum protocol protocol;         /* of the writers, and of the readers unless `sse` is set */
+    bool xread, sse;                /* readers block in XREAD, or follow an event stream; otherwise they subscribe */
+    struct ports ports, http_ports; /* connections are dealt over those of their protocol in turn */
     long writers, names, pipeline, replies; /* replies: to one request */
     long members;                           /* of a collection */
     double patience;                        /* seconds, for connecting and for the last messages */
@@ -49,6 +53,7 @@ static struct {
 
 struct connection {
     int fd;
+    enum protocol protocol;
     SSL *tls; /* NULL: plain text */
     bool is_reader, is_logging_in, is_ready;
     long number, awaited; /* awaited: a writer's outstanding replies */
@@ -61,7 +66,7 @@ static SSL_CTX *tls_context;
 static long connecting, busy_writers;
 static uint64_t now, writing_until, sent, undelivered;
 static uint16_t *recipients; /* by serial number: 1 + the reader's number, or 0 once it has the message */
-static size_t request_size, payload_size;
+static size_t request_size, payload_size, serial_at; /* serial_at: where the payload has its marker */
 static char *outgoing, incoming[1 << 22];
 
 static void transmit(struct connection *connection, const char *data, size_t size) {
@@ -117,9 +122,11 @@ static void on_reply(struct connection *writer) {
 /* --- readers ---------------------------------------------------------------------------------------------------------- */
 
 static void on_message(struct connection *reader, const char *payload, size_t size) {
-    if (size != payload_size || memcmp(payload + SERIAL_DIGITS, options.payload + SERIAL_DIGITS, size - SERIAL_DIGITS) != 0)
+    size_t after = serial_at + SERIAL_DIGITS;
+    if (size != payload_size || memcmp(payload, options.payload, serial_at) != 0 ||
+        memcmp(payload + after, options.payload + after, size - after) != 0)
         die("not what was sent: %.*s", (int)size, payload);
-    uint64_t serial = strtoull(payload, NULL, 10);
+    uint64_t serial = strtoull(payload + serial_at, NULL, 10);
     if (serial >= sent || recipients[serial] != reader->number + 1) die("message %lu came twice or to the wrong reader", serial);
     recipients[serial] = 0;
     undelivered--;
@@ -133,7 +140,9 @@ static void read_after(struct connection *reader, struct bytes id) {
 /* Sends what the server answers once the connection is ready for use. */
 static void handshake(struct connection *connection) {
     const char *source = connection->is_reader ? options.source : "_INBOX.";
-    if (options.nats)
+    if (connection->protocol == HTTP)
+        transmit_text(connection, "GET %s%04ld?offset=-1&live=sse HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n", source, connection->number);
+    else if (connection->protocol == NATS)
         transmit_text(connection, NATS_CONNECT "SUB %s%04ld 1\r\nPING\r\n", source, connection->number);
     else if (connection->is_reader && !options.xread)
         transmit_text(connection, "*2\r\n$9\r\nSUBSCRIBE\r\n$%zu\r\n%s%04ld\r\n", strlen(source) + 4, source, connection->number);
@@ -194,6 +203,42 @@ static size_t take_nats(struct connection *connection, char *data, size_t size) 
     return frame.size;
 }
 
+static bool begins(const char *data, size_t size, const char *text) {
+    return size >= strlen(text) && memcmp(data, text, strlen(text)) == 0;
+}
+
+/* The answer to an append has no body. */
+static size_t take_response(struct connection *writer, char *data, size_t size) {
+    char *end = memmem(data, size, "\r\n\r\n", 4);
+    if (end == NULL) return 0;
+    if (!begins(data, size, "HTTP/1.1 204")) die("refused: %.*s", (int)size, data);
+    on_reply(writer);
+    return (size_t)(end + 4 - data);
+}
+
+/* One line of an event stream. Its headers and chunk sizes pass as unknown fields. A chunk that ended within a line would
+ * void the run. */
+static size_t take_event_line(struct connection *reader, char *data, size_t size) {
+    char *end = memchr(data, '\n', size);
+    if (end == NULL) return 0;
+    if (begins(data, size, "HTTP/1.1 ") && !begins(data, size, "HTTP/1.1 200")) die("refused: %.*s", (int)size, data);
+    if (begins(data, size, "0\r\n")) die("the server ended an event stream");
+    if (begins(data, size, "data:[")) { /* each message is followed by a comma or the bracket */
+        for (char *message = data + strlen("data:["); message < end; message += payload_size + 1) {
+            size_t left = (size_t)(end - message);
+            on_message(reader, message, left > payload_size ? payload_size : left);
+        }
+    } else if (!reader->is_ready && begins(data, size, "data:{")) { /* the first control event */
+        on_ready(reader);
+    }
+    return (size_t)(end + 1 - data);
+}
+
+static size_t take(struct connection *connection, char *data, size_t size) {
+    if (connection->protocol == HTTP) return (connection->is_reader ? take_event_line : take_response)(connection, data, size);
+    return (connection->protocol == NATS ? take_nats : take_resp)(connection, data, size);
+}
+
 /* --- connections ------------------------------------------------------------------------------------------------------ */
 
 /* Returns 0 if a TLS record had no data, as one with a session ticket. */
@@ -209,7 +254,7 @@ static void receive(struct connection *connection) {
     if (size == sizeof incoming) die("a reply of more than %zu bytes", size);
     if (size > 0) memcpy(incoming, connection->rest, size);
     size += read_some(connection, incoming + size, sizeof incoming - size);
-    while ((taken = (options.nats ? take_nats : take_resp)(connection, incoming + used, size - used)) > 0) used += taken;
+    while ((taken = take(connection, incoming + used, size - used)) > 0) used += taken;
     connection->rest_size = size - used;
     if (used < size) connection->rest = memcpy(realloc(connection->rest, size - used), incoming + used, size - used);
 }
@@ -269,12 +314,15 @@ static int dial(int port) {
 
 static struct connection *connect_all(long count, bool are_readers) {
     struct connection *all = calloc((size_t)count, sizeof *all);
+    enum protocol protocol = are_readers && options.sse ? HTTP : options.protocol;
+    struct ports ports = protocol == HTTP ? options.http_ports : options.ports;
     uint64_t began = now_ns();
     for (long number = 0; number < count; number++) {
-        int fd = dial(options.ports.numbers[number % options.ports.count]);
-        all[number] = (struct connection){.fd = fd, .is_reader = are_readers, .number = number};
+        int fd = dial(ports.numbers[number % ports.count]);
+        all[number] = (struct connection){.fd = fd, .protocol = protocol, .is_reader = are_readers, .number = number};
         epoll_ctl(poller, EPOLL_CTL_ADD, fd, &(struct epoll_event){.events = EPOLLIN, .data.ptr = &all[number]});
         if (tls_context != NULL) all[number].tls = start_tls(fd);
+        if (protocol == HTTP && !are_readers) continue; /* it needs no handshake */
         (options.user != NULL ? log_in : handshake)(&all[number]);
         connecting++;
         began = now_ns(); /* thousands of TLS handshakes, one after the other, may take a minute */
@@ -300,8 +348,9 @@ static void parse(const char *argument) {
     if (value == NULL) die("not key=value: %s", argument);
     size_t size = (size_t)(value++ - argument);
 #define KEY(name) (size == strlen(name) && memcmp(argument, name, size) == 0)
-    if (KEY("protocol")) options.nats = strcmp(value, "nats") == 0;
+    if (KEY("protocol")) options.protocol = strcmp(value, "nats") == 0 ? NATS : strcmp(value, "http") == 0 ? HTTP : RESP;
     else if (KEY("ports")) options.ports = parse_ports(value);
+    else if (KEY("http_ports")) options.http_ports = parse_ports(value);
     else if (KEY("writers")) options.writers = atol(value);
     else if (KEY("names")) options.names = atol(value);
     else if (KEY("members")) options.members = atol(value);
@@ -315,13 +364,18 @@ static void parse(const char *argument) {
     else if (KEY("password")) options.password = value;
     else if (KEY("subscribe")) options.source = value;
     else if (KEY("xread")) options.source = value, options.xread = true;
+    else if (KEY("sse")) options.source = value, options.sse = true;
     else die("no such option: %s", argument);
 #undef KEY
 }
 
 int main(int count, char **arguments) {
     for (int at = 1; at < count; at++) parse(arguments[at]);
-    if (options.ports.count == 0 || request_size == 0 || payload_size < SERIAL_DIGITS) die("ports, request and payload are needed");
+    if (options.ports.count == 0 || request_size == 0 || payload_size == 0) die("ports, request and payload are needed");
+    if ((options.protocol == HTTP || options.sse) && options.http_ports.count == 0) die("http_ports are needed");
+    const char *marker = strstr(options.payload, SERIAL_MARKER);
+    if (marker == NULL) die("the payload needs " SERIAL_MARKER);
+    serial_at = (size_t)(marker - options.payload);
     if (options.names < 1 || options.names > NUMBERS_MAX || options.writers < 1 || options.writers > NUMBERS_MAX)
         die("names and writers: 1 to %d", NUMBERS_MAX);
     if (options.pipeline < 1 || options.replies < 1 || options.members < 1) die("pipeline, replies and members: at least 1");
@@ -335,7 +389,7 @@ int main(int count, char **arguments) {
     if (outgoing == NULL || recipients == NULL) die("out of memory");
     if (options.source != NULL) connect_all(options.names, true);
     struct connection *writers = connect_all(options.writers, false);
-    if (options.nats) usleep(500000); /* NATS confirms a subscription before its other servers know of it */
+    if (options.protocol == NATS) usleep(500000); /* NATS confirms a subscription before its other servers know of it */
     for (double seconds; scanf("%lf", &seconds) == 1;) run(writers, seconds);
     return 0;
 }

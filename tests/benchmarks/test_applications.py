@@ -7,7 +7,20 @@ from dataclasses import replace
 import pytest
 
 from benchmarks import applications
-from benchmarks.application_loads import GET, MINID, NAME, NAMES, PAYLOAD, ROOMS, TOKENS
+from benchmarks.application_loads import (
+    GET,
+    HTTP_APPENDS,
+    JSON_PAYLOAD,
+    MINID,
+    NAME,
+    NAMES,
+    PAYLOAD,
+    ROOMS,
+    STREAM_PREFIX,
+    TOKENS,
+    TOKENS_TO_HTTP,
+    TOKENS_TO_XREAD,
+)
 from benchmarks.harness import QUICK, BenchmarkError
 from benchmarks.peers import CHANNEL, redis_node, resp_call, riverbus_node
 from tests.benchmarks.test_quick import missing
@@ -34,15 +47,21 @@ def test_a_row_is_printed_with_its_peer_costs_and_profile(capsys):
 @pytest.mark.parametrize("name", applications.CASES)
 def test_every_row_is_measured(name):
     row = applications.compare(applications.CASES[name], QUICK)
-    assert row.ratio or row.error.startswith(tuple(missing("redis-server", "nats-server", "centrifugo"))), row.error
+    absent = missing("redis-server", "nats-server", "centrifugo", "durable-streams-server")
+    assert row.ratio or row.error.startswith(tuple(absent)), row.error
     assert (row.ours if row.unit == "B" else row.details[applications.CALLS]) > 0
 
 
-@pytest.mark.parametrize("load", [TOKENS, MINID], ids=["tokens", "minid"])
+@pytest.mark.parametrize(
+    "load",
+    [TOKENS, MINID, HTTP_APPENDS, TOKENS_TO_HTTP, TOKENS_TO_XREAD],
+    ids=["tokens", "minid", "appends-http", "tokens-http", "tokens-xread"],
+)
 def test_the_generator_counts_what_the_server_stored(node, load):
     with load([node], QUICK) as run:
         counted = run(0.05).messages + run(0.05).messages
-    assert counted == sum(int(resp_call(node.leader, "XLEN", stream)[1:]) for stream in STREAMS) > 0
+    prefix = STREAM_PREFIX if load.over_http else ""
+    assert counted == sum(int(resp_call(node.leader, "XLEN", prefix + stream)[1:]) for stream in STREAMS) > 0
 
 
 @pytest.mark.parametrize(
@@ -58,6 +77,31 @@ def test_the_generator_counts_what_the_server_stored(node, load):
 def test_a_message_that_does_not_arrive_as_sent_voids_the_run(node, changes, reason):
     with replace(ROOMS, **changes)([node], QUICK) as run, pytest.raises(BenchmarkError, match=reason):
         run(0.05)
+
+
+@pytest.mark.parametrize(
+    ("keys", "payload", "reason"),
+    [
+        (["elsewhere"], JSON_PAYLOAD, r"[1-9]\d* messages never arrived"),
+        ([NAME, NAME], JSON_PAYLOAD, "came twice"),
+        ([STREAMS[0]], JSON_PAYLOAD, "wrong reader"),
+        ([NAME], JSON_PAYLOAD.replace("text", "next"), "not what was sent"),
+    ],
+    ids=["lost", "repeated", "misdelivered", "changed"],
+)
+def test_readers_over_http_check_their_messages_too(node, keys, payload, reason):
+    commands = tuple(f"XADD {STREAM_PREFIX}{key} * data '{payload}'" for key in keys)
+    load = replace(TOKENS_TO_HTTP, commands=commands, patience_seconds=2)
+    with load([node], QUICK) as run, pytest.raises(BenchmarkError, match=reason):
+        run(0.05)
+
+
+def test_an_append_that_is_refused_voids_the_run(node):
+    with replace(HTTP_APPENDS, readers="")([node], QUICK) as run:
+        assert run(0.05).messages > 0
+        resp_call(node.leader, "FLUSHALL")
+        with pytest.raises(BenchmarkError, match=r"refused: HTTP/1\.1 404"):
+            run(0.05)
 
 
 def test_get_finds_a_value_under_every_name(node):
