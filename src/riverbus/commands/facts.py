@@ -27,6 +27,7 @@ EXISTS, READ, WRITE = 0, 1, 2  # access to a key, as in Redis' key specification
 AT_HOME, COLLECTIONS, STREAMS_APART, ON_DISK = 3, 8, 8, 9  # the levels that have added commands (core/model/levels.py)
 HTTP_STREAMS = 10
 BITS_AND_ALGEBRA = 10
+TOKENS = 10
 LARGE_WRITES = 10
 
 
