@@ -1,9 +1,9 @@
 """Judges the readers and writers of streams over HTTP (stream_workload.py) by what the log has done to their streams.
 
-A `Life` is one stream of a name, from its creation to its deletion. It is built from the operations of committed
-entries, and not from what a read answers. So the checker knows of a message before it is acknowledged.
+An `Incarnation` is one stream of a name, from its creation to its deletion. It is built from the operations of
+committed entries, and not from what a read answers. So the checker knows of a message before it is acknowledged.
 
-S1: a reader gets the messages of one life, each once and in order, and is up to date only if it has all that were
+S1: a reader gets one incarnation's messages, each once and in order, and is up to date only if it has all that were
 committed before its request. S2: the end comes with the last message of a closed stream, and not before. S3: a 404 or a
 410 has a cause. S4: no append is stored twice, an acknowledged one is stored, and a refused one is not. S5: while the
 cluster is well, no reader is kept waiting for a message, for the end, or for the news that its stream is gone.
@@ -30,7 +30,7 @@ _PROMPT_S = 3.0  # far below the time after which a long poll or an event stream
 
 
 @dataclass(eq=False)
-class Life:
+class Incarnation:
     number: int
     values: list[int] = field(default_factory=list)  # a message is a number
     times: list[float] = field(default_factory=list)  # when each was committed
@@ -40,17 +40,17 @@ class Life:
     deleted_at: float = inf
 
 
-class Place(NamedTuple):
+class Cursor(NamedTuple):
     """What an offset stands for."""
 
-    life: Life
+    incarnation: Incarnation
     position: int  # the number of messages before it
 
 
 class Due(NamedTuple):
     """A stream when a request began. The response must not show anything older."""
 
-    number: int  # of the life, or of the next one if there was none
+    number: int  # of the incarnation, or of the next one if there was none
     length: int = 0
     trimmed: int = 0
     is_closed: bool = False
@@ -75,21 +75,23 @@ class _Operation(NamedTuple):
 class LoggedStream:
     def __init__(self, world: SimCluster, name: str, key: bytes) -> None:
         self.name, self.key = name, key
-        self.lives: list[Life] = []
-        self.places: dict[MessageId, Place] = {}
+        self.incarnations: list[Incarnation] = []
+        self.cursors: dict[MessageId, Cursor] = {}
         self._world = world
-        self._stored: dict[int, Life] = {}  # by value: the last life that has got it
+        self._stored: dict[int, Incarnation] = {}  # by value: the last incarnation that has got it
         self._repeatable: set[int] = set()  # values that a producer sends until it has an answer
         self._refused: set[int] = set()
 
     @property
-    def life(self) -> Life | None:
-        return self.lives[-1] if self.lives and self.lives[-1].deleted_at == inf else None
+    def incarnation(self) -> Incarnation | None:
+        return self.incarnations[-1] if self.incarnations and self.incarnations[-1].deleted_at == inf else None
 
     def due(self) -> Due:
-        if (life := self.life) is None:
-            return Due(len(self.lives))
-        return Due(life.number, len(life.values), life.trimmed, life.closed_at < inf, exists=True)
+        if (incarnation := self.incarnation) is None:
+            return Due(len(self.incarnations))
+        return Due(
+            incarnation.number, len(incarnation.values), incarnation.trimmed, incarnation.closed_at < inf, exists=True
+        )
 
     def _say(self, rule: str, text: str) -> None:
         self._world.say(rule, self.name, text)
@@ -100,7 +102,7 @@ class LoggedStream:
         """A removal that no operation accounts for is an expiry. That holds for all operations of its entry."""
         done = [each for each in operations if _has_effect(each.op, each.outcome)]
         if removals > sum(type(each.op) in _DELETIONS for each in done):
-            if self.life is None or not self.life.may_expire:
+            if self.incarnation is None or not self.incarnation.may_expire:
                 self._say("S3", "the stream was removed without a cause")
             self._delete()
         for operation in done:
@@ -109,40 +111,40 @@ class LoggedStream:
     def _write(self, op: Any, outcome: Any, appended: list[tuple[MessageId, bytes]]) -> None:
         written = written_of(outcome) if type(op) is commands.StreamWrite else None
         if written is not None and written.verdict is StreamVerdict.CREATED:
-            assert self.life is None, f"{self.name} was created twice"
-        if self.life is None and (appended or written is not None):
-            self.lives.append(Life(len(self.lives)))
-        if (life := self.life) is not None:
+            assert self.incarnation is None, f"{self.name} was created twice"
+        if self.incarnation is None and (appended or written is not None):
+            self.incarnations.append(Incarnation(len(self.incarnations)))
+        if (incarnation := self.incarnation) is not None:
             for id_, body in appended:
-                self._append(life, id_, int(decode_fields(body)[1]))
+                self._append(incarnation, id_, int(decode_fields(body)[1]))
             if written is not None:
-                self.places.setdefault(written.tail, Place(life, len(life.values)))
-            self._change(life, op)
+                self.cursors.setdefault(written.tail, Cursor(incarnation, len(incarnation.values)))
+            self._change(incarnation, op)
 
-    def _append(self, life: Life, id_: MessageId, value: int) -> None:
+    def _append(self, incarnation: Incarnation, id_: MessageId, value: int) -> None:
         earlier = self._stored.get(value)
-        if earlier is life or (earlier is not None and value not in self._repeatable):
+        if earlier is incarnation or (earlier is not None and value not in self._repeatable):
             self._say("S4", f"{value} was stored twice")
         if value in self._refused:
             self._say("S4", f"{value} was stored after it was refused")
-        if life.closed_at < inf:
+        if incarnation.closed_at < inf:
             self._say("S2", f"{value} was stored after the end")
-        self._stored[value] = life
-        life.values.append(value)
-        life.times.append(self._world.clock.now)
-        self.places[id_] = Place(life, len(life.values))
+        self._stored[value] = incarnation
+        incarnation.values.append(value)
+        incarnation.times.append(self._world.clock.now)
+        self.cursors[id_] = Cursor(incarnation, len(incarnation.values))
 
-    def _change(self, life: Life, op: Any) -> None:
+    def _change(self, incarnation: Incarnation, op: Any) -> None:
         if type(op) is commands.BusClose or getattr(op, "closes", False):
-            life.closed_at = min(life.closed_at, self._world.clock.now)
+            incarnation.closed_at = min(incarnation.closed_at, self._world.clock.now)
         if type(op) is commands.Expire or getattr(op, "ttl_s", None) is not None:
-            life.may_expire = True
+            incarnation.may_expire = True
         if (trim := getattr(op, "trim", None)) is not None:
-            life.trimmed = max(life.trimmed, len(life.values) - trim.maxlen)
+            incarnation.trimmed = max(incarnation.trimmed, len(incarnation.values) - trim.maxlen)
 
     def _delete(self) -> None:
-        if (life := self.life) is not None:
-            life.deleted_at = self._world.clock.now
+        if (incarnation := self.incarnation) is not None:
+            incarnation.deleted_at = self._world.clock.now
 
     # --- writers ------------------------------------------------------------------------------------------------------
 
@@ -152,8 +154,8 @@ class LoggedStream:
 
     def on_acknowledged(self, values: list[int], last: MessageId | None) -> None:
         """`last` is the id that the writer was given for the last value. A duplicate has none."""
-        place = None if last is None else self.places.get(last)
-        stored = place and place.life.values[place.position - len(values) : place.position]
+        cursor = None if last is None else self.cursors.get(last)
+        stored = cursor and cursor.incarnation.values[cursor.position - len(values) : cursor.position]
         if not self._stored.keys() >= set(values) or (last is not None and stored != values):
             self._say("S4", f"{values} were acknowledged with the id {last}, where the log has {stored}")
 
@@ -172,42 +174,50 @@ class LoggedStream:
 
     # --- readers ------------------------------------------------------------------------------------------------------
 
-    def on_page(self, who: str, start: Place | None, is_from_now: bool, due: Due, page: Page) -> Place | None:
+    def on_page(self, who: str, start: Cursor | None, is_from_now: bool, due: Due, page: Page) -> Cursor | None:
         """Returns where the reader is now. Without a `start` it has asked for the oldest message, or for now."""
-        if (place := self.places.get(page.offset)) is None:
+        if (cursor := self.cursors.get(page.offset)) is None:
             self._say("S1", f"{who} got the offset {page.offset}, which the log does not have")
             return None
-        life, position = place
-        first, now = position - len(page.values), due if life.number == due.number else Due(life.number)
+        incarnation, position = cursor
+        first, now = position - len(page.values), due if incarnation.number == due.number else Due(incarnation.number)
         if start is not None:
-            is_at_start = start == (life, first)
+            is_at_start = start == (incarnation, first)
         else:
-            is_at_start = first >= now.length if is_from_now else 0 <= first <= life.trimmed
-        if not is_at_start or life.values[first:position] != page.values:
-            at = "no offset" if start is None else f"message {start.position} of stream {start.life.number}"
-            self._say("S1", f"{who} had {at}, and got {page.values} up to message {position} of stream {life.number}")
-        if life.number < due.number or first < now.trimmed or (page.is_up_to_date and position < now.length):
-            self._say("S1", f"{who} got {page} of stream {life.number}, which is older than {due}")
-        if page.is_end and (life.closed_at == inf or position < len(life.values)):
-            self._say("S2", f"{who} got the end after message {position} of {len(life.values)}")
+            is_at_start = first >= now.length if is_from_now else 0 <= first <= incarnation.trimmed
+        if not is_at_start or incarnation.values[first:position] != page.values:
+            at = "no offset" if start is None else f"message {start.position} of stream {start.incarnation.number}"
+            self._say(
+                "S1", f"{who} had {at}, and got {page.values} up to message {position} of stream {incarnation.number}"
+            )
+        if incarnation.number < due.number or first < now.trimmed or (page.is_up_to_date and position < now.length):
+            self._say("S1", f"{who} got {page} of stream {incarnation.number}, which is older than {due}")
+        if page.is_end and (incarnation.closed_at == inf or position < len(incarnation.values)):
+            self._say("S2", f"{who} got the end after message {position} of {len(incarnation.values)}")
         if page.is_up_to_date and now.is_closed and not page.is_end:
             self._say("S2", f"{who} is up to date with a closed stream, and did not get the end")
-        return place
+        return cursor
 
     def on_absent(self, who: str, due: Due) -> None:
         """A node's clock hides an expired key before the log removes it."""
-        if due.exists and (life := self.lives[due.number]).deleted_at == inf and not life.may_expire:
+        if (
+            due.exists
+            and (incarnation := self.incarnations[due.number]).deleted_at == inf
+            and not incarnation.may_expire
+        ):
             self._say("S3", f"{who} got 404, though the stream was there all the time")
 
-    def on_gone(self, who: str, start: Place | None, due: Due) -> None:
-        places = [Place(life, 0) for life in self.lives[due.number :]] if start is None else [start]
-        if not any(life.deleted_at < inf or life.trimmed > position for life, position in places):
+    def on_gone(self, who: str, start: Cursor | None, due: Due) -> None:
+        cursors = (
+            [Cursor(incarnation, 0) for incarnation in self.incarnations[due.number :]] if start is None else [start]
+        )
+        if not any(incarnation.deleted_at < inf or incarnation.trimmed > position for incarnation, position in cursors):
             self._say("S3", f"{who} got 410, though nothing that it lacks is gone")
 
-    def on_waiting(self, who: str, place: Place, server: SimProcess, since: float) -> bool:
+    def on_waiting(self, who: str, cursor: Cursor, server: SimProcess, since: float) -> bool:
         """A live reader has listened from then on. True if it has waited for too long."""
-        life, position = place
-        news_at = min(*life.times[position : position + 1], life.closed_at, life.deleted_at)
+        incarnation, position = cursor
+        news_at = min(*incarnation.times[position : position + 1], incarnation.closed_at, incarnation.deleted_at)
         waited_s = self._world.clock.now - max(since, news_at)
         if waited_s < _PROMPT_S or server.lost_because or self._world.calm.lasted_s(server) < _PROMPT_S:
             return False

@@ -26,7 +26,7 @@ from riverbus.messages.http_streams import JSON, NOW, OLDEST, Start
 from riverbus.sim.browsers import OTHER_APP as APP
 from riverbus.sim.browsers import WebClients
 from riverbus.sim.reconnecting import PATIENCE_S, Asking, ignore
-from riverbus.sim.stream_checker import Due, LoggedStream, Page, Place, follow_log
+from riverbus.sim.stream_checker import Cursor, Due, LoggedStream, Page, follow_log
 from riverbus.sim.stream_requests import Exchange, Mode
 from riverbus.sim.workload import parse_id
 from riverbus.wire.streams.requests import read_append, read_create
@@ -166,7 +166,7 @@ class _Producer(_Client):
 
 
 class _Backend(_Client):
-    """Sends each request once. It looks at the log only to choose what is worth doing."""
+    """Sends each request once. It consults the log only to choose what is worth doing."""
 
     def pause_s(self) -> float:
         return self.random.uniform(0.0, 0.25)
@@ -174,14 +174,16 @@ class _Backend(_Client):
     def act(self) -> None:
         random, streams = self.random, self.clients.streams
         if self.clients.is_stopped:
-            for stream in [each for each in streams if each.life is not None and each.life.closed_at == inf][:1]:
+            for stream in [
+                each for each in streams if each.incarnation is not None and each.incarnation.closed_at == inf
+            ][:1]:
                 self._send(read_append(APP, stream.key, _CLOSES, b""))
             return
         stream = random.choice(streams)
-        life, chance = stream.life, random.random()
-        if life is None or chance < 0.03:
+        incarnation, chance = stream.incarnation, random.random()
+        if incarnation is None or chance < 0.03:
             self._create(stream)
-        elif chance < (0.05 if life.closed_at == inf else 0.3):
+        elif chance < (0.05 if incarnation.closed_at == inf else 0.3):
             self._send(StreamDelete(stream.key))
         elif chance > 0.97:
             self._send(read_append(APP, stream.key, _CLOSES, b""))
@@ -245,20 +247,20 @@ class _Reader(_Client):
         super().__init__(clients, name, seeds)
         self.stream = stream
         self._after: Start = OLDEST
-        self._place: Place | None = None
-        self._ended: Place | None = None  # the last end that it got
+        self._cursor: Cursor | None = None
+        self._ended: Cursor | None = None  # the last end that it got
         self._mode: Mode = "page"
         self._due = Due(0)
         self._listens_since = 0.0
 
     @property
     def is_done(self) -> bool:
-        life = self.stream.life
-        return life is None or (self._ended is not None and self._ended.life is life)
+        incarnation = self.stream.incarnation
+        return incarnation is None or (self._ended is not None and self._ended.incarnation is incarnation)
 
     def pause_s(self) -> float:
         """Mostly a long poll comes back at once."""
-        is_eager = self._place is not None and self._mode == "long-poll" and self.random.random() < 0.8
+        is_eager = self._cursor is not None and self._mode == "long-poll" and self.random.random() < 0.8
         return self.random.uniform(0.0, 0.005 if is_eager else 1.0)
 
     def act(self) -> None:
@@ -274,16 +276,16 @@ class _Reader(_Client):
     def _on_response(self, response: Page | str | Exception) -> None:
         stream, tally = self.stream, self.world.tally
         if isinstance(response, Page):
-            self._place = stream.on_page(self.name, self._place, self._after == NOW, self._due, response)
+            self._cursor = stream.on_page(self.name, self._cursor, self._after == NOW, self._due, response)
             self._after = response.offset
             tally.stream_messages += len(response.values)
             if response.is_end:
                 tally.stream_ends += 1
-                self._ended = self._place
+                self._ended = self._cursor
                 self._begin_again()
         elif response == "gone":
             tally.streams_gone += 1
-            stream.on_gone(self.name, self._place, self._due)
+            stream.on_gone(self.name, self._cursor, self._due)
             self._begin_again()
         elif isinstance(response, str):
             stream.on_absent(self.name, self._due)
@@ -291,11 +293,11 @@ class _Reader(_Client):
                 self._begin_again()
 
     def _begin_again(self) -> None:
-        self._place, self._after = None, NOW if self.random.random() < 0.2 else OLDEST
+        self._cursor, self._after = None, NOW if self.random.random() < 0.2 else OLDEST
 
     def poll(self, exchange: Exchange) -> None:
-        if exchange.is_reading and exchange.is_open and self._place is not None:
-            if self.stream.on_waiting(self.name, self._place, exchange.node, self._listens_since):
+        if exchange.is_reading and exchange.is_open and self._cursor is not None:
+            if self.stream.on_waiting(self.name, self._cursor, exchange.node, self._listens_since):
                 self.leave()
             elif self._mode == "sse" and not self.clients.is_stopped and self.random.random() < 0.05:
                 exchange.stop_reading()
