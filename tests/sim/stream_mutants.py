@@ -72,7 +72,7 @@ STREAM_MUTANTS = {
     "gateway reads without a read index": Mutant(
         gateway_reads_without_a_read_index,
         ("S1",),
-        AT_GATEWAYS | {"gateway_fault_kinds": ("cut_feed",), "gateway_fault_pace_s": 0.7},
+        AT_GATEWAYS | {"gateway_fault_kinds": ("slow_feed",), "gateway_fault_pace_s": 0.7, "stream_readers": 45},
     ),
     "producer's duplicate is stored": Mutant(duplicate_is_stored, ("S4",), AT_NODES),
     "trimmed offset is served": Mutant(trimmed_offset_is_served, ("S1",), AT_NODES),
