@@ -156,7 +156,8 @@ class WebClients:
         pusher = node.core.pusher
         if not pusher.apps and node not in self.world.gateways:
             node.input()
-            pusher.hooks.poster = Backend(self, node, Random(self._random.getrandbits(64)))
+            if self._count:  # else the only hooks are those for a backup's members, whom the checker has not seen
+                pusher.hooks.poster = Backend(self, node, Random(self._random.getrandbits(64)))
             pusher.configure([APP, OTHER_APP])
 
     def stop(self) -> None:
