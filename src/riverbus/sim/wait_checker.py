@@ -129,6 +129,7 @@ class WaitChecker:
         self._wait_s = world.swarm.wait_s
         self._doubted_at: dict[int, float] = {}  # by process: when it last may have lacked a majority
         self._cut_off_at: dict[int, float] = {}  # by node that surely lacks one now: since when
+        self._heard_at: dict[tuple[int, int], float] = {}  # by node and peer
 
     def poll(self) -> None:
         """Call it once. It goes on by itself."""
@@ -138,14 +139,19 @@ class WaitChecker:
                 sound.append(node)
             else:
                 self._doubted_at[node.id] = now
-            if node in sound or not node.is_running or _has_majority(node, network.may_hear):
+            self._heard_at |= {(node.id, it.id): now for it in self._world.nodes if network.may_hear(node.id, it.id)}
+            if node in sound or not node.is_running or _has_majority(node, self._has_heard_lately):
                 self._cut_off_at.pop(node.id, None)
             else:
-                self._cut_off_at.setdefault(node.id, now)
+                self._cut_off_at.setdefault(node.id, now - limits.PEER_UNHEARD_S)
         for gateway in self._world.gateways:
             if gateway.troubles or not gateway.is_running or not any(map(gateway.may_choose, sound)):
                 self._doubted_at[gateway.id] = now
         self._world.clock.after(_POLL_S, self.poll)
+
+    def _has_heard_lately(self, node: int, peer: int) -> bool:
+        """A peer that has just gone and one that has just come back may seem to be a majority."""
+        return self._world.clock.now - self._heard_at.get((node, peer), -math.inf) < limits.PEER_UNHEARD_S + _POLL_S / 2
 
     def on_reply(self, server: SimProcess, invoked: float, reply: object) -> None:
         """P6."""
