@@ -488,6 +488,18 @@ def test_after_a_lost_link_the_same_leader_gets_the_same_batches_before_newer_on
     assert take(route)[0] == sent[2][0] + 1
 
 
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_the_batches_behind_a_late_one_go_to_another_leading_node_once_more(is_leader):
+    route = new_route()
+    route._replica.machine.store.level, route._replica.node = RESENDS, LEADER[0] if is_leader else 9
+    sent = [(submit(route, now=now), take(route))[1] for now in (0.0, 0.25, 0.5)]
+    tick(route, 1.0)
+    assert list(iter(lambda: route.next_batch(LEADER), None)) == ([] if is_leader else sent[1:])
+    assert route.is_first(sent[1][0])
+    tick(route, 1.25)
+    assert route.next_batch(LEADER) is None
+
+
 @pytest.mark.parametrize(("level", "target"), [(RESENDS - 1, LEADER), (RESENDS, NEXT_LEADER)])
 def test_a_leader_that_would_not_recognise_a_batch_does_not_get_it_again(level, target):
     route = new_route()

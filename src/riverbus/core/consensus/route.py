@@ -491,6 +491,8 @@ class Route(BaseRoute):
     _replica: Replica
     _audience: Audience
 
+    _resent_seq = 0  # the batches up to this one were sent again, because an earlier one was late
+
     @property
     def _level(self) -> int:
         return self._replica.machine.level
@@ -517,6 +519,13 @@ class Route(BaseRoute):
 
     def _make_long(self, write: Write) -> None:
         cutting.make_long(write, self._replica)
+
+    def _time_out(self, batch: _Batch, now: float, too_old: float, error: BusError) -> None:
+        """Another node that leads may never have got the batch. Then it has ignored all that came behind it."""
+        super()._time_out(batch, now, too_old, error)
+        if batch.seq & ~IN_MEMORY > self._resent_seq and self._target[0] != self._replica.node:
+            self._resent_seq = self._last_seq  # so a leader that is only slow gets each batch at most twice
+            self.send_again()
 
     def on_held(self, term: int, index: int) -> None:
         """A majority has the entries up to `index` in memory, as the leader of `term` has them."""
