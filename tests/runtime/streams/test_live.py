@@ -57,6 +57,10 @@ async def test_an_event_source_resumes_by_its_last_id_and_stops_after_the_end():
 
 
 async def test_readers_of_one_stream_share_the_encoding_and_leave_no_garbage():
+    def readers():
+        return {each for each in gc.get_objects() if issubclass(type(each), PageReader)}  # no lazy proxy runs
+
+    of_other_tests = readers()
     async with streaming() as front, events(front) as one, events(front) as two:
         polls = await polling(front, 5)
         gc.collect()
@@ -68,7 +72,7 @@ async def test_readers_of_one_stream_share_the_encoding_and_leave_no_garbage():
                 for read in (one, two):
                     assert [data async for data, _ in read][1] == ["a"]
             await asyncio.sleep(1)
-            assert not [each for each in gc.get_objects() if isinstance(each, PageReader)]
+            assert readers() == of_other_tests
         finally:
             gc.enable()
         assert checked.call_count == 2, "once for the long polls, and once for the event streams"
