@@ -18,6 +18,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import encode_part
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeClient, FakeNode, words_of
+from tests.core.shapes import newest_level
 
 LINES = [
     "SET a 1",
@@ -69,6 +70,7 @@ def until_half_applied(node: FakeNode, name: bytes) -> None:
     raise AssertionError("no entry was applied in part")
 
 
+@newest_level
 def test_steps_change_no_reply(make_node, request) -> None:
     at_once = transact(make_node().connect(), parsed(*LINES))
     request.getfixturevalue("small_steps")
@@ -98,6 +100,7 @@ def test_a_replica_that_takes_all_steps_at_once_has_the_same_hash(make_node, sma
         ("XREAD BLOCK 0 STREAMS s 0", [[b"s", [[b"1-1", [b"f", b"v"]], [b"2-1", [b"f", b"v"]]]]]),
     ],
 )
+@newest_level
 def test_a_read_that_has_passed_its_barrier_waits_for_the_last_step(make_node, small_steps, line, reply) -> None:
     node = make_node()
     writer, reader = node.connect(), node.connect()
@@ -114,6 +117,7 @@ def test_a_read_that_has_passed_its_barrier_waits_for_the_last_step(make_node, s
     assert reader.read() == [reply]
 
 
+@newest_level
 def test_between_two_steps_pings_are_answered_and_nothing_shows_the_writes(make_node, small_steps) -> None:
     node = make_node()
     writer, other, subscriber = node.connect(), node.connect(), node.connect()
@@ -132,6 +136,7 @@ def test_between_two_steps_pings_are_answered_and_nothing_shows_the_writes(make_
     assert node.status().data.keys == {0: (20, 0)}
 
 
+@newest_level
 def test_a_node_that_is_killed_between_two_steps_applies_all_of_them_after_its_start(make_node, small_steps) -> None:
     node = make_node()
     node.connect().send(*parsed("MULTI", *["INCR n"] * 20, "EXEC"))
@@ -140,6 +145,7 @@ def test_a_node_that_is_killed_between_two_steps_applies_all_of_them_after_its_s
     assert node.connect().do(*parsed("GET n")) == b"20"
 
 
+@newest_level
 def test_a_watched_key_or_a_lack_of_memory_calls_off_all_steps(make_node, small_steps) -> None:
     node = make_node(rules=Rules(shard_bytes_max=100_000))
     client, writes = node.connect(), [SetString(b"k%d" % at, bytes(10_000)) for at in range(20)]
@@ -150,6 +156,7 @@ def test_a_watched_key_or_a_lack_of_memory_calls_off_all_steps(make_node, small_
     assert client.do(*parsed("DBSIZE")) == 1
 
 
+@newest_level
 def test_each_shard_gets_its_own_steps(make_node, small_steps) -> None:
     client, names = make_node(shards=2).connect(), [f"k{at}" for at in range(30)]
     replies = transact(client, parsed(*(f"INCR {name}" for name in names), "PING", "DEL " + " ".join(names[1:])))
@@ -157,6 +164,7 @@ def test_each_shard_gets_its_own_steps(make_node, small_steps) -> None:
     assert client.do(*parsed("KEYS *")) == [b"k0"]
 
 
+@newest_level
 def test_a_malformed_part_refuses_its_transaction_and_stops_no_node(make_node) -> None:
     node, results = make_node(), []
     sound = encode_part(Transaction((), (SetString(b"k", b"v"),)))
@@ -175,6 +183,7 @@ def test_5000_dels_are_one_transaction_from_level_10_on(make_node) -> None:
     assert transact(client, dels) == [int(at == 7) for at in range(5000)]
 
 
+@newest_level
 def test_a_command_that_is_too_long_for_one_turn_is_refused_unless_it_is_a_del(make_node, monkeypatch) -> None:
     monkeypatch.setattr(limits, "COMMAND_WORK_MAX", 10)
     client, names = make_node().connect(), " ".join(f"k{at}" for at in range(11))

@@ -15,9 +15,11 @@ from tests.core.cold_node import ColdNode
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import connect, each_form
 from tests.core.line_scripts import LineInterpreter
+from tests.core.shapes import newest_level
 from tests.core.state.streams.over_http import messages_of, post, put
 
 
+@newest_level
 def test_bus_close_needs_a_stream(client):
     ask(client, "SET string v")
     assert [error_text(ask(client, f"BUS.CLOSE {key}")) for key in ("missing", "string")] == [
@@ -27,6 +29,7 @@ def test_bus_close_needs_a_stream(client):
 
 
 @pytest.mark.parametrize("line", ["XADD s * f v", "XADD s MAXLEN 5 * f v", "PUBLISH s m", "BUS.PUBLISH s m"])
+@newest_level
 def test_an_append_to_a_closed_stream_says_why_it_is_refused(client, line):
     ask(client, "XADD s * f v")
     assert (ask(client, "BUS.CLOSE s"), ask(client, "BUS.CLOSE s")) == (1, 0)
@@ -51,6 +54,7 @@ def test_closing_waits_for_its_level(run):
     assert (ask(client, "XLEN s"), ask(client, "BUS.CLOSE s")) == (1, 1)
 
 
+@newest_level
 def test_a_blocked_reader_gets_what_http_appends(node, client):
     results = []
     submit_one(node.registry.backend, None, put(b"s"), results.append)

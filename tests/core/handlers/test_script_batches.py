@@ -22,6 +22,7 @@ from tests.core.handlers.test_admission import LARGE, connect, eval_of, fill, no
 from tests.core.handlers.test_scripts import add, call, with_scripts
 from tests.core.line_scripts import LineInterpreter
 from tests.core.seeds import seeds
+from tests.core.shapes import newest_level
 
 
 def read(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
@@ -155,6 +156,7 @@ def test_scripts_that_share_a_commit_are_judged_again_if_their_rights_change_bef
 
 
 @pytest.mark.parametrize("at", range(3))
+@newest_level
 def test_a_script_that_pauses_holds_up_other_keys_only_for_a_short_time(node, at):
     def slow(keys, arguments):
         for command in nouns("INCR e", "GET slow", "INCR e"):

@@ -331,6 +331,7 @@ def test_commands_without_keys_are_work_too(
     node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("riverbus.limits.SCRIPT_WORK_MAX", 10)
+    monkeypatch.setattr("riverbus.limits.OLD_SCRIPT_WORK_MAX", 10)
 
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         for _ in range(10):

@@ -17,6 +17,7 @@ from riverbus.core.state.keys import flushing, keyspace
 from riverbus.core.state.keys.deletions import Deletions
 from riverbus.core.state.restore import fed_with
 from tests.core.fakes import ask
+from tests.core.shapes import newest_level
 from tests.core.state.shard import Shard, body
 
 KEPT = 4
@@ -165,6 +166,7 @@ def test_a_record_that_does_not_add_up_is_refused(record):
 
 @pytest.mark.parametrize("is_watched", [True, False])
 @pytest.mark.parametrize("has_steps", [True, False], ids=["in steps", "at once"])
+@newest_level
 def test_exec_on_a_node(make_node, monkeypatch, has_steps, is_watched):
     if has_steps:
         monkeypatch.setattr(limits, "STEPPED_FROM_WORK", 1)
