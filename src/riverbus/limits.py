@@ -287,6 +287,7 @@ IDMP_PRODUCERS_MAX = 1024  # of one stream; the one that was silent longest is f
 STREAM_PRODUCERS_MAX = 64  # over HTTP, of one stream: all are in its record. The longest silent is forgotten first
 STREAM_HEADER_BYTES_MAX = 256  # a content type, Producer-Id or Stream-Seq, which are in that record too
 STREAM_MESSAGES_MAX = 65_536  # of one request: they are applied in one step
+STREAM_MESSAGES_PER_WRITE = 16  # to apply so many takes as long as one small write
 STREAM_TTL_S_MAX = 100 * 366 * 24 * 3600  # a sliding TTL: far from where an expiry in milliseconds would overflow
 STREAM_PAGE_BYTES = 1 * MIB  # of the entries of one read over HTTP, unless a single one is larger
 STREAM_PAGE_ENTRIES_MAX = 8192  # each is checked and framed on its own: some 10 ms in all
@@ -476,9 +477,7 @@ HTTP_UNREAD_BYTES_MAX = 128 * MIB  # large responses that clients have not read;
 
 STREAM_NAME_BYTES_MAX = 512  # in a URL, where escapes may triple it
 STREAM_BODY_BYTES_MAX = 4 * MIB  # the batches of the official producer pass 1 MiB
-STREAM_BYTES_DEFAULT = (
-    64 * MIB
-)  # of a stream that is written over HTTP: a writer with a token can't fill the disk by one
+STREAM_BYTES_DEFAULT = 64 * MIB  # of a stream that is written over HTTP, so that no single one fills the disk
 STREAM_JSON_DEPTH_MAX = 256  # of a message: every parser on its way has room for so many levels
 STREAM_EVENT_BYTES = 128 * KIB  # of the entries in one event: a reader that stops reading holds one or two of them
 STREAM_LONG_POLL_S = 20.0  # proxies wait 30 s or more for a response

@@ -14,7 +14,7 @@ from msgspec import Meta
 
 from riverbus.commands.bounds import Count, Name, Value
 from riverbus.commands.facts import HTTP_STREAMS, WRITE, Order, command
-from riverbus.limits import STREAM_HEADER_BYTES_MAX, STREAM_MESSAGES_MAX, STREAM_TTL_S_MAX
+from riverbus.limits import STREAM_HEADER_BYTES_MAX, STREAM_MESSAGES_MAX, STREAM_MESSAGES_PER_WRITE, STREAM_TTL_S_MAX
 from riverbus.messages import MessageId
 
 _Header = Annotated[bytes, Meta(max_length=STREAM_HEADER_BYTES_MAX)]
@@ -38,7 +38,7 @@ class StreamProducer(NamedTuple):
     log=18,
     level=HTTP_STREAMS,
     is_plain=True,
-    work=lambda it: 1 + len(it.bodies) // 16,
+    work=lambda it: 1 + len(it.bodies) // STREAM_MESSAGES_PER_WRITE,
 )
 class StreamWrite(NamedTuple):
     """PUT is "create", POST is "append", and a read may need "renew". Each of them renews a sliding TTL.

@@ -26,7 +26,6 @@ from riverbus.messages.pusher import BadRequest
 Asker = TypeVar("Asker")  # stands for a request
 Change: TypeAlias = StreamWrite | StreamDelete
 Outcome: TypeAlias = StreamWritten | BusError
-_MESSAGES_PER_WORK = 16  # see `work` of StreamWrite
 _ERRORS = {error.code: error for error in (OutOfMemory, DiskFull, NotAccepted, OutcomeUnknown)}
 
 
@@ -71,7 +70,7 @@ class Writes(Generic[Asker]):
         batch.commands.append(command)
         batch.messages += messages or 1
         batch.size += size_of(command)
-        batch.is_plain &= messages < _MESSAGES_PER_WORK
+        batch.is_plain &= messages < limits.STREAM_MESSAGES_PER_WRITE
         if batch.messages >= limits.BATCH_COMMANDS_MAX or batch.size >= limits.ENTRY_BYTES_TARGET:
             self._submit(self._batches.pop(shard))
 
