@@ -47,6 +47,7 @@ async def arq_job(_, number):
 
 class ArqWorker:
     functions = [arq_job]
+    job_completion_wait = PATIENCE_S  # otherwise SIGTERM cancels the last job while it stores its result
     redis_settings = RedisSettings.from_dsn(URL)
 
 
