@@ -73,6 +73,8 @@ def _holds_long(kind: inspect.Type, value: Any) -> bool:
             return any(map(_holds_long, [field.type for field in fields], value))
         case inspect.TupleType(item_types=kinds), tuple():
             return any(map(_holds_long, kinds, value))
+        case inspect.VarTupleType(item_type=inspect.BytesType() as item), tuple() | list():
+            return any(_holds_long(item, each) for each in value if len(each) > SHORT_NAME_BYTES_MAX)
         case inspect.VarTupleType(item_type=item), tuple() | list():
             return any(_holds_long(item, each) for each in value)
         case _:
