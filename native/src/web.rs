@@ -16,6 +16,7 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<request::Request>()?;
     module.add_class::<service::HttpService>()?;
     module.add_class::<websocket::Answer>()?;
+    module.add_class::<websocket::Deflated>()?;
     module.add_class::<websocket::WebSocketReader>()?;
     module.add_function(wrap_pyfunction!(query::hmac_sha256, module)?)?;
     module.add_function(wrap_pyfunction!(query::parse_query, module)?)?;

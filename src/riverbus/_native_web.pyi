@@ -76,20 +76,30 @@ class Answer:
     frames: bytes  # to be written: pongs, and perhaps the frame that closes the connection; or nothing
 
 @final
+class Deflated:
+    """A whole message that is still compressed."""
+
+    payload: bytes
+    is_text: bool
+
+@final
 class WebSocketReader:
     """Reads what a client sends on an open WebSocket."""
 
     message_bytes_max: int  # a longer message ends the connection
-    has_more: bool  # the last call stopped after `piece_bytes`: call again, perhaps with no data
+    allows_deflate: bool  # the client has agreed on permessage-deflate
+    has_more: bool  # the last call stopped after `piece_bytes` or a `Deflated`: call again, perhaps with no data
     held_bytes: int
     is_over: bool  # the last `Answer` closes the connection, and all further input is ignored
-    def __new__(cls, message_bytes_max: int, piece_bytes: int) -> Self: ...
-    def receive_data(self, data: bytes) -> list[str | bytes | Answer]:
+    def __new__(cls, message_bytes_max: int, piece_bytes: int, allows_deflate: bool = False) -> Self: ...
+    def receive_data(self, data: bytes) -> list[str | bytes | Deflated | Answer]:
         """Whole text and binary messages, and answers, in the order of the input. Any data gives an item."""
+    def fail(self, code: int, reason: str) -> Answer:
+        """Ends the input, and returns the frame that closes the connection."""
     def take_received_bytes(self) -> int:
         """How much has arrived since the last call."""
 
-def data_frame(payload: bytes, is_text: bool = True) -> bytes: ...
+def data_frame(payload: bytes, is_text: bool = True, is_deflated: bool = False) -> bytes: ...
 def close_frame(code: int, reason: str) -> bytes:
     """A reason that is too long for a control frame is cut."""
 

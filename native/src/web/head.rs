@@ -12,7 +12,8 @@ const METHODS: &str = "POST GET HEAD OPTIONS PUT DELETE PATCH TRACE CONNECT QUER
     M-SEARCH MERGE MKACTIVITY MKCALENDAR MKCOL MOVE NOTIFY PROPFIND PROPPATCH PURGE REBIND REPORT SEARCH SOURCE \
     SUBSCRIBE UNBIND UNLINK UNLOCK UNSUBSCRIBE";
 /// The values of these headers are joined if they repeat. Of any other, the last one counts.
-const LISTS: [&str; 4] = ["x-forwarded-for", "sec-websocket-protocol", "upgrade", "transfer-encoding"];
+const LISTS: [&str; 5] =
+    ["x-forwarded-for", "sec-websocket-protocol", "sec-websocket-extensions", "upgrade", "transfer-encoding"];
 const TLS_HANDSHAKE: &[u8] = b"\x16\x03";
 const USUAL_HEADERS: usize = 32;
 

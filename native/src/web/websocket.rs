@@ -3,8 +3,12 @@
 //! tungstenite has the protocol. It is given whole frames only, and its state is dropped between messages: so an idle
 //! connection holds no buffer, and a frame's header alone reserves no memory.
 //!
-//! A node's frame is neither masked nor compressed. So a message to ten thousand clients is encoded once.
+//! A node's frame is not masked. So a message to ten thousand clients is encoded once.
+//!
+//! tungstenite does not know permessage-deflate (RFC 7692), and is shown a compressed message as a binary one. Python
+//! inflates it when the connection has its turn (wire/pusher/deflate.py): a poll feeds all readers, and is not paced.
 
+use std::borrow::Cow;
 use std::io::{self, Cursor, Read, Write};
 
 use pyo3::prelude::*;
@@ -20,11 +24,21 @@ use crate::errors::caught;
 const CONTROL_BYTES_MAX: usize = 125;
 /// tungstenite allocates and clears so much for each read. Most messages of clients are shorter.
 const READ_BYTES: usize = 512;
+/// In a frame's first byte.
+const RSV1: u8 = 0x40;
+const OPCODE: u8 = 0x0f;
 
 /// What the protocol itself replies: pongs, and perhaps the frame that closes the connection.
 #[pyclass(frozen, get_all, module = "riverbus._native")]
 pub struct Answer {
     frames: Vec<u8>,
+}
+
+/// A whole message that is still compressed.
+#[pyclass(frozen, get_all, module = "riverbus._native")]
+pub struct Deflated {
+    payload: Py<PyBytes>,
+    is_text: bool,
 }
 
 #[pyclass(module = "riverbus._native")]
@@ -36,10 +50,11 @@ pub struct WebSocketReader {
 #[pymethods]
 impl WebSocketReader {
     #[new]
-    fn new(message_bytes_max: usize, piece_bytes: usize) -> Self {
+    #[pyo3(signature = (message_bytes_max, piece_bytes, allows_deflate = false))]
+    fn new(message_bytes_max: usize, piece_bytes: usize, allows_deflate: bool) -> Self {
         WebSocketReader {
             input: Input::default(),
-            framer: Framer { message_bytes_max, piece_bytes, ..Framer::default() },
+            framer: Framer { message_bytes_max, piece_bytes, allows_deflate, ..Framer::default() },
         }
     }
 
@@ -61,14 +76,29 @@ impl WebSocketReader {
             match item {
                 Item::Message(Message::Text(text)) => list.append(PyString::new(py, &text))?,
                 Item::Message(binary) => list.append(PyBytes::new(py, &binary.into_data()))?,
+                Item::Deflated(message, kind) => {
+                    let payload = PyBytes::new(py, &message.into_data()).unbind();
+                    list.append(Deflated { payload, is_text: kind == Data::Text })?
+                }
                 Item::Answer(frames) => list.append(Answer { frames })?,
             }
         }
         Ok(list)
     }
 
+    fn fail(&mut self, code: u16, reason: &str) -> Answer {
+        self.input = Input::default();
+        self.framer.end();
+        Answer { frames: close_frame(code, reason) }
+    }
+
     fn take_received_bytes(&mut self) -> usize {
         std::mem::take(&mut self.framer.received_bytes)
+    }
+
+    #[getter]
+    fn allows_deflate(&self) -> bool {
+        self.framer.allows_deflate
     }
 
     #[getter]
@@ -99,9 +129,13 @@ impl WebSocketReader {
 
 /// A whole message in one frame.
 #[pyfunction]
-#[pyo3(signature = (payload, is_text = true))]
-pub fn data_frame<'py>(py: Python<'py>, payload: &[u8], is_text: bool) -> Bound<'py, PyBytes> {
-    PyBytes::new(py, &frame(OpCode::Data(if is_text { Data::Text } else { Data::Binary }), payload))
+#[pyo3(signature = (payload, is_text = true, is_deflated = false))]
+pub fn data_frame<'py>(py: Python<'py>, payload: &[u8], is_text: bool, is_deflated: bool) -> Bound<'py, PyBytes> {
+    let mut frame = frame(OpCode::Data(if is_text { Data::Text } else { Data::Binary }), payload);
+    if is_deflated {
+        frame[0] |= RSV1;
+    }
+    PyBytes::new(py, &frame)
 }
 
 /// A reason that is too long for a control frame is cut.
@@ -121,6 +155,7 @@ fn frame(opcode: OpCode, payload: &[u8]) -> Vec<u8> {
 
 enum Item {
     Message(Message),
+    Deflated(Message, Data),
     Answer(Vec<u8>),
 }
 
@@ -130,8 +165,11 @@ type Failure = (CloseCode, String);
 #[derive(Default)]
 struct Framer {
     message_bytes_max: usize,
-    /// A call begins no frame after it has consumed so much.
+    /// A call begins no frame after it has consumed so much, or after a compressed message, which may stand for more.
     piece_bytes: usize,
+    allows_deflate: bool,
+    /// The kind of the present message, if it is compressed.
+    deflated: Option<Data>,
     received_bytes: usize,
     /// Of the fragments so far, while a message is incomplete.
     begun_bytes: Option<usize>,
@@ -145,7 +183,7 @@ impl Framer {
         let size = data.len();
         self.has_more = false;
         while !data.is_empty() && !self.is_over {
-            if size - data.len() >= self.piece_bytes {
+            if size - data.len() >= self.piece_bytes || matches!(items.last(), Some(Item::Deflated(..))) {
                 self.has_more = true;
                 break;
             }
@@ -172,15 +210,25 @@ impl Framer {
         if matches!(header.opcode, OpCode::Data(_)) {
             self.begun_bytes = (!header.is_final).then(|| self.begun_bytes.unwrap_or(0) + length);
         }
+        let mut frame = Cow::from(frame);
+        if let OpCode::Data(kind @ (Data::Text | Data::Binary)) = header.opcode {
+            self.deflated = (header.rsv1 && self.allows_deflate).then_some(kind);
+            if self.deflated.is_some() {
+                frame.to_mut()[0] = frame[0] & !(RSV1 | OPCODE) | u8::from(OpCode::Data(Data::Binary));
+            }
+        }
         let context = self.context.get_or_insert_with(|| {
             let config = WebSocketConfig::default().max_message_size(None).max_frame_size(None);
             let config = config.read_buffer_size(READ_BYTES);
             Box::new(WebSocketContext::new(Role::Server, Some(config)))
         });
-        let mut wire = Wire { input: frame, output: Vec::new() };
+        let mut wire = Wire { input: &frame, output: Vec::new() };
         loop {
             match context.read(&mut wire) {
-                Ok(message @ (Message::Text(_) | Message::Binary(_))) => items.push(Item::Message(message)),
+                Ok(message @ (Message::Text(_) | Message::Binary(_))) => items.push(match self.deflated {
+                    Some(kind) => Item::Deflated(message, kind),
+                    None => Item::Message(message),
+                }),
                 Ok(_) => {} // the next read writes the answer to a control frame
                 Err(Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(Error::ConnectionClosed) => {
@@ -210,8 +258,12 @@ impl Framer {
     }
 
     fn fail(&mut self, code: CloseCode, reason: &str, items: &mut Vec<Item>) {
-        (self.is_over, self.has_more, self.begun_bytes, self.context) = (true, false, None, None);
+        self.end();
         answer(close_frame(code.into(), reason), items);
+    }
+
+    fn end(&mut self) {
+        (self.is_over, self.has_more, self.begun_bytes, self.context) = (true, false, None, None);
     }
 }
 

@@ -63,7 +63,9 @@ class GatewayDriver(Process):
             self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection, tally=self.gateway.pusher.tally
         )
         self._running = self.gateway, self.clients
-        self.pusher = PusherServer(self.gateway, self.turn, 0, config.http.proxies, posts_hooks=False)
+        self.pusher = PusherServer(
+            self.gateway, self.turn, 0, config.http.proxies, posts_hooks=False, compresses=config.http.compression
+        )
         self.gateway.on_apps = self.pusher.configure
 
     # --- start and end ------------------------------------------------------------------------------------------------

@@ -187,7 +187,9 @@ class Node(OperatedNode):
 
     def _open_pusher(self) -> None:
         config, http = self.config, self.config.http
-        self.pusher = PusherServer(self._ready_engine(), self.turn, self._sessions_max(), http.proxies)
+        self.pusher = PusherServer(
+            self._ready_engine(), self.turn, self._sessions_max(), http.proxies, compresses=http.compression
+        )
         self._opened.push_async_callback(self.pusher.close)
         self.pusher.configure(apps_of(config.app, http.listen.is_loopback))
 

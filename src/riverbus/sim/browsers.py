@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from riverbus._native import Answer, WebSocketReader
+from riverbus._native import WebSocketReader
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import sign
 from riverbus.limits import HOOK_ANSWER_S, WEB_ACTIVITY_S, WEB_MESSAGE_BYTES_MAX
@@ -82,7 +82,7 @@ class WebSocketClient(SimSocket):
         super().write(data)
 
     def on_sent(self, data: bytes) -> None:
-        self.session.handle([read(item) for item in self._reader.receive_data(data) if not isinstance(item, Answer)])
+        self.session.handle([read(item) for item in self._reader.receive_data(data) if isinstance(item, (str, bytes))])
 
     def on_received(self, data: bytes) -> None:
         frames, self._frames = _split(self._frames + data)

@@ -55,14 +55,19 @@ class Front:
 
 @asynccontextmanager
 async def serving(
-    *apps: App, web_clients_max: int = 100, proxies: Sequence[str] = (), certificates: Certificates | None = None
+    *apps: App,
+    web_clients_max: int = 100,
+    proxies: Sequence[str] = (),
+    certificates: Certificates | None = None,
+    compresses: bool = False,
 ) -> AsyncIterator[Front]:
     async with AsyncExitStack() as stack:
         node = EmbeddedNode(configuration(None), None)
         stack.push_async_callback(node.close)
         await node.start()
         assert node.engine is not None
-        server = PusherServer(node.engine, node.turn, web_clients_max, [ip_network(each) for each in proxies])
+        networks = [ip_network(each) for each in proxies]
+        server = PusherServer(node.engine, node.turn, web_clients_max, networks, compresses=compresses)
         server.configure(apps or (BUILT_IN,))
         address = await server.start(Address("127.0.0.1", 0), certificates, False)
         stack.push_async_callback(server.close)

@@ -145,6 +145,9 @@ class Http(Section):
         description="HOST:PORT for browsers (Pusher protocol) and for the HTTP API of their backends",
     )
     shared: bool = Field(default=False, description="several nodes of one machine may listen on the same port")
+    compression: bool = Field(
+        default=False, description="compress WebSocket messages for the clients that offer permessage-deflate"
+    )
     drain: Milliseconds = Field(
         default=limits.DRAIN_MS_DEFAULT, description="how long a node that stops takes to send its browsers to others"
     )

@@ -9,7 +9,7 @@ import asyncio
 import re
 import socket
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus._native import Answer, WebSocketReader
@@ -19,13 +19,13 @@ from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.clients.output import ClientSocket
 from riverbus.wire.event_stream import EventStreamEncoder
+from riverbus.wire.pusher.deflate import Deflater, Item, inflated
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read
 
 if TYPE_CHECKING:
     from riverbus.runtime.pusher.server import PusherServer
 
-Item: TypeAlias = str | bytes | Answer
 _RESUME_NAME = re.compile(r"[A-Za-z0-9_\-]{1,64}")
 _NO_RESUME = Failure(4302, "this client won't resume: the name after /page/ has up to 64 letters, digits, - and _")
 
@@ -47,9 +47,18 @@ class WebConnection(ClientSocket):
         if (client_socket := transport.get_extra_info("socket")) is not None:
             client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.WEB_HIGH_BYTES)
 
-    def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, web_client: str) -> None:
-        """`web_client` is the name by which the client wants to resume, or empty."""
-        self._reader = WebSocketReader(limits.WEB_MESSAGE_BYTES_MAX, limits.WEB_PIECE_BYTES)
+    def open(
+        self,
+        app: App,
+        encoders: tuple[PusherEncoder, PusherEncoder],
+        address: str,
+        web_client: str,
+        deflater: Deflater | None,
+    ) -> None:
+        """`web_client` is the name by which the client wants to resume, or empty. `deflater`: it takes compression."""
+        if deflater is not None:
+            encoders = encoders[0].deflating(deflater), encoders[1].deflating(deflater)
+        self._reader = WebSocketReader(limits.WEB_MESSAGE_BYTES_MAX, limits.WEB_PIECE_BYTES, deflater is not None)
         if self.socket is not None:
             self.socket.set_reader(self._reader, self, self._server.intake)
         self._server.turn.enter()
@@ -100,8 +109,10 @@ class WebConnection(ClientSocket):
         session.traffic.received_bytes += size
         if reader.held_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
             registry.client_memory.weigh(session)
+        if reader.allows_deflate:  # inflating counts toward the pace here, and a piece has one compressed message
+            items = inflated(items, reader)
         self.write(b"".join([item.frames for item in items if isinstance(item, Answer)]))
-        session.handle([read(item) for item in items if not isinstance(item, Answer)])
+        session.handle([read(item) for item in items if isinstance(item, (str, bytes))])
         self.update_limit()
         if reader.is_over:
             self._reader = None

@@ -8,6 +8,7 @@ from hashlib import sha1
 
 from riverbus._native import Request
 from riverbus.runtime.pusher.responses import Response, text
+from riverbus.wire.pusher.extensions import agree
 
 _SUBPROTOCOLS = ("pusher-channels-protocol-7", "pusher")  # Pusher's Swift library offers the first
 _KEY = re.compile(rb"[A-Za-z0-9+/]{22}==")
@@ -30,10 +31,19 @@ def _upgrade_required(reason: str) -> Response:
     return text(426, reason, *_UPGRADE, "sec-websocket-version: 13")
 
 
-def acceptance(request: Request) -> bytes:
-    """Accepts a valid handshake. It declines extensions, since all clients get the same frames."""
+def compression(request: Request) -> str | Response:
+    """The extension that is agreed on, which may be empty; or the response to malformed offers."""
+    try:
+        return agree(request.header(b"sec-websocket-extensions"), request.header(b"user-agent"))
+    except ValueError as error:
+        return text(400, f"Sec-WebSocket-Extensions is malformed: {error}")
+
+
+def acceptance(request: Request, extension: str = "") -> bytes:
+    """Accepts a valid handshake."""
     digest = sha1(request.headers[b"sec-websocket-key"] + _GUID, usedforsecurity=False).digest()
     accept = f"sec-websocket-accept: {b64encode(digest).decode()}"
     offered = map(str.strip, request.header(b"sec-websocket-protocol").split(","))
     known = [f"sec-websocket-protocol: {name}" for name in offered if name in _SUBPROTOCOLS]
-    return "\r\n".join(["HTTP/1.1 101 Switching Protocols", *_UPGRADE, accept, *known[:1], "", ""]).encode()
+    agreed = [f"sec-websocket-extensions: {extension}"] if extension else []
+    return "\r\n".join(["HTTP/1.1 101 Switching Protocols", *_UPGRADE, accept, *known[:1], *agreed, "", ""]).encode()

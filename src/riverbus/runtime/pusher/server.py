@@ -42,6 +42,7 @@ from riverbus.runtime.streams.routes import FOLDER, NO_APP, StreamRoutes
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
 from riverbus.wire.event_stream import EventStreamEncoder
+from riverbus.wire.pusher.deflate import Deflater
 from riverbus.wire.pusher.encoder import PusherEncoder
 from riverbus.wire.pusher.reading import read_since
 from riverbus.wire.redis.parsing import CommandError
@@ -67,7 +68,14 @@ _IDLE_S = 1.0  # a draining node then closes idle HTTP connections; until then, 
 
 class PusherServer:
     def __init__(
-        self, core: Core, turn: Turn, web_clients_max: int, proxies: Sequence[Network] = (), *, posts_hooks: bool = True
+        self,
+        core: Core,
+        turn: Turn,
+        web_clients_max: int,
+        proxies: Sequence[Network] = (),
+        *,
+        posts_hooks: bool = True,
+        compresses: bool = False,
     ) -> None:
         """The X-Forwarded-For headers of `proxies` are trusted. Only nodes post webhooks."""
         self._core = core
@@ -79,6 +87,7 @@ class PusherServer:
         self.intake = Intake(receive, sys.maxsize)  # of the WebSockets
         self.web_clients_max = web_clients_max
         self.proxies = proxies
+        self._deflater = Deflater(self.loop.call_soon) if compresses else None
         self.http = HttpServer(partial(dispatch.serve, self), _SETTINGS, limits.API_REQUESTS_MAX, self._on_evicted)
         self._about: dict[str, object] = {}
         self._about_until = -inf
@@ -209,14 +218,18 @@ class PusherServer:
         request, transport = exchange.request, exchange.request.connection.transport
         if refusal := handshake.refusal(request):
             return refusal
-        transport.write(handshake.acceptance(request))
+        extension = "" if self._deflater is None else handshake.compression(request)
+        if isinstance(extension, Response):
+            return extension
+        transport.write(handshake.acceptance(request, extension))
         connection = WebConnection(self, transport)
         *path, folder, app_key = ["", "", *map(unquote, request.path.rstrip("/").split("/"))]
         app = self._admit(app_key if folder == "app" else "", request, address)
         if isinstance(app, Failure):
             connection.refuse(app)
         else:
-            connection.open(app, self._encoders[app_key], address, path[-1] if path[-2:-1] == ["page"] else "")
+            name = path[-1] if path[-2:-1] == ["page"] else ""
+            connection.open(app, self._encoders[app_key], address, name, self._deflater if extension else None)
         request.connection.detach()
         return None
 

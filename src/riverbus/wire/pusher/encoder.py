@@ -7,13 +7,15 @@ is not an event arrives as the event `message` with the payload as data, or as `
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from copy import copy
 
 import msgspec
 
 from riverbus._native import close_frame, data_frame
 from riverbus.messages import ID_MIN, ErrorReply, MessageId, Reply
 from riverbus.messages.pusher import RESERVED_EVENTS, Event, Failure, Notice, SparingFrames, decode_json
+from riverbus.wire.pusher.deflate import Deflater
 
 OVER_CAPACITY = 4100
 GAP = "pusher:gap"
@@ -40,6 +42,15 @@ class PusherEncoder:
         self.key = f"pusher {app} with ids" if has_ids else f"pusher {app}"
         self._prefix_size = len(prefix)
         self._has_ids = has_ids
+        self._frame: Callable[[bytes], bytes] = data_frame
+        self._deflating: PusherEncoder | None = None
+
+    def deflating(self, deflater: Deflater) -> PusherEncoder:
+        """Its counterpart for the clients that have agreed on compression. They all share one."""
+        if self._deflating is None:
+            self._deflating = copy(self)
+            self._deflating.key, self._deflating._frame = f"deflating {self.key}", deflater.frame
+        return self._deflating
 
     # --- to one client ------------------------------------------------------------------------------------------------
 
@@ -49,7 +60,7 @@ class PusherEncoder:
             message["channel"] = notice.channel
         if notice.id is not None and self._has_ids:
             message["id"] = str(notice.id)
-        return data_frame(_encode(message))
+        return self._frame(_encode(message))
 
     def keepalive(self) -> bytes:
         return PING_FRAME
@@ -79,7 +90,7 @@ class PusherEncoder:
         for at, payload in enumerate(payloads):
             event, data = read_event(payload)
             id_ = str(first.plus(at)) if has_ids else None
-            frame = data_frame(_encode(_Delivered(event.event, name, data, event.user_id, event.traceparent, id_)))
+            frame = self._frame(_encode(_Delivered(event.event, name, data, event.user_id, event.traceparent, id_)))
             if event.socket is not None:
                 spared.append((event.socket, size, size + len(frame)))
             frames.append(frame)
