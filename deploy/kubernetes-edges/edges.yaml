@@ -70,7 +70,7 @@ spec:
         - name: edges
           secret: {secretName: riverbus-edge, defaultMode: 0440}
 ---
-# For Redis clients, and for browsers through an Ingress.
+# For Redis clients, and for browsers through an Ingress. ../kubernetes/services.yaml has a note on the PROXY protocol.
 apiVersion: v1
 kind: Service
 metadata:

@@ -2,7 +2,8 @@
 //!
 //! `Sockets` (poll.rs) polls them, and shows the event loop one descriptor. A `Socket` (socket.rs) is a transport in
 //! asyncio's sense, on a `Stream` (stream.rs) that knows nothing of Python. The usual input of all sockets reaches
-//! Python in one call (intake.rs), and their output leaves it in one (output.rs).
+//! Python in one call (intake.rs), and their output leaves it in one (output.rs). A balancer's connection begins with
+//! a header (proxy_header.rs), which comes before TLS (tls.rs).
 //!
 //! A request costs one read and one write. Each socket is registered once, edge-triggered, and a short read or write
 //! shows that the next one would block. Python keeps the time and the limits (runtime/clients/ports.py).
@@ -13,6 +14,7 @@ mod helper;
 mod intake;
 mod output;
 mod poll;
+mod proxy_header;
 mod socket;
 mod stream;
 mod tls;

@@ -45,11 +45,19 @@ class Socket:
     def set_protocol(self, protocol: BaseProtocol) -> None:
         """Also clears the reader."""
     def get_protocol(self) -> BaseProtocol | None: ...
+    def expect_header(self, bytes_max: int) -> None:
+        """Call it before the next poll: the input begins with a header of the PROXY protocol.
+
+        The protocol gets `on_header(source)` with a host and a port or with None, or `on_missing_header()`, or
+        `on_invalid_header(reason)`. It may call `start_tls` or `set_protocol` then, for the rest of the input.
+        """
+    def set_peer(self, host: str, port: int) -> None:
+        """Replaces the address that `getpeername` returns. Raises ValueError unless `host` is an IP address."""
     def start_tls(self, config: TlsConfig) -> None:
         """Call it before the next poll, and write nothing until the protocol gets `on_handshake()`."""
     @property
     def tls_failure(self) -> tuple[str, str] | None:
-        """Why TLS has ended the connection: "plain", "anonymous", "refused" or "other", and details."""
+        """Why TLS has ended the connection: "plain", "proxied", "anonymous", "refused" or "other", and details."""
     def set_reader(self, reader: object, owner: object, intake: Intake, bytes_max: int = ...) -> None:
         """Input goes to `reader.receive_data(data) -> list`, and not to the protocol, while it is below `bytes_max`.
 

@@ -334,6 +334,9 @@ FAILED_LOGINS_S = 60.0
 PASSWORD_CHECKS_MAX = 32  # slow (scrypt) checks at once: some 16 MiB and 50 ms each, on one thread
 TLS_HANDSHAKES_MAX = 1024  # connections in their TLS handshake; for one more the oldest is closed
 TLS_HANDSHAKE_S = 10.0
+PROXY_HEADERS_MAX = 1024  # a port's connections that wait for a balancer's header; for one more the oldest is closed
+PROXY_HEADER_S = 10.0  # as for a login, because a balancer may hold the header back until its client sends
+PROXY_HEADER_BYTES_MAX = 4 * KIB  # it should fit one segment of 536 bytes; the rest is room for unusual TLVs
 CERTIFICATES_POLL_S = 10.0  # how often TLS files are checked for a change
 
 # --- links between nodes ----------------------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 //!
 //! Each method changes the state first, and then calls `settle`, which acts on it and may call Python.
 
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use pyo3::{intern, IntoPyObjectExt, PyTraverseError, PyVisit};
 use super::certificates::TlsConfig;
 use super::intake::{feed, Intake, Reading};
 use super::poll::{Round, Sockets};
+use super::proxy_header::{Fault, HeaderReader};
 use super::stream::Stream;
 use super::tls::{Failure, Tls};
 use crate::system;
@@ -42,6 +43,7 @@ pub struct Socket {
     pub number: usize,
     stream: Stream,
     peer: Option<SocketAddr>,
+    header: Option<Box<HeaderReader>>, // while it waits for one
     protocol: Option<Py<PyAny>>,
     reading: Option<Reading>,
     failure: Option<Box<Failure>>,
@@ -75,6 +77,15 @@ impl Socket {
 
     fn get_protocol(&self, py: Python<'_>) -> Option<Py<PyAny>> {
         self.protocol.as_ref().map(|protocol| protocol.clone_ref(py))
+    }
+
+    fn expect_header(&mut self, bytes_max: usize) {
+        self.header = Some(Box::new(HeaderReader::new(bytes_max)));
+    }
+
+    fn set_peer(&mut self, host: &str, port: u16) -> PyResult<()> {
+        self.peer = Some(SocketAddr::new(host.parse::<IpAddr>()?, port));
+        Ok(())
     }
 
     fn start_tls(&mut self, config: &TlsConfig) -> PyResult<()> {
@@ -236,6 +247,7 @@ impl Socket {
             number: 0,
             stream: Stream::new(socket),
             peer,
+            header: None,
             protocol: None,
             reading: None,
             failure: None,
@@ -397,7 +409,7 @@ impl Socket {
 
     fn read<'py>(slf: &Bound<'py, Self>, round: &mut Round<'py>) -> PyResult<()> {
         let (py, mut this) = (slf.py(), slf.borrow_mut());
-        let received = if this.stream.has_input_ended { &[] } else { this.stream.read(&mut round.buffer) };
+        let mut received = if this.stream.has_input_ended { &[] } else { this.stream.read(&mut round.buffer) };
         round.read_bytes += received.len();
         if this.is_closing() {
             this.stream.is_broken |= received.len() > this.droppable_bytes;
@@ -411,6 +423,14 @@ impl Socket {
             let stays_open = !has_ended || Self::notify(slf, intern!(py, "eof_received"), ())?;
             return if stays_open { Ok(()) } else { Self::close(slf) };
         }
+        if let Some(reader) = this.header.take() {
+            drop(this);
+            Self::read_header(slf, reader, &mut received)?;
+            this = slf.borrow_mut();
+            if received.is_empty() || this.is_closing() {
+                return Ok(());
+            }
+        }
         let tls = this.stream.tls.take(); // a handshake may call Python, so the socket can't stay borrowed
         drop(this);
         let data = match tls {
@@ -418,6 +438,18 @@ impl Socket {
             None => PyBytes::new(py, received),
         };
         Self::deliver(slf, data, round)
+    }
+
+    /// The protocol may start TLS or name its successor, and that holds for what is left of `data`.
+    fn read_header(slf: &Bound<'_, Self>, mut reader: Box<HeaderReader>, data: &mut &[u8]) -> PyResult<()> {
+        let py = slf.py();
+        match reader.read(data) {
+            Ok(None) => slf.borrow_mut().header = Some(reader),
+            Ok(Some(header)) => _ = Self::notify(slf, intern!(py, "on_header"), (header.source.map(pair_of),))?,
+            Err(Fault::Missing) => _ = Self::notify(slf, intern!(py, "on_missing_header"), ())?,
+            Err(Fault::Invalid(reason)) => _ = Self::notify(slf, intern!(py, "on_invalid_header"), (reason,))?,
+        }
+        Ok(())
     }
 
     fn decrypt(slf: &Bound<'_, Self>, mut tls: Box<Tls>, records: &[u8]) -> PyResult<Vec<u8>> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible, ServerConfig, ServerConnection};
 
+use super::proxy_header::has_signature;
 use crate::errors::caught;
 
 /// A point in the output, counted in both forms.
@@ -38,6 +39,7 @@ impl Tls {
     /// Appends the data of the records. True after the client's close_notify. Send `take_records` next, in any case.
     pub fn open(&mut self, records: &[u8], data: &mut Vec<u8>) -> Result<bool, Failure> {
         match caught(|| self.process(records, data)) {
+            Ok(Err(_)) if has_signature(records) => Err(Failure("proxied", String::new())),
             Ok(outcome) => outcome.map_err(failure_of),
             Err(panic) => Err(Failure("other", panic)),
         }

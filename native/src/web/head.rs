@@ -14,6 +14,9 @@ const METHODS: &str = "POST GET HEAD OPTIONS PUT DELETE PATCH TRACE CONNECT QUER
 /// The values of these headers are joined if they repeat. Of any other, the last one counts.
 const LISTS: [&str; 4] = ["x-forwarded-for", "sec-websocket-protocol", "upgrade", "transfer-encoding"];
 const TLS_HANDSHAKE: &[u8] = b"\x16\x03";
+/// How the two versions of the PROXY protocol begin, behind the empty lines that may precede a request.
+const PROXY_V1: &[u8] = b"PROXY ";
+const PROXY_V2: &[u8] = b"\0\r\nQUIT\n";
 const USUAL_HEADERS: usize = 32;
 
 #[derive(Debug, PartialEq)]
@@ -111,7 +114,11 @@ fn parse_into<'a>(
         Err(_) if data.starts_with(TLS_HANDSHAKE) => {
             Err(refusal(400, "this port has no TLS: connect with http:// or ws://"))
         }
-        Err(_) if data == &TLS_HANDSHAKE[..1] => Ok(None),
+        Err(_) if data.starts_with(PROXY_V1) || data.starts_with(PROXY_V2) => Err(refusal(
+            400,
+            "a PROXY protocol header is taken only on the browsers' port, from the addresses in http.proxy_protocol",
+        )),
+        Err(_) if data == &TLS_HANDSHAKE[..1] || PROXY_V2.starts_with(data) => Ok(None),
         Err(_) if request.method.is_none() => Err(invalid("Invalid method")),
         Err(_) if request.version.is_none() => parse_other_version(data, bytes_max),
         Err(error) => Err(invalid(error)),

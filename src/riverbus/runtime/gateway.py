@@ -17,6 +17,7 @@ import structlog
 from riverbus import system
 from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.model.status import Usage
+from riverbus.runtime.clients.balancers import balancers_of
 from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
@@ -84,9 +85,11 @@ class GatewayDriver(Process):
 
     async def listen(self) -> None:
         """Opens the ports for Redis clients and for browsers. Raises OSError."""
-        http = self.config.http
-        await self.clients.listen(self.config.resp.listen, self.certificates.get("tls"))
-        await self.pusher.start(http.listen, self.certificates.get("http.tls"), http.shared)
+        config, http = self.config, self.config.http
+        await self.clients.listen(config.resp.listen, self.certificates.get("tls"), balancers_of(config, "resp"))
+        await self.pusher.start(
+            http.listen, self.certificates.get("http.tls"), http.shared, balancers_of(config, "http")
+        )
 
     async def drain(self, others: Callable[[], Sequence[Address]] | None = None) -> None:
         """Lets nobody in any more, and returns when the clients are gone. The caller sets the deadline.

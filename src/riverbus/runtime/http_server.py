@@ -16,6 +16,7 @@ from typing import NamedTuple, Self, cast
 from riverbus import limits
 from riverbus._native import HttpConnection, HttpService, Intake, Request, Socket
 from riverbus.core.access.logins import host_of
+from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.clients.ports import Port
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import Newcomers, newcomers_max
@@ -60,7 +61,11 @@ class HttpServer:
         self._ports: list[Port] = []
 
     async def start(
-        self, address: Address, certificates: Certificates | None = None, is_shared: bool = False
+        self,
+        address: Address,
+        certificates: Certificates | None = None,
+        is_shared: bool = False,
+        balancers: Balancers | None = None,
     ) -> Address:
         """Returns the address. If the port was 0, the system has chosen one. Certificates turn HTTPS on.
 
@@ -68,12 +73,12 @@ class HttpServer:
         """
         listening = await listen_at_first(address, is_shared)
         bound = Address(*listening.getsockname()[:2])
-        self.port(certificates).listen(listening, limits.HTTP_BACKLOG)
+        self.port(certificates, balancers).listen(listening, limits.HTTP_BACKLOG)
         return bound
 
-    def port(self, certificates: Certificates | None = None) -> Port:
+    def port(self, certificates: Certificates | None = None, balancers: Balancers | None = None) -> Port:
         """A way in for clients. Certificates turn HTTPS on."""
-        self._ports.append(Port(lambda: Connection(self), certificates))
+        self._ports.append(Port(lambda: Connection(self), certificates, balancers=balancers))
         return self._ports[-1]
 
     def spawn(self, responding: Coroutine[object, object, None]) -> None:

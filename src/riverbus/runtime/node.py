@@ -27,6 +27,7 @@ from riverbus.core.model.membership import Membership
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import AdminServer, application
+from riverbus.runtime.clients.balancers import balancers_of
 from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.sentinel import SentinelPort
 from riverbus.runtime.clients.server import ClientServer
@@ -168,7 +169,7 @@ class Node(OperatedNode):
     async def _open_ports(self, config: Config, cluster_id: str) -> None:
         assert self.clients is not None
         if self.workers is None:
-            await self.clients.listen(config.resp.listen, self.certificates.get("tls"))
+            await self.clients.listen(config.resp.listen, self.certificates.get("tls"), balancers_of(config, "resp"))
         else:
             await self.workers.listen(config.resp.listen)
         if self.engine is not None:
@@ -183,7 +184,9 @@ class Node(OperatedNode):
         if (address := self.config.sentinel.listen) is not None:
             self._sentinel = SentinelPort(engine.registry, self.turn, self.config)
             self._opened.push_async_callback(self._sentinel.close)
-            await self._sentinel.clients.listen(address, self.certificates.get("tls"))
+            await self._sentinel.clients.listen(
+                address, self.certificates.get("tls"), balancers_of(self.config, "sentinel")
+            )
 
     def _open_pusher(self) -> None:
         config, http = self.config, self.config.http
@@ -197,7 +200,9 @@ class Node(OperatedNode):
         assert self.pusher is not None
         try:
             if self.workers is None:
-                await self.pusher.start(http.listen, self.certificates.get("http.tls"), http.shared)
+                await self.pusher.start(
+                    http.listen, self.certificates.get("http.tls"), http.shared, balancers_of(config, "http")
+                )
             else:
                 await self.workers.listen_for_http(http.listen, http.shared)
         except OSError as error:

@@ -11,6 +11,7 @@ from typing import Any
 
 from riverbus import limits
 from riverbus.client.connection import encode_command
+from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.security.tls import Certificates
@@ -95,10 +96,14 @@ class Client:
 
 @asynccontextmanager
 async def serving(
-    node: FakeNode | None = None, sessions_max: int = 100, tls: Certificates | None = None, **more: Any
+    node: FakeNode | None = None,
+    sessions_max: int = 100,
+    tls: Certificates | None = None,
+    balancers: Balancers | None = None,
+    **more: Any,
 ) -> AsyncIterator[Front]:
     server = Front(node or FakeNode(), sessions_max, **more)
-    server.address = await server.clients.listen(LOOPBACK, tls)
+    server.address = await server.clients.listen(LOOPBACK, tls, balancers)
     try:
         async with asyncio.timeout(3 * DEADLINE_S):
             yield server

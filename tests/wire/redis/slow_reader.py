@@ -19,6 +19,7 @@ from riverbus.wire.redis.protocol import (
     UNAUTHENTICATED_ARGS_MAX,
     UNAUTHENTICATED_BULK_BYTES_MAX,
     UNAUTHENTICATED_INLINE_BYTES_MAX,
+    UNTRUSTED_HEADER,
 )
 
 
@@ -117,6 +118,8 @@ def _inline(data: bytes, at: int, is_trusted: bool) -> tuple[list[bytes] | str, 
     words = _words(line.removesuffix(b"\r"))
     if words and words[0].lower() in (b"post", b"host:"):
         raise Refused("this port speaks RESP, not HTTP")
+    if re.match(rb"PROXY (TCP[46] |UNKNOWN)|\0\r", line):
+        raise Refused(UNTRUSTED_HEADER)
     return words, at + len(line) + 1
 
 

@@ -1,7 +1,8 @@
 """Gives the connections of a port to their protocols, on the sockets of native/src/sockets/.
 
 With TLS, a protocol gets its connection when the handshake is done. Until then the connection has one of
-TLS_HANDSHAKES_MAX slots, for TLS_HANDSHAKE_S at most.
+TLS_HANDSHAKES_MAX slots, for TLS_HANDSHAKE_S at most. Before that, a balancer's connection waits for its header
+(balancers.py).
 """
 
 from __future__ import annotations
@@ -9,12 +10,14 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from functools import partial
 from typing import cast
 from weakref import WeakValueDictionary
 
 from riverbus import limits
 from riverbus._native import Socket, Sockets
 from riverbus.core.access.logins import host_of
+from riverbus.runtime.clients.balancers import Balancers, HeaderGate
 from riverbus.runtime.descriptors import Newcomers, newcomers_max
 from riverbus.runtime.security import tls
 from riverbus.runtime.security.tls import Certificates, FailureLog
@@ -39,22 +42,25 @@ class Port:
         connect: Callable[[], asyncio.Protocol],
         certificates: Certificates | None = None,
         on_tls_failure: Callable[[], None] = lambda: None,
+        balancers: Balancers | None = None,
     ) -> None:
         """`connect` makes the protocol of a connection. Certificates turn TLS on. Failed handshakes are logged."""
         self._connect = connect
         self._certificates = certificates
         self._on_tls_failure = on_tls_failure
-        self._failures = FailureLog("" if certificates is None else certificates.name)
+        self._failures = FailureLog(partial(tls.warn_of_handshake, "" if certificates is None else certificates.name))
         self._sockets = sockets_of(asyncio.get_running_loop())
         self._listeners: list[int] = []
         self._handshakes: Newcomers[_Handshake] = Newcomers()
+        self._gate = None if balancers is None else HeaderGate(balancers, has_tls=certificates is not None)
 
     def listen(self, listening: socket.socket, backlog: int) -> None:
         """Takes a bound socket over. Raises OSError."""
         accepts = limits.HTTP_ACCEPTS if self._certificates is None else limits.HTTP_ACCEPTS_SEALED
+        on_accepted = self._open if self._gate is None else partial(self._gate.screen, self._open)
         with listening:
             listening.listen(backlog)
-            self._listeners.append(self._sockets.listen(listening.detach(), self._on_accepted, accepts))
+            self._listeners.append(self._sockets.listen(listening.detach(), on_accepted, accepts))
 
     def adopt(self, accepted: socket.socket) -> None:
         """Takes a connection over. If the system can't watch it, it is closed."""
@@ -62,7 +68,10 @@ class Port:
             client = self._sockets.adopt(accepted.detach())
         except OSError:
             return
-        self._on_accepted(client)
+        if self._gate is None:
+            self._open(client)
+        else:
+            self._gate.screen(self._open, client)
 
     def stop_listening(self) -> None:
         """Idempotent."""
@@ -70,19 +79,22 @@ class Port:
             self._sockets.stop_listening(self._listeners.pop())
 
     def close(self) -> None:
-        """Stops listening, and drops the connections that are in their handshake. Idempotent."""
+        """Stops listening, and drops the connections that have no protocol yet. Idempotent."""
         self.stop_listening()
         for handshake in self._handshakes:
             handshake.client.abort()
+        if self._gate is not None:
+            self._gate.close()
 
-    def _on_accepted(self, client: Socket) -> None:
+    def _open(self, client: Socket, *, then: Callable[[Socket], None] | None = None, is_check: bool = False) -> None:
+        """`then` gets the connection instead of a protocol. `is_check`: it may leave before its handshake."""
         if self._certificates is None:
-            self._hand_over(client)
+            (then or self._hand_over)(client)
             return
         if len(self._handshakes) >= newcomers_max(limits.TLS_HANDSHAKES_MAX):
             self._handshakes.give_up().refuse(tls.CROWDED)
         client.start_tls(self._certificates.accepting)
-        handshake = _Handshake(self, client)
+        handshake = _Handshake(self, client, then or self._hand_over, is_check)
         self._handshakes.enter(handshake, host_of(handshake.address))
 
     def _hand_over(self, client: Socket) -> None:
@@ -92,7 +104,7 @@ class Port:
 
     def on_handshake(self, handshake: _Handshake) -> None:
         self._handshakes.leave(handshake)
-        self._hand_over(handshake.client)
+        handshake.then(handshake.client)
 
     def on_handshake_failed(self, handshake: _Handshake) -> None:
         assert self._certificates is not None
@@ -100,6 +112,8 @@ class Port:
         reason = handshake.refusal
         if (failure := handshake.client.tls_failure) is not None:
             reason = tls.explain(*failure, self._certificates.name)
+        elif handshake.is_check and reason == tls.WENT_AWAY:
+            return
         self._on_tls_failure()
         self._failures.say(handshake.address, reason)
 
@@ -107,11 +121,13 @@ class Port:
 class _Handshake(asyncio.Protocol):
     """The protocol of a connection until its handshake is done."""
 
-    __slots__ = ("_deadline", "_port", "address", "client", "refusal")
+    __slots__ = ("_deadline", "_port", "address", "client", "is_check", "refusal", "then")
 
-    def __init__(self, port: Port, client: Socket) -> None:
+    def __init__(self, port: Port, client: Socket, then: Callable[[Socket], None], is_check: bool) -> None:
         self._port = port
         self.client = client
+        self.then = then
+        self.is_check = is_check
         peer = client.getpeername()
         self.address = "?" if peer is None else f"{peer[0]}:{peer[1]}"
         self.refusal = tls.WENT_AWAY

@@ -25,6 +25,7 @@ from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.pusher.tally import CLIENTS, HOST_CLIENTS, Tally
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
+from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.clients.lingering import Lingering
 from riverbus.runtime.clients.output import ClientSocket
 from riverbus.runtime.clients.ports import Port
@@ -374,17 +375,19 @@ class ClientServer:
             if not session.is_closed:
                 cast(ClientConnection, session.output).after_input(session)
 
-    def port(self, certificates: Certificates | None) -> Port:
+    def port(self, certificates: Certificates | None, balancers: Balancers | None = None) -> Port:
         """A way in for clients. Certificates turn TLS on."""
-        self._ports.append(Port(self.new_connection, certificates, partial(self.drop, TLS_FAILED)))
+        self._ports.append(Port(self.new_connection, certificates, partial(self.drop, TLS_FAILED), balancers))
         return self._ports[-1]
 
-    async def listen(self, address: Address, certificates: Certificates | None = None) -> Address:
+    async def listen(
+        self, address: Address, certificates: Certificates | None = None, balancers: Balancers | None = None
+    ) -> Address:
         """Returns the address, with the port that the system chose if it was 0. Certificates turn TLS on.
 
         Raises OSError.
         """
-        listeners, port = await listen_at_all(address, ACCEPT_BACKLOG), self.port(certificates)
+        listeners, port = await listen_at_all(address, ACCEPT_BACKLOG), self.port(certificates, balancers)
         bound = Address(*listeners[0].getsockname()[:2])
         for listening in listeners:
             port.listen(listening, ACCEPT_BACKLOG)

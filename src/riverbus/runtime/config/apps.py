@@ -13,7 +13,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr
 from riverbus import limits
 from riverbus.core.pusher.hooks import EVENTS, is_event
 from riverbus.messages.pusher import App, Webhook
-from riverbus.runtime.config.units import Address, parse_bytes, parse_duration
+from riverbus.runtime.config.units import Address, parse_bytes, parse_duration, reached_text
 from riverbus.runtime.config.users import Section
 from riverbus.wire.redis.parsing import RESERVED_PREFIX
 
@@ -186,7 +186,7 @@ def _begin_alike(one: bytes, other: bytes) -> bool:
 
 def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:
     """The dangers if `listen` can be reached from a network."""
-    reached = f"http.listen: {listen} can be reached from a network"
+    reached = reached_text("http", listen)
     found = []
     for app in [section.app() for section in sections]:
         if min(map(len, app.secrets)) < SECRET_LENGTH_MIN:

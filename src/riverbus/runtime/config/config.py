@@ -19,7 +19,7 @@ from riverbus.runtime.config import apps
 from riverbus.runtime.config.apps import AppSection, with_variables
 from riverbus.runtime.config.sections import LAYERS
 from riverbus.runtime.config.sections import Config as Config
-from riverbus.runtime.config.units import Address
+from riverbus.runtime.config.units import Address, reached_text
 from riverbus.runtime.config.users import Section, read_acl_file
 from riverbus.text_files import read_text
 
@@ -131,7 +131,7 @@ def client_exposures(config: Config, resp: Address, asks_for_certificates: bool,
     problems = []
     if not resp.is_loopback and not asks_for_certificates:
         fix = 'or ask clients for certificates (tls.ca, client_certificates = "required")'
-        reached = f"resp.listen: {resp} can be reached from a network"
+        reached = reached_text("resp", resp)
         if not config.user:
             problems.append(f"{reached}: add a [[user]] with a password, {fix}")
         problems += [

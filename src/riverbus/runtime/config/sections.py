@@ -17,7 +17,7 @@ from riverbus import limits
 from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
 from riverbus.runtime.config.apps import AppSection, apps_of
-from riverbus.runtime.config.units import Address, parse_address, parse_addresses, parse_cluster
+from riverbus.runtime.config.units import Address, Balanced, parse_address, parse_addresses, parse_cluster
 from riverbus.runtime.config.users import ClientTls, GatewayTls, Section, Tls, User
 from riverbus.units import parse_bytes, parse_choice, parse_duration
 
@@ -57,6 +57,19 @@ Addresses = Annotated[tuple[Listen, ...], Field(max_length=limits.NODES_MAX), _i
 Milliseconds = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=_HISTORY_MAX)]
 Bytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=0, le=_HISTORY_MAX)]
 Count = Annotated[int, Field(ge=0, le=_HISTORY_MAX)]
+Networks = Annotated[tuple[IPvAnyNetwork, ...], _if_text(_parts)]
+_BALANCERS = "networks of your TCP balancers, which must send a PROXY protocol header: 10.0.0.0/24,..."
+
+
+class _ClientPort(Section):
+    """A section with `listen` and `proxy_protocol`."""
+
+    @model_validator(mode="after")
+    def _mark_balanced(self) -> Self:
+        values = vars(self)  # the model is frozen
+        if values["proxy_protocol"] and values["listen"].is_loopback:
+            values["listen"] = Balanced(*values["listen"])
+        return self
 
 
 class Node(Section):
@@ -99,7 +112,7 @@ class Node(Section):
     )
 
 
-class Resp(Section):
+class Resp(_ClientPort):
     listen: Listen = Field(default=Address("127.0.0.1", 6380), description="HOST:PORT for Redis clients")
     advertise: Listen | None = Field(
         default=None,
@@ -110,6 +123,7 @@ class Resp(Section):
         default="cluster",
         description='the receivers that PUBLISH counts: "cluster" for those of all nodes, "local" for this node\'s',
     )
+    proxy_protocol: Networks = Field(default=(), description=_BALANCERS)
 
 
 class Sentinel(Section):
@@ -123,6 +137,7 @@ class Sentinel(Section):
     password: SecretStr | None = Field(
         default=None, min_length=1, description="its password, written as in [[user]]; default: no login"
     )
+    proxy_protocol: Networks = Field(default=(), description=_BALANCERS)
 
     @model_validator(mode="after")
     def _is_whole(self) -> Self:
@@ -139,7 +154,7 @@ class Acl(Section):
     file: Path | None = Field(default=None, description="a Redis ACL file; its users are added to those of [[user]]")
 
 
-class Http(Section):
+class Http(_ClientPort):
     listen: Listen = Field(
         default=Address("127.0.0.1", 6001),
         description="HOST:PORT for browsers (Pusher protocol) and for the HTTP API of their backends",
@@ -148,9 +163,10 @@ class Http(Section):
     drain: Milliseconds = Field(
         default=limits.DRAIN_MS_DEFAULT, description="how long a node that stops takes to send its browsers to others"
     )
-    proxies: Annotated[tuple[IPvAnyNetwork, ...], _if_text(_parts)] = Field(
+    proxies: Networks = Field(
         default=(), description="networks of your proxies, whose X-Forwarded-For is believed: 10.0.0.0/8,..."
     )
+    proxy_protocol: Networks = Field(default=(), description=_BALANCERS)
     tls: Tls = Tls()
 
 

@@ -15,6 +15,7 @@ from riverbus.units import parse_bytes as parse_bytes
 from riverbus.units import parse_duration as parse_duration
 
 Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
+_BALANCER = "(balancer)"  # no host has this name
 
 
 class Address(NamedTuple):
@@ -43,6 +44,28 @@ class Address(NamedTuple):
             return ipaddress.ip_address(self.host).is_unspecified
         except ValueError:
             return False
+
+
+class Balanced(Address):
+    """A loopback address behind a balancer. A network reaches it, so no check that trusts loopback may trust it."""
+
+    __slots__ = ()
+
+    @property
+    def is_loopback(self) -> bool:
+        return False
+
+
+def as_reached(listen: Address) -> Address:
+    """A plain address that says as much about who reaches the port. An edge sends it to homes of any release."""
+    return Address(_BALANCER, listen.port) if isinstance(listen, Balanced) else listen
+
+
+def reached_text(section: str, listen: Address) -> str:
+    """Why a network reaches this section's port."""
+    if as_reached(listen).host == _BALANCER:
+        return f"{section}.proxy_protocol: port {listen.port} can be reached from a network, through its balancer"
+    return f"{section}.listen: {listen} can be reached from a network"
 
 
 def ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

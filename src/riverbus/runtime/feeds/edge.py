@@ -25,7 +25,7 @@ from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import AdminServer, edge_application
 from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.config.config import Config, ConfigError
-from riverbus.runtime.config.units import Address
+from riverbus.runtime.config.units import Address, as_reached
 from riverbus.runtime.descriptors import shortage
 from riverbus.runtime.feeds.dialer import Dialer
 from riverbus.runtime.feeds.login import NAME_LENGTH_MAX, ClientPorts
@@ -54,7 +54,8 @@ class EdgeProcess(GatewayDriver, Service):
         super().__init__(config)
         self._reread = reread
         self._dialing = DialingCertificates("gateway.tls", config.gateway.tls)
-        client_ports = ClientPorts(config.resp.listen, config.tls.asks_for_certificates, config.http.listen)
+        resp, http = as_reached(config.resp.listen), as_reached(config.http.listen)
+        client_ports = ClientPorts(resp, config.tls.asks_for_certificates, http)
         self._dialer = Dialer(name_of(config), client_ports, self._tls_for, Random())
         self._finding: asyncio.Task[None] | None = None
         self._poll_at = 0.0

@@ -27,6 +27,7 @@ from riverbus.core.model.membership import name_of
 from riverbus.core.pusher import grants, subscribing
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
+from riverbus.runtime.clients.balancers import Balancers
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import HttpServer, Settings, connection_of
@@ -119,9 +120,11 @@ class PusherServer:
             if session.is_let_in and isinstance(session.output, WebConnection):
                 session.output.update_limit()
 
-    async def start(self, address: Address, certificates: Certificates | None, is_shared: bool) -> Address:
+    async def start(
+        self, address: Address, certificates: Certificates | None, is_shared: bool, balancers: Balancers | None = None
+    ) -> Address:
         """Raises OSError."""
-        return await self.http.start(address, certificates, is_shared)
+        return await self.http.start(address, certificates, is_shared, balancers)
 
     async def send_away(self, drain_s: float) -> None:
         """Stops accepting clients, and disconnects the present ones over `drain_s`. They reconnect at once."""

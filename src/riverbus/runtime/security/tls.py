@@ -41,6 +41,10 @@ _CONNECT = {
     "peer.tls": "is peer.tls set on both nodes?",
     "gateway.tls": "is gateway.tls set at the node, and gateway.tls.ca (--homes-ca) at the edge?",
 }
+_PROXIED = {
+    "tls": "and its address is not in resp.proxy_protocol (sentinel.proxy_protocol on the Sentinel port)",
+    "http.tls": "and its address is not in http.proxy_protocol",
+}
 
 
 def server_context(name: str, tls: Tls) -> ssl.SSLContext:
@@ -167,10 +171,11 @@ class NodeCertificates:
 
 
 class FailureLog:
-    """Logs failed handshakes. If there are many in a short time, it logs one and the number of the others."""
+    """Logs refused connections. If there are many in a short time, it logs one and the number of the others."""
 
-    def __init__(self, name: str) -> None:
-        self._name = name
+    def __init__(self, warn: Callable[..., None]) -> None:
+        """`warn` writes the line, and takes its fields as keywords."""
+        self._warn = warn
         self._loop = asyncio.get_running_loop()
         self._said_at = float("-inf")
         self._unsaid = 0
@@ -180,14 +185,12 @@ class FailureLog:
         if now < self._said_at + _SAID_EVERY_S:
             self._unsaid += 1
             return
-        log.warning(
-            "a client's TLS handshake failed: closed",
-            tls=self._name,
-            address=address,
-            reason=reason,
-            since_last=self._unsaid,
-        )
+        self._warn(address=address, reason=reason, since_last=self._unsaid)
         self._said_at, self._unsaid = now, 0
+
+
+def warn_of_handshake(name: str, **fields: object) -> None:
+    log.warning("a client's TLS handshake failed: closed", tls=name, **fields)
 
 
 class Gate:
@@ -284,6 +287,8 @@ def explain(kind: str, details: str, name: str) -> str:
             return f"{REFUSED}{details}"
         case "plain":
             return f"it does not speak TLS: {_CONNECT[name]}"
+        case "proxied":
+            return f"it sent a PROXY protocol header, {_PROXIED.get(name, 'which this port does not take')}"
         case "anonymous":
             return f"it showed no certificate, and {name}.ca asks for one"
         case "late":

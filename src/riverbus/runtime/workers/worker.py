@@ -19,6 +19,7 @@ import riverbus
 from riverbus import limits
 from riverbus.runtime import collector
 from riverbus.runtime.admin import logs
+from riverbus.runtime.clients.balancers import balancers_of
 from riverbus.runtime.clients.ports import Port
 from riverbus.runtime.config.config import Config, ConfigError
 from riverbus.runtime.config.machine import client_memory_of
@@ -84,7 +85,10 @@ class Worker(GatewayDriver):
         sealed, http_sealed = self.certificates.get("tls"), self.certificates.get("http.tls")
         self._control.reads_max = limits.HTTP_ACCEPTS_SEALED if sealed or http_sealed else limits.HTTP_ACCEPTS
         collector.settle()
-        self._ports = {False: self.clients.port(sealed), True: self.pusher.http.port(http_sealed)}
+        self._ports = {
+            False: self.clients.port(sealed, balancers_of(self.config, "resp")),
+            True: self.pusher.http.port(http_sealed, balancers_of(self.config, "http")),
+        }
         log.info("a worker is ready")
         self.turn.enter()
 

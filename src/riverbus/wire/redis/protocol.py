@@ -38,6 +38,12 @@ _QUOTED = {
 }
 _ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+# Version 1 of the PROXY protocol is a line of text. In version 2, the first line that is not empty is a zero byte.
+_PROXY_HEADERS = (b"PROXY TCP4 ", b"PROXY TCP6 ", b"PROXY UNKNOWN", b"\0\r")
+UNTRUSTED_HEADER = (
+    "a PROXY protocol header is taken only from the addresses in resp.proxy_protocol "
+    "(sentinel.proxy_protocol on the Sentinel port)"
+)
 
 
 def inline_args(line: bytes) -> tuple[bytes, ...]:
@@ -46,6 +52,8 @@ def inline_args(line: bytes) -> tuple[bytes, ...]:
     if args and args[0].lower() in (b"post", b"host:"):
         # As Redis does: a browser lured into sending us a request must not get its body run as commands.
         raise ProtocolError("this port speaks RESP, not HTTP")
+    if line.startswith(_PROXY_HEADERS):
+        raise ProtocolError(UNTRUSTED_HEADER)
     return tuple(args)
 
 
