@@ -1,4 +1,4 @@
-//! The header that a balancer sends before its client's bytes (HAProxy's proxy-protocol.txt, sections 2.1 and 2.2).
+//! The header that a balancer sends before its client's bytes (HAProxy's PROXY protocol, sections 2.1 and 2.2).
 //!
 //! ppp has the grammar of both versions. This file finds the header's end however the input is cut, and does no I/O.
 //! Only the source address is used: the destination and the TLVs are skipped.
