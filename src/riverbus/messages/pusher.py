@@ -15,10 +15,12 @@ import msgspec
 from riverbus.limits import (
     STREAM_BYTES_DEFAULT,
     WEB_CHANNEL_LENGTH_MAX,
+    WEB_CHANNELS_MAX,
     WEB_EVENT_BYTES_MAX,
     WEB_EVENTS_PER_SECOND,
     WEB_GRACE_S,
     WEB_MEMBERS_MAX,
+    WEB_USER_BYTES_MAX,
     WEB_USER_LENGTH_MAX,
 )
 from riverbus.messages import MessageId
@@ -92,6 +94,8 @@ class App(
     is_enabled: bool = True
     has_counts: bool = False  # are web clients sent a channel's subscriber count?
     members_max: int = WEB_MEMBERS_MAX  # in one presence channel
+    member_bytes_max: int = WEB_USER_BYTES_MAX  # a member's id and info, as JSON
+    channels_max: int = WEB_CHANNELS_MAX  # of each web client
     data_max: int = WEB_EVENT_BYTES_MAX  # the bytes of an event's data
     client_events_per_second: int = WEB_EVENTS_PER_SECOND  # for each web client
     # At each node; 0: no limit.

@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus._native import catalog_partition
@@ -18,7 +19,7 @@ from riverbus.wire.redis.table import command_of
 from tests.core.cold_node import ColdNode
 from tests.core.delivery.durable.test_connection import come_back, messages
 from tests.core.fakes import ask, error_text, publish, words_of, xadd
-from tests.core.pusher.browser import Browser, edge_of, say
+from tests.core.pusher.browser import APP, Browser, edge_of, say
 from tests.core.seeds import seeds
 from tests.core.state.test_on_disk import finished
 
@@ -206,9 +207,9 @@ def test_a_durable_pattern_finds_its_cold_channels(node, client, monkeypatch):
     assert sorted(messages(come_back(node).do(subscribe))) == names
 
 
-def test_a_page_resumes_from_disk_and_its_waiting_subscriptions_are_limited(node, monkeypatch):
-    monkeypatch.setattr(limits, "WEB_CHANNELS_MAX", 2)
-    browser = Browser(edge_of(node))
+def test_a_page_resumes_from_disk_and_its_waiting_subscriptions_are_limited(node):
+    app = replace(APP, channels_max=2)
+    browser = Browser(edge_of(node, app), app)
     say(node, "news", "a", "b", "c")
     node.settle()
     node.cool()

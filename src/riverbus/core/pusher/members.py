@@ -94,7 +94,7 @@ class Presence:
             return  # it waits already
         try:
             signed_in = None if wanted.channel_data else session.signed_in
-            member, info = signed_in or read_member(wanted.channel_data or "")
+            member, info = signed_in or read_member(wanted.channel_data or "", session.app.member_bytes_max)
         except ValueError as error:
             subscribing.refuse(session, wanted.channel, str(error), 401)
             return
@@ -102,8 +102,8 @@ class Presence:
         if member not in present and len(present) >= session.app.members_max:
             self._refuse_full(session, wanted, channel)
             return
-        if len(session.member_of) >= limits.WEB_CHANNELS_MAX:
-            subscribing.refuse(session, wanted.channel, "this client is in too many channels", 413)
+        if len(session.member_of) >= session.app.channels_max:
+            subscribing.refuse(session, wanted.channel, subscribing.TOO_MANY.format(session.app.channels_max), 413)
             return
         wait = _Wait(wanted, self._backend.time(), info)
         self.hold(session, channel, member, wait, hooks_wanted(session.app) & ~COUNTS)
@@ -411,23 +411,23 @@ _signed = msgspec.json.Decoder(_Signed)
 _ids: msgspec.json.Decoder[int | str] = msgspec.json.Decoder(int | str)
 
 
-def read_member(channel_data: str) -> tuple[bytes, bytes]:
+def read_member(channel_data: str, bytes_max: int = limits.WEB_USER_BYTES_MAX) -> tuple[bytes, bytes]:
     """The member's id and info. Raises ValueError, which says what is wrong."""
     try:
         signed = decode_json(_signed, channel_data)
     except RecursionError:
         raise ValueError("channel_data is nested too deeply") from None
-    return member_of(signed.user_id, signed.user_info)
+    return member_of(signed.user_id, signed.user_info, bytes_max)
 
 
-def member_of(user_id: int | str, user_info: msgspec.Raw) -> tuple[bytes, bytes]:
+def member_of(user_id: int | str, user_info: msgspec.Raw, bytes_max: int) -> tuple[bytes, bytes]:
     """Like `read_member`, for values that are decoded already."""
     member = str(user_id)
     if not 0 < len(member) <= limits.WEB_USER_LENGTH_MAX:
         raise ValueError(f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
     info = b'{"user_id":%b%b%b}' % (msgspec.json.encode(user_id), _MIDDLE, bytes(user_info))
-    if len(info) > limits.WEB_USER_BYTES_MAX:
-        raise ValueError(f"what is said of a user has at most {limits.WEB_USER_BYTES_MAX} bytes")
+    if len(info) > bytes_max:
+        raise ValueError(f"this user has {len(info)} bytes, and may have {bytes_max}: the app's setting is member_bytes")
     return member.encode(), info
 
 

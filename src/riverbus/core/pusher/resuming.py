@@ -87,7 +87,7 @@ class NamedSession(WebSession):
         """The digests of the client's channels, and of those that it may still come back to."""
         digests = {crc32(channel) for channel in self.subscribed["bus"]}
         if self.is_returning:
-            if self.digests is None or len(self.digests) > limits.WEB_CHANNELS_MAX:  # or each return would add some
+            if self.digests is None or len(self.digests) > self.app.channels_max:  # or each return would add some
                 return None
             digests |= self.digests
         return tuple(sorted(digests))

@@ -35,6 +35,7 @@ SUCCEEDED, FAILED, CACHE_MISS = (
     "pusher:cache_miss",
 )
 NO_NAME = f"a channel's name has 1 to {limits.WEB_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
+TOO_MANY = "a connection may have {} channels: the app's setting is channels_per_connection"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _NO_RIGHT = "the token's rights.subscribe does not have {}"
 _PRESENCE = "presence-"
@@ -199,8 +200,8 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
             return f"auth is not the signature of {texts[0]} by this app's secret", 401
     held = session.subscribed["bus"]
-    if len(held) + len(session.joining) >= limits.WEB_CHANNELS_MAX and channel not in held:
-        return f"a client may subscribe to {limits.WEB_CHANNELS_MAX} channels", 413
+    if len(held) + len(session.joining) >= app.channels_max and channel not in held:
+        return TOO_MANY.format(app.channels_max), 413
     return None
 
 

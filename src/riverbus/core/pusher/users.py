@@ -69,7 +69,7 @@ class SignedIn:
             return
         try:
             signed = decode_json(_signed, user_data)
-            member = member_of(signed.id, signed.user_info)
+            member = member_of(signed.id, signed.user_info, session.app.member_bytes_max)
         except (ValueError, RecursionError) as error:
             session.fail(Failure(_REFUSED, f"user_data: {error}", stays=True))
             return

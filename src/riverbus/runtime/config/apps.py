@@ -65,6 +65,7 @@ Origin = Annotated[str, AfterValidator(_origin)]
 Retry = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=24 * 3_600_000)]
 Grace = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=60_000)]
 Data = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=100 * limits.KIB)]
+MemberBytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=limits.WEB_USER_BYTES_HIGHEST)]
 StreamTtl = Annotated[int, BeforeValidator(parse_duration), Field(ge=1000, le=1000 * limits.STREAM_TTL_S_MAX)]
 StreamBytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, lt=2**53)]
 
@@ -101,6 +102,8 @@ class AppSection(Section):
     client_events: bool = True
     subscription_count: bool = False
     members: int = Field(default=limits.WEB_MEMBERS_MAX, ge=1, le=10_000)
+    member_bytes: MemberBytes = limits.WEB_USER_BYTES_MAX
+    channels_per_connection: int = Field(default=limits.WEB_CHANNELS_MAX, ge=1, le=limits.WEB_CHANNELS_HIGHEST)
     data: Data = limits.WEB_EVENT_BYTES_MAX
     client_events_per_second: int = Field(default=limits.WEB_EVENTS_PER_SECOND, ge=1)
     connections: int = Field(default=0, ge=0)
@@ -126,6 +129,8 @@ class AppSection(Section):
             is_enabled=self.enabled,
             has_counts=self.subscription_count,
             members_max=self.members,
+            member_bytes_max=self.member_bytes,
+            channels_max=self.channels_per_connection,
             data_max=self.data,
             client_events_per_second=self.client_events_per_second,
             web_clients_max=self.connections,
