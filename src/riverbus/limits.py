@@ -422,9 +422,10 @@ WEB_CHANNELS_HIGHEST = 4096  # the most that an app may allow: a client's end le
 WEB_SOCKETS_MAX = 8  # earlier socket ids that a client may name
 WEB_SOCKET_LENGTH_MAX = 64  # no node gives a longer socket id
 WEB_USER_LENGTH_MAX = 128  # a member's id, as Pusher has it
-WEB_USER_BYTES_MAX = 2 * KIB  # all that an app says about a member: each member gets the whole list
+WEB_USER_BYTES_MAX = 2 * KIB  # a member's id and info, unless its app says otherwise
 WEB_USER_BYTES_HIGHEST = 16 * KIB  # the most that an app may allow: with its escapes it fits WEB_MESSAGE_BYTES_MAX
 WEB_MEMBERS_MAX = 1000  # in one channel, unless the app says otherwise: joining costs the square of it
+WEB_LIST_BYTES_MAX = 20 * MIB  # an app's `members` times `member_bytes`: each member gets this list in one message
 WEB_WATCHED_MAX = 100  # users of whom a client learns whether they are online, as Pusher has it
 DEMO_ANSWERS_MAX = 100  # that a node's demo writes at once: each costs ten commits a second
 WEB_GRACE_S = 3.0  # a member whose client is gone stays so long: a tab that reloads is back by then
@@ -432,6 +433,7 @@ WEB_ALONE_S = 10  # a node without a majority for so long sends its web clients 
 WEB_LEAVE_S = 5  # about one in so many clients leaves each second, so that others need not take all at once
 WEB_JOIN_S = 5.0  # a client waits so long for the log to take it; then it had better try another node
 PRESENCE_MEMBERS_MAX = 131_072  # members of a shard's channels, by the nodes that hold them: some 600 bytes each
+PRESENCE_BYTES_MAX = 192 * MIB  # their infos, from level 10 on: a gateway that lags gets them in one frame
 PRESENCE_UPDATE_MAX = 1024  # so many members come or go in one operation of the log: 5 ms
 PRESENCE_NOTIFIED_MAX = 65_536  # one operation causes at most so many notices of one member to another
 HOOKS_MAX = 65_536  # so many hooks of a shard wait for webhooks that take none; the oldest go first
@@ -522,6 +524,8 @@ assert MESSAGE_BYTES_MAX < VALUE_BYTES_MAX < FIELDS_BYTES_MAX < 2 * FIELDS_BYTES
 assert VALUE_BYTES_MAX <= POPPED_BYTES_MAX < 2 * FIELDS_BYTES_MAX < OUTBOX_REPLIES_BYTES_MAX
 assert STEP_WORK <= STEPPED_FROM_WORK < OLD_SCRIPT_WORK_MAX < COMMAND_WORK_MAX < TRANSACTION_WORK_MAX
 assert WEB_SILENT_S + WEB_POLL_S < PROXY_PATIENCE_S  # a client may have been checked just before
+assert 3 * WEB_USER_BYTES_HIGHEST < WEB_MESSAGE_BYTES_MAX, "a client's escapes may triple a member's JSON"
+assert 3 * WEB_LIST_BYTES_MAX < OUTBOX_REPLIES_BYTES_MAX, "the list has each id twice, and escapes"
 assert EVENTS_PER_REQUEST_MAX * 6 * WEB_EVENT_BYTES_MAX < API_BODY_BYTES_MAX  # JSON may write a byte as 6
 assert COMMAND_BYTES_MAX + COMMAND_ARGS_MAX * STORED_PREFIX_BYTES < OPERATION_BYTES_MAX < PEER_FRAME_BYTES_MAX - MIB
 assert COMBINED_BYTES_MAX + COMBINED_ELEMENTS_MAX * 256 < COMBINED_MEMORY_MAX

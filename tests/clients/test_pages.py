@@ -18,9 +18,11 @@ import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosedError
 
+from riverbus import limits
 from riverbus.messages.pusher import Failure
 from tests.clients.test_applications import client_urls
 from tests.kit.cluster import Cluster, running
+from tests.kit.edges import with_edges
 from tests.kit.plugin import variation
 from tests.runtime.pusher.edges import serving
 
@@ -89,6 +91,20 @@ def test_laravel_echo_hears_what_laravel_broadcasts_through_redis(cluster: Clust
         "heard": [[0, 1], [0, 3], [1, 1], [1, 2], [1, 3]],
         "whispers": [[1, "ann"]],
     }
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("most", [350, variation(limits.WEB_CHANNELS_HIGHEST)])
+async def test_pusher_js_has_as_many_channels_and_as_large_a_member_as_its_app_allows(tmp_path: Path, most) -> None:
+    """At a node, and at an edge, which learns the limits from the node."""
+    config = '[[app]]\nid = "1"\nkey = "app-key"\nsecret = "app-secret"\nmember_bytes = "16KiB"\n'
+    config += f"channels_per_connection = {most}\n"
+    refused = [f"a connection may have {most} channels: the app's setting is channels_per_connection"]
+    each = {"subscribed": most, "refused": refused, "again": most, "heard": most}
+    async with with_edges(tmp_path, nodes=1, config=config) as (cluster, edges):
+        for place in (cluster, Cluster(edges)):
+            found = await asyncio.to_thread(outcome, place, "pusher_many", str(most))
+            assert found == {"public": each, "private": each, "presence": each, "hasWholeInfo": True}
 
 
 @pytest.mark.uvloop

@@ -50,8 +50,6 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
             return f"the token's sub must have 1 to {limits.WEB_USER_LENGTH_MAX} characters"
         if "\n" in str(self.sub):  # the path that revokes its tokens could not name it
             return "the token's sub must not have a line break"
-        if len(self.member()) > limits.WEB_USER_BYTES_MAX:
-            return f"the token's info and sub may have {limits.WEB_USER_BYTES_MAX} bytes as a member's JSON"
         if len(rights) > limits.TOKEN_RIGHTS_MAX:
             return f"the token's rights may have {limits.TOKEN_RIGHTS_MAX} names in all"
         if any(not right or "*" in right[:-1] for right in rights):

@@ -7,26 +7,27 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.commands import WebClientOpen, WebClientsLost
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.service import PusherService
 from riverbus.messages import NotAccepted
-from riverbus.messages.pusher import Pong, Quit
+from riverbus.messages.pusher import App, Pong, Quit
 from tests.core.fakes import FakeNode, FakeOutput
 from tests.core.pusher import attending
-from tests.core.pusher.browser import SUCCEEDED, Browser, say
+from tests.core.pusher.browser import APP, SUCCEEDED, Browser, say
 from tests.core.shapes import oldest_level
 
 
 class Named(Browser):
     """As pusher-js: it subscribes when it is greeted, and answers pings."""
 
-    def __init__(self, pusher: PusherService, *channels: str, name: str = "x7k2") -> None:
+    def __init__(self, pusher: PusherService, *channels: str, name: str = "x7k2", app: App = APP) -> None:
         self.channels = channels
         self.name = name
-        super().__init__(pusher)
+        super().__init__(pusher, app)
 
     def connect(self, pusher: PusherService) -> None:
         self.pusher, self.output = pusher, FakeOutput()
@@ -300,10 +301,10 @@ def test_a_page_that_resumes_by_its_name_misses_nothing(steps: list[str]) -> Non
 
 
 def test_the_log_keeps_no_ever_longer_list_of_a_page_that_always_comes_back_with_other_channels(
-    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+    node: FakeNode,
 ) -> None:
-    monkeypatch.setattr(limits, "WEB_CHANNELS_MAX", 2)
-    page = Named(attending.edge_of(node), "news")
+    app = replace(APP, channels_max=2)
+    page = Named(attending.edge_of(node, app), "news", app=app)
     for number in range(10):
         let(node, page)
         page.channels = (f"other-{number}",)

@@ -74,6 +74,19 @@ def test_what_is_good_enough_for_one_machine_is_refused_on_a_network(apps: list[
         configured(*apps, http={"listen": "0.0.0.0:6001"})
 
 
+def test_a_connection_s_channels_and_a_member_s_size_have_settings_with_bounds() -> None:
+    usual, large = apps_of(configured(ONE, {**TWO, "channels_per_connection": 4096, "member_bytes": "16KiB"}).app)
+    assert [(app.channels_max, app.member_bytes_max) for app in (usual, large)] == [(256, 2048), (4096, 16_384)]
+    configured({**ONE, "members": 10_000})
+    for wrong, problem in (
+        ({"channels_per_connection": 4097}, "channels_per_connection"),
+        ({"member_bytes": "17KiB"}, "member_bytes"),
+        ({"member_bytes": "3KiB", "members": 10_000}, "members times member_bytes may be 20 MiB"),
+    ):
+        with pytest.raises(ConfigError, match=problem):
+            configured({**ONE, **wrong})
+
+
 def test_an_app_has_limits() -> None:
     given = {"connections": 7, "connections_per_second": 6, "events_per_second": 5, "client_events_per_second": 4}
     (app,) = apps_of(configured({**ONE, **given, "data": "100KiB"}).app)

@@ -96,7 +96,7 @@ async def test_a_revocation_at_one_node_holds_at_all_and_a_bad_one_is_refused(mo
         ({"ttl": 86_401}, "24 hours"),
         ({"ttl": float("nan")}, "24 hours"),
         ({"user": ""}, "sub"),
-        ({"info": "x" * 2048}, "info"),
+        ({"info": "x" * 8192}, "8192 bytes"),
         ({"read": ["a*b"]}, "rights"),
         ({"read": ["x" * 100] * 100}, "8192 bytes"),
     ],

@@ -227,11 +227,11 @@ class Feeds:
     def on_write(self, command: Command, outcome: object) -> None:
         assert self._items is not None
         if isinstance(command, PresenceUpdate):
-            presence = self._node.shards[self._shard].replica.machine.keyspace.presence
-            if presence.is_full:  # it has left some out
-                come = [each for each in command.come if presence.is_held(command.origin, each[:2])]
+            space = self._node.shards[self._shard].replica.machine.keyspace
+            if is_full := space.presence.is_full(space.level):  # it has left some out
+                come = [each for each in command.come if space.presence.is_held(command.origin, each[:2])]
                 command = command._replace(come=tuple(come))
-            self._items.append(records.PresenceUpdated(self._shard, command, presence.is_full))
+            self._items.append(records.PresenceUpdated(self._shard, command, is_full))
         elif isinstance(command, Dismiss):
             self._items.append(records.UserDismissed(command))
         elif isinstance(command, WebClientsLost):

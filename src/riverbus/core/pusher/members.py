@@ -102,9 +102,6 @@ class Presence:
         if member not in present and len(present) >= session.app.members_max:
             self._refuse_full(session, wanted, channel)
             return
-        if len(session.member_of) >= session.app.channels_max:
-            subscribing.refuse(session, wanted.channel, subscribing.TOO_MANY.format(session.app.channels_max), 413)
-            return
         wait = _Wait(wanted, self._backend.time(), info)
         self.hold(session, channel, member, wait, hooks_wanted(session.app) & ~COUNTS)
 
@@ -164,11 +161,16 @@ class Presence:
             self.quit(session, channel, session.app.grace_s)
 
     def on_writable(self, session: WebSession) -> None:
-        """Sends the current lists to a client that missed changes while its socket was full, as after a reconnect."""
+        """Sends the current lists to a client that missed changes while its socket was full, as after a reconnect.
+
+        Its subscriptions that have waited for room go on.
+        """
         missed, session.missed_members = session.missed_members, {}
         for channel in missed:
             if session in self._audience.get(channel, ()):
                 self._send_list(session, channel)
+            elif channel in session.member_of:
+                self._recheck((channel, session.member_of[channel]))
 
     # --- reconciling the log ------------------------------------------------------------------------------------------
 
@@ -299,6 +301,9 @@ class Presence:
             if len(members) > most and member not in islice(members, most):  # many have come at the same time
                 self._refuse_full(session, wait.wanted, channel)
                 continue
+            if session.is_blocked:  # the lists of all its channels may be more than a client can leave unread
+                session.missed_members[channel] = None
+                continue
             subscribing.with_history(session, wait.wanted, channel, partial(self._confirm, session, pair, local, wait))
             subscribed += 1
         return subscribed
@@ -312,7 +317,8 @@ class Presence:
 
     def _refuse_full(self, session: WebSession, wanted: Join, channel: bytes) -> None:
         self.quit(session, channel)
-        subscribing.refuse(session, wanted.channel, "this channel has as many members as it may", 413)
+        reason = f"a channel may have {session.app.members_max} members: the app's setting is members"
+        subscribing.refuse(session, wanted.channel, reason, 413)
 
     def _list_for(self, session: WebSession, channel: bytes) -> subscribing.Answer:
         """The list for one client, with the info that was signed for it.
@@ -427,7 +433,9 @@ def member_of(user_id: int | str, user_info: msgspec.Raw, bytes_max: int) -> tup
         raise ValueError(f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
     info = b'{"user_id":%b%b%b}' % (msgspec.json.encode(user_id), _MIDDLE, bytes(user_info))
     if len(info) > bytes_max:
-        raise ValueError(f"this user has {len(info)} bytes, and may have {bytes_max}: the app's setting is member_bytes")
+        raise ValueError(
+            f"this user has {len(info)} bytes, and may have {bytes_max}: the app's setting is member_bytes"
+        )
     return member.encode(), info
 
 
@@ -437,15 +445,21 @@ def parts_of(info: bytes) -> tuple[msgspec.Raw, msgspec.Raw]:
     return msgspec.Raw(user_id), msgspec.Raw(user_info or b"null")
 
 
-@lru_cache(16_384)
 def _listed(member: bytes, info: bytes) -> tuple[bytes, bytes]:
-    """The id, and the `id:info` pair, as JSON. Cached, because each change rebuilds a channel's whole list."""
+    """The id, and the `id:info` pair, as JSON."""
     user_id, user_info = parts_of(info)
     return bytes(user_id), b"%b:%b" % (msgspec.json.encode(member.decode()), bytes(user_info))
 
 
+# Each change rebuilds a channel's whole list. Large infos stay out of the cache, which outlasts their members.
+_cached = lru_cache(16_384)(_listed)
+
+
 def list_of(members: Mapping[bytes, Present]) -> msgspec.Raw:
     """The list of members that a client gets when it subscribes."""
-    parts = [_listed(member, present.info) for member, present in members.items()]
+    parts = [
+        (_cached if len(present.info) <= limits.WEB_USER_BYTES_MAX else _listed)(member, present.info)
+        for member, present in members.items()
+    ]
     ids, infos = b",".join([user_id for user_id, _ in parts]), b",".join([info for _, info in parts])
     return msgspec.Raw(b'{"presence":{"ids":[%b],"hash":{%b},"count":%d}}' % (ids, infos, len(parts)))

@@ -35,7 +35,6 @@ SUCCEEDED, FAILED, CACHE_MISS = (
     "pusher:cache_miss",
 )
 NO_NAME = f"a channel's name has 1 to {limits.WEB_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
-TOO_MANY = "a connection may have {} channels: the app's setting is channels_per_connection"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _NO_RIGHT = "the token's rights.subscribe does not have {}"
 _PRESENCE = "presence-"
@@ -90,6 +89,7 @@ class Answer:
             frame = session.encoder.notice(Notice(SUCCEEDED, self._said, name, offset))
             self._frames[session.encoder.key] = offset, frame
         session.send(frame)
+        session.registry.queue.spend(len(frame) // limits.KIB)  # a list of members may have megabytes
 
 
 def begin(session: WebSession, wanted: Join, channel: bytes, then: Callable[[], None] = lambda: None) -> None:
@@ -199,10 +199,23 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
         texts = _signed_texts(session.socket_id, wanted)
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
             return f"auth is not the signature of {texts[0]} by this app's secret", 401
+    if _is_one_too_many(session, channel):
+        return f"a connection may have {app.channels_max} channels: the app's setting is channels_per_connection", 413
     held = session.subscribed["bus"]
-    if len(held) + len(session.joining) >= app.channels_max and channel not in held:
-        return TOO_MANY.format(app.channels_max), 413
+    if len(held) + len(session.joining) > limits.WEB_CHANNELS_MAX and not session.registry.has_room_for_subscriptions:
+        return None if channel in held else ("subscriptions take all of this node's limits.client_memory", 413)
     return None
+
+
+def _is_one_too_many(session: WebSession, channel: bytes) -> bool:
+    """Channels that still wait for the disk or the log count too. A signed-in user's own channel does not."""
+    held, joining, member_of = session.subscribed["bus"], session.joining, session.member_of
+    if len(held) + len(joining) + len(member_of) < session.app.channels_max:
+        return False
+    channels = {*held, *joining, *member_of}
+    if session.signed_in is not None:
+        channels.discard(session.app.prefix + USER_CHANNEL.encode() + session.signed_in[0])
+    return len(channels) >= session.app.channels_max and channel not in channels
 
 
 def _signed_texts(socket_id: str, wanted: Join) -> list[str]:

@@ -27,8 +27,9 @@ from riverbus.commands import (
     PresenceMember,
     PresenceUpdate,
 )
+from riverbus.core.model.levels import LEVEL_MIN, PRESENCE_BYTES
 from riverbus.core.model.presence import MemberChange, Pair, Present
-from riverbus.limits import HOOKS_BYTES_MAX, HOOKS_MAX, PRESENCE_MEMBERS_MAX
+from riverbus.limits import HOOKS_BYTES_MAX, HOOKS_MAX, PRESENCE_BYTES_MAX, PRESENCE_MEMBERS_MAX
 
 MEMBER_COST = 600  # the memory of an origin that holds a member, without names and info
 ROOM_COST = 400
@@ -55,12 +56,12 @@ class PresenceState:
         self.rooms: dict[bytes, Room] = {}
         self.origins: dict[int, dict[Pair, None]] = {}  # the members that each origin holds
         self.count = 0  # the number of pairs in `origins`
+        self.info_bytes = 0  # of those pairs
         self.counted: dict[bytes, int] = {}  # the last subscriber count of each channel whose app wants to know it
         self.memory = 0
 
-    @property
-    def is_full(self) -> bool:
-        return self.count >= PRESENCE_MEMBERS_MAX
+    def is_full(self, level: int) -> bool:
+        return self.count >= PRESENCE_MEMBERS_MAX or (level >= PRESENCE_BYTES and self.info_bytes >= PRESENCE_BYTES_MAX)
 
     def members(self, channel: bytes) -> dict[bytes, Present]:
         """The members of a channel, in the order in which they came."""
@@ -70,14 +71,14 @@ class PresenceState:
     def is_held(self, origin: int, pair: Pair) -> bool:
         return pair in self.origins.get(origin, ())
 
-    def change(self, command: PresenceUpdate, epoch: int) -> list[MemberChange]:
+    def change(self, command: PresenceUpdate, epoch: int, level: int = LEVEL_MIN) -> list[MemberChange]:
         """Applies who has gone and who has come. A member that comes while the shard is full is left out."""
         changes: list[MemberChange] = []
         for channel, member in command.gone:
             if self.is_held(command.origin, (channel, member)):
                 changes += self._leave(command.origin, channel, member, epoch)
         for joining in command.come:
-            if not self.is_full and not self.is_held(command.origin, joining[:2]):
+            if not self.is_full(level) and not self.is_held(command.origin, joining[:2]):
                 changes += self._come(command.origin, joining, epoch)
         return changes
 
@@ -110,6 +111,7 @@ class PresenceState:
         if not self.origins[origin]:
             del self.origins[origin]
         self.count -= 1
+        self.info_bytes -= len(info)
         self.memory -= MEMBER_COST + len(member) + len(info)
         if origins:
             members[member] = Present(info, origins)
@@ -145,6 +147,7 @@ class PresenceState:
     def _hold(self, origin: int, channel: bytes, member: bytes, info: bytes) -> None:
         self.origins.setdefault(origin, {})[channel, member] = None
         self.count += 1
+        self.info_bytes += len(info)
         self.memory += MEMBER_COST + len(member) + len(info)
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
@@ -182,6 +185,7 @@ class PresenceState:
         }
         assert held.keys() == {(origin, *pair) for origin, pairs in self.origins.items() for pair in pairs}
         assert self.count == len(held) <= PRESENCE_MEMBERS_MAX
+        assert self.info_bytes == sum(size - len(member) for (_, _, member), size in held.items())
         assert all(self.origins.values())
         assert self.counted.keys() == {channel for channel, room in self.rooms.items() if room.hooks & COUNTS}
         assert all(room.members for room in self.rooms.values())

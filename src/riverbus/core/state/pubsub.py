@@ -84,7 +84,7 @@ def save_cursors(space: Keyspace, command: commands.DurableSave) -> Reply:
 
 
 def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
-    changes = space.presence.change(command, space.store.epoch)
+    changes = space.presence.change(command, space.store.epoch, space.level)
     space.hooks.add(hook for each in changes for hook in member_hooks(each.hooks, each.channel, each.member))
     return _charged(space, changes)
 

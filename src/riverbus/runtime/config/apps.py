@@ -6,9 +6,9 @@ import json
 import re
 from collections.abc import Mapping
 from itertools import product, starmap
-from typing import Annotated, Any
+from typing import Annotated, Any, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr
+from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr, model_validator
 
 from riverbus import limits
 from riverbus.core.pusher.hooks import EVENTS, is_event
@@ -115,6 +115,13 @@ class AppSection(Section):
     stream_prefix: str | None = Field(default=None, max_length=200)  # None: the prefix and `stream:`
     stream_ttl: StreamTtl | None = None
     stream_bytes: StreamBytes = limits.STREAM_BYTES_DEFAULT
+
+    @model_validator(mode="after")
+    def _list_fits(self) -> Self:
+        if self.members * self.member_bytes > limits.WEB_LIST_BYTES_MAX:
+            most = limits.WEB_LIST_BYTES_MAX // limits.MIB
+            raise ValueError(f"members times member_bytes may be {most} MiB: each member gets the whole list")
+        return self
 
     def app(self) -> App:
         return App(
