@@ -411,6 +411,12 @@ TOKEN_SECRET_BYTES_MIN = 32  # RFC 7518, section 3.2: whoever has one token can 
 TOKEN_CACHE_BYTES = 16 * MIB  # the tokens that a process has read: about 10,000 usual ones
 REVOCATIONS_MAX = 10_000  # users of all apps; a gateway gets them in one record
 
+# Apps that operators add (core/access/apps.py). A change of the first three needs a level.
+APPS_MAX = 1000  # a gateway gets all of them with each change
+APP_BYTES_MAX = 8 * KIB  # the settings of one
+APP_IDS_MAX = 50_000  # with those of removed apps, which are never forgotten: up to 20 MiB
+APP_SPREAD_S = 2.0  # a change waits so long for nodes and gateways that are behind
+
 # Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
 WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it
 WEB_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own
@@ -537,6 +543,7 @@ assert 6 * OPERATION_BYTES_MAX < PEER_OUTBOX_BYTES_MAX, "a follower that is far 
 assert OUTBOX_LOW_BYTES < OUTBOX_HIGH_BYTES < OUTBOX_REPLIES_BYTES_MAX
 assert 2 * OUTBOX_REPLIES_BYTES_MAX < FEED_RECORD_BYTES_MAX < FEED_FRAME_BYTES_MAX - 2 * FEED_BACKLOG_BYTES
 assert BEHIND_READ_BYTES <= OUTBOX_HIGH_BYTES
+assert APPS_MAX * APP_BYTES_MAX < FEED_BACKLOG_BYTES
 assert ANSWER_BYTES_MAX < PEER_FRAME_BYTES_MAX
 assert len(b"durable:") + DURABLE_NAME_BYTES_MAX <= CLIENT_NAME_BYTES_MAX
 assert DURABLE_TARGETS_MAX <= DURABLE_CURSORS_PER_NAME_MAX

@@ -9,6 +9,7 @@ import typer
 
 import riverbus
 from riverbus.cli import output
+from riverbus.cli.apps import app_commands
 from riverbus.cli.backup import backup_commands, restore, salvage
 from riverbus.cli.bench import bench
 from riverbus.cli.bridge import bridge
@@ -47,6 +48,7 @@ for panel, commands in _PANELS.items():
     for command in commands:
         app.command(rich_help_panel=panel)(command)
 app.add_typer(config_commands, name="config", rich_help_panel="Run a node")
+app.add_typer(app_commands, name="app", rich_help_panel="Change a cluster")
 app.add_typer(backup_commands, name="backup", rich_help_panel="Change a cluster")
 
 

@@ -12,6 +12,8 @@ import typer
 
 from riverbus import limits
 from riverbus.cli import output
+from riverbus.cli.admin_client import Cluster, with_cluster
+from riverbus.cli.apps import path_of
 from riverbus.cli.options import as_seconds, secret_in
 from riverbus.messages.tokens import Rights, issue
 
@@ -19,7 +21,9 @@ _SECRET_VARIABLE = "RIVERBUS_APP_SECRET"
 _RIGHT = "A name, or a prefix and `*`. It may be repeated."
 
 
+@with_cluster
 def token(
+    cluster: Cluster,
     read: Annotated[list[str] | None, typer.Option(help=f"Streams that it may read. {_RIGHT}")] = None,
     write: Annotated[list[str] | None, typer.Option(help=f"Streams that it may write. {_RIGHT}")] = None,
     subscribe: Annotated[list[str] | None, typer.Option(help=f"Private and presence channels. {_RIGHT}")] = None,
@@ -30,22 +34,26 @@ def token(
     ] = "1h",  # type: ignore[assignment]
     secret_file: Annotated[Path | None, typer.Option(help="A file with the app's secret.")] = None,
     config: Annotated[Path | None, typer.Option(help="Instead of --secret-file: a node's configuration.")] = None,
-    app: Annotated[str | None, typer.Option(help="The app's id, if --config has several.")] = None,
+    app: Annotated[str | None, typer.Option(help="The app's id. Without --config, a running node signs.")] = None,
 ) -> None:
-    """Print a token for a browser. Without a file, it is signed with RIVERBUS_APP_SECRET, or for the built-in app."""
+    """Print a token for a browser. Without a file or --app, the secret is RIVERBUS_APP_SECRET or the built-in one."""
     from riverbus.runtime.config.apps import BUILT_IN
 
-    if (secret_file and config) or (app and not config):
-        output.fail("give either --secret-file, or --config and perhaps --app", code=output.USAGE)
+    if secret_file and (config or app):
+        output.fail("--secret-file goes with neither --config nor --app", code=output.USAGE)
+    with output.usage_errors("--info: "):
+        about = None if info is None else msgspec.json.decode(info, type=msgspec.Raw)
+    rights = Rights(tuple(read or ()), tuple(write or ()), tuple(subscribe or ()))
+    if app is not None and config is None:
+        asked = {"rights": rights, "user": user, "info": about, "ttl_s": ttl}
+        output.say(cluster.ask("POST", f"{path_of(app)}/token", dict[str, str], asked)["token"])
+        return
     if secret_file is not None:
         secret = secret_in(secret_file, "--secret-file")
     else:
         secret = _configured_secret(config, app) if config else os.environ.get(_SECRET_VARIABLE, BUILT_IN.secret)
     if secret != BUILT_IN.secret and len(secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
         output.fail(f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes or more", code=output.USAGE)
-    with output.usage_errors("--info: "):
-        about = None if info is None else msgspec.json.decode(info, type=msgspec.Raw)
-    rights = Rights(tuple(read or ()), tuple(write or ()), tuple(subscribe or ()))
     with output.usage_errors():
         output.say(issue(secret, rights, user, about, time.time(), ttl))
 

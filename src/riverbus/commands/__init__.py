@@ -8,6 +8,7 @@ ids), their order never changes, and a new one is added at the end, with a defau
 """
 
 from riverbus.commands.algebra import *
+from riverbus.commands.apps import *
 from riverbus.commands.bitmaps import *
 from riverbus.commands.channels import *
 from riverbus.commands.connection import *

@@ -16,6 +16,7 @@ from riverbus.console import signs
 from riverbus.console.facts import Facts
 from riverbus.console.signs import Alert, Fields, Trouble, Warned
 from riverbus.core.model.counters import CLIENTS_MEMORY, REPLIES_UNREAD, TOO_MANY_CURSORS, WINDOW_PASSED
+from riverbus.core.pusher.added import UNSERVED_APPS
 from riverbus.core.state.streams.stream import MIXED
 
 
@@ -307,6 +308,13 @@ TABLE: tuple[Trouble | Alert, ...] = (
         Warned(signs.APP_RULE, headline="a rule misses the channels of an app"),
         "{what}",
         "another rule holds for the app's channels, which may keep less than you expect",
+        "{cure}",
+    ),
+    Trouble(
+        "unserved_apps",
+        Warned(UNSERVED_APPS, headline="a node does not serve some of its apps"),
+        "{what}",
+        "their clients are refused at this node and its gateways",
         "{cure}",
     ),
     Trouble(

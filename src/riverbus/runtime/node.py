@@ -24,6 +24,7 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import BOOTSTRAP_TERM
 from riverbus.core.engine import Engine
 from riverbus.core.model.membership import Membership
+from riverbus.core.pusher.added import collision_of
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.metrics import Metrics
 from riverbus.runtime.admin.server import AdminServer, application
@@ -295,6 +296,7 @@ class Node(OperatedNode):
         try:
             new = completed(self._reread(), self.config.node.data)
             config = merged(self.config, new, self._shards)
+            self._check_apps(config)
             edge_secrets = FeedPort.read_secrets(config, self._secret)
             self.accounts.configure(config)
         except ConfigError as error:
@@ -318,6 +320,12 @@ class Node(OperatedNode):
             self.pusher.configure(apps_of(config.app, config.http.listen.is_loopback))
         self._on_reloaded(*reloaded)
         return reloaded
+
+    def _check_apps(self, config: Config) -> None:
+        """Raises ConfigError."""
+        table = self._ready_engine().view.apps
+        if problems := [f"app: {problem}" for app in apps_of(config.app) if (problem := collision_of(app, table))]:
+            raise ConfigError(problems)
 
     def _act_on_tick(self, engine: Engine) -> None:
         super()._act_on_tick(engine)

@@ -99,7 +99,9 @@ class OperatedNode(Driver, Service):
 
     def status(self) -> BasicStatus:
         if self.engine is not None and self._takes_clients:
-            return self._engine_status(self.engine)
+            status = self._engine_status(self.engine)
+            status.apps = self.engine.registry.gateways.with_apps(self.engine.pusher.status())
+            return status
         config, links = self.config, self.links
         return BasicStatus(
             state="stopping" if self.stopped.done() else "starting",

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from riverbus import limits
-from riverbus.commands import LevelSet, MarkRestore, PresenceUpdate, RulesCopy, WebClientsLost
+from riverbus.commands import AppsBegin, LevelSet, MarkRestore, PresenceUpdate, RulesCopy, WebClientsLost
 from riverbus.core.cluster.successors import SETTLED_S, Successors
 from riverbus.core.consensus.agreement import Agreement, AskNodes
 from riverbus.core.consensus.clocks import Clocks
@@ -26,7 +26,7 @@ from riverbus.core.consensus.conf_change import read_group
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.loop.timers import Timers
-from riverbus.core.model.levels import LINKS, MEMBERSHIP
+from riverbus.core.model.levels import ADDED_APPS, LINKS, MEMBERSHIP
 from riverbus.core.model.presence import notified_count
 from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
@@ -163,6 +163,9 @@ class Maintenance:
     def _maybe_copy_rules(self, shard: Shard) -> None:
         """The node that carried out the command has done so already, unless it failed halfway."""
         replica, source = shard.replica, self._shards[RULES_SHARD].replica.machine.rules
+        lacks_apps = source.has_apps and not replica.machine.rules.has_apps
+        if lacks_apps and replica.is_leader and replica.machine.level >= ADDED_APPS:
+            shard.propose(AppsBegin())
         if not replica.is_leader or replica.machine.rules.version >= source.version:
             return
         shard.propose(RulesCopy(source.version, commanded_to_bytes(source)))

@@ -128,9 +128,11 @@ class FeedCursor:
 
     @property
     def lags_in_users(self) -> bool:
-        ring = self._ring
-        is_behind = self.number < ring.first or self.number <= ring.users_changed or USERS_SHARD in self.lost
-        return is_behind and self._is_ordered
+        return self._is_ordered and self.is_before(self._ring.users_changed)
+
+    def is_before(self, number: int) -> bool:
+        """May the gateway's position in shard 0 be before this entry of the ring, or one that the ring has dropped?"""
+        return self.number < self._ring.first or self.number <= number or USERS_SHARD in self.lost
 
     def read(self, room_bytes: int) -> bool:
         """Reads until the frame has about so many bytes. True if only the end of its share of the turn stopped it."""

@@ -15,12 +15,13 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import BadMessage, Runs
-from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
+from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.consensus.group_commit import Intake, header_of
 from riverbus.core.consensus.route import writes_in
 from riverbus.core.consensus.tickets import FEED_NUMBERS, SEQ_MASK, feed_of, for_level, ticket_of
 from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.cluster_query import Answered, OpenQuestions, Questions
+from riverbus.core.feeds.apps import APPS_IN_FORCE, report_in_force
 from riverbus.core.feeds.feed import Feed
 from riverbus.core.feeds.proxies import Parse, Proxies
 from riverbus.core.feeds.ring import Item, Ring, Views, change_of
@@ -84,6 +85,7 @@ class Feeds:
         self._numbers = count(1)
         self.liveness = Liveness(node.registry, self.linked.keys(), self._notify_nodes)
         self.views = Views(node.pusher)
+        node.registry.reports.add(APPS_IN_FORCE, partial(report_in_force, node.pusher, self.linked, self.views))
         self.tails = WatchedTails()
         self._items: list[Item] | None = None  # of the entry that is being applied
         self._shard = 0  # of that entry
@@ -236,6 +238,8 @@ class Feeds:
             self._items.append(records.UserDismissed(command))
         elif isinstance(command, WebClientsLost):
             self._items.append(records.OffsetsLost(command))
+        elif isinstance(command, AppSet | AppRemove):
+            self.ring.apps_changed = self.ring.next
 
     def on_user_changed(self, name: str, user: User | None) -> None:
         assert self._items is not None
@@ -317,10 +321,13 @@ class Feeds:
 
         The logs of a new cluster begin at level 1, where an edge would lose writers with its home. Once its positions
         are past the change of level, no later home can show it a lower one. A worker has only this node anyway.
+
+        Likewise a gateway gets an app only when its position is past that change, so no later home lacks the app.
         """
         if feed.view is None and cursor.is_first and not feed.is_worker:
             return cursor.is_live and self._backend.view.level >= self._node.members.membership.level
-        return not (cursor.ahead or feed.lags_in_users)
+        lags_in_apps = self._backend.view.apps.version and cursor.is_before(self.ring.apps_changed)
+        return not (cursor.ahead or feed.lags_in_users or lags_in_apps)
 
     def _pulse(self) -> records.Pulse:
         shards, topology = self._node.shards, self._backend.topology()

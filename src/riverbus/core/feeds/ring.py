@@ -61,6 +61,7 @@ class Ring:
         self.starts, self.ends = list(ends), ends
         self.held_bytes = 0
         self.users_changed = -1  # the number of the last entry that has changed a user
+        self.apps_changed = -1  # likewise, an app
         self.erased = OrderedDict[bytes, int]()  # by channel: the entry of its last erasure, the oldest first
         self.fresh = 0  # the first entry of this turn
         self._keeps_s = keeps_s
@@ -172,7 +173,7 @@ class Views:
         backend, pause = registry.backend, registry.pause
         return View(
             list(backend.view.levels),
-            list(map(rules_to_bytes, backend.view.rules)),
+            [rules_to_bytes(rules.spelled_out()) for rules in backend.view.rules],
             encode_users(self._users()),
             list(self._pusher.apps.values()),
             {name: text.encode(errors="replace").decode() for name, text in backend.access().config().items()},

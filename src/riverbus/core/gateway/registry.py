@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from typing import cast
 
 import msgspec
@@ -22,6 +23,7 @@ from riverbus.core.model.counters import Totals, growth
 from riverbus.core.model.levels import LOST_EDGES
 from riverbus.core.model.status import Usage
 from riverbus.core.ports.interfaces import Backend
+from riverbus.core.pusher.ports import AppTraffic
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.sessions.command_logs import Monitors
 from riverbus.core.sessions.gateways import REPORT_NOW, Gauges, Report
@@ -127,6 +129,10 @@ def _hang_up(session: Subscriber) -> None:
         session.hang_up()
 
 
+def _totals_of(traffic: AppTraffic) -> dict[str, int]:
+    return {name: count for name, count in msgspec.structs.asdict(traffic).items() if name != "connected"}
+
+
 class Reporter:
     """Reports a gateway's counters to its home, whenever the home asks (core/sessions/gateways.py).
 
@@ -141,6 +147,7 @@ class Reporter:
         self.usage: Callable[[], Usage] = Usage  # the world sets it
         self._counted: Totals = {}  # as of the last report
         self._apps: Totals = {}
+        self._traffic: dict[str, AppTraffic] = {}  # so that an idle app costs no call
         self._rejected = 0
         self._subscribers = 0
         self._subscribers_of = 0  # `interests_sent` when they were counted
@@ -159,7 +166,9 @@ class Reporter:
 
     def _report(self) -> Report:
         registry, counters, now = self._registry, self._registry.counters, self._registry.backend.time()
-        counted, apps = counters.totals(), self._pusher.status()
+        counted, traffic = counters.totals(), self._pusher.traffic
+        changed = {app: copy(now) for app, now in traffic.items() if now != self._traffic.get(app)}
+        apps, self._traffic = {app: _totals_of(now) for app, now in changed.items()}, self._traffic | changed
         gauges = Gauges(
             connected=len(registry.by_id),
             subscribers=self._count_subscribers(),
@@ -167,7 +176,7 @@ class Reporter:
             memory_bytes=registry.client_memory.bytes,
             held_back=registry.client_memory.held_back_count,
             watched=sum(registry.fanout.sizes().values()),
-            apps={app: traffic.pop("connected") for app, traffic in apps.items()},
+            apps={app: now.connected for app, now in traffic.items() if now.connected},
             usage=self.usage(),
             blocked=registry.blocked.count,
             blocking_keys=len(registry.blocked.waiting),

@@ -74,7 +74,7 @@ def list_(session: Session, _: BusRuleList) -> Reply:
     def produce() -> Reply:
         rules = session.backend.query(RULES_SHARD, LatestRules())
         shown = [_shown(rules.completed(rule), COMMANDED) for rule in rules.commanded]
-        shown += [_shown(rules.completed(rule), CONFIGURED) for rule in rules.channels]
+        shown += [_shown(rules.completed(rule), CONFIGURED) for rule in rules.uncommanded]
         return [*shown, _shown(rules.default, DEFAULT)]
 
     return read_shards(session, (RULES_SHARD,), produce)
@@ -82,7 +82,7 @@ def list_(session: Session, _: BusRuleList) -> Reply:
 
 def _with_prefix(session: Session, pattern: bytes, app_id: bytes) -> bytes | ErrorReply:
     pusher = session.registry.applied.web_clients
-    app = next((each for each in pusher.apps.values() if each.id.encode() == app_id), None) if pusher else None
+    app = pusher.by_id.get(app_id.decode(errors="replace")) if pusher else None
     if app is None:
         return _NO_APP
     whole = literal(app.prefix) + pattern

@@ -55,6 +55,7 @@ class LocalState:
             view.set_rules(shard, keyspace.store.rules)
         if shard == USERS_SHARD:
             view.users, view.settings, view.revocations = keyspace.users, keyspace.settings, keyspace.revocations
+            view.apps = keyspace.apps
 
     def query(self, shard: int, query: Any) -> Any:
         return ANSWERS.get(type(query), StateMachine.query)(self.machines[shard], query, self.time_ms(shard))
@@ -83,6 +84,7 @@ class LocalState:
         assert view.levels == [machine.level for machine in self.machines]
         assert view.rules == [machine.keyspace.store.rules for machine in self.machines]
         assert (view.users, view.settings, view.revocations) == (first.users, first.settings, first.revocations)
+        assert view.apps is first.apps
 
 
 def machine_of(registry: Registry, name: bytes) -> StateMachine:

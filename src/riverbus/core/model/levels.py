@@ -49,6 +49,7 @@ HTTP_STREAMS = 10  # adds closed streams, what HTTP knows of a stream, and the i
 BITS_AND_ALGEBRA = 10  # adds SETRANGE, bitmaps, HyperLogLogs, and the algebra of sets and sorted sets
 UNREAD_ATTEMPTS = 10  # from this level on, XAUTOCLAIM need not read a large entry from disk to know that it exists
 TOKENS = 10  # adds revocations of tokens, in the log and in the feed
+ADDED_APPS = 10  # adds the table of apps, and the rule for their cache channels
 REPAIRS = 10  # adds a peer's copy of the state for a damaged replica, and refusals in a lone node's log
 LAZY_FLUSHDB = 10  # from this level on, FLUSHDB hides the keys of a large shard, and later entries free them
 NAMED_DELETIONS = 10  # from this level on, deletions of other keys do not abort the WATCH of a missing key

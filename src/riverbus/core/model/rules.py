@@ -26,6 +26,9 @@ DURABILITIES = (QUORUM, MEMORY, NONE)
 SHARED, APART = "shared", "apart"
 DISK = "disk"
 COMMANDED, CONFIGURED, DEFAULT = "command", "configuration", "default"  # where a rule comes from
+CACHE_AGE_MS = 30 * 60 * 1000  # as Pusher keeps the event of a cache channel
+# One rule serves all added apps: each entry looks at every rule, and each new rule moves all channels.
+_OF_ADDED_APPS = "?*:"
 _FIELD_LEVELS = {"streams": STREAMS_APART, "storage": ON_DISK}
 _HEADROOM_PARTS = 8  # a budget that stored data holds up is an eighth above it, so that the next write drops nothing
 
@@ -65,6 +68,12 @@ class ChannelRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(f"limits of {self.match!r} must be from 0 to {UNLIMITED}")
 
 
+def cache_rule(prefix: str, default: ChannelRule) -> ChannelRule:
+    """The rule for an app's cache channels. `prefix` is a pattern."""
+    age_ms = max(default.age_ms, CACHE_AGE_MS)
+    return ChannelRule(match=f"{prefix}*cache-*", count=default.count, age_ms=age_ms, bytes=default.bytes)
+
+
 class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The order is `commanded`, `channels`, `default`: the first match holds.
 
@@ -76,6 +85,7 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     shard_bytes_max: int = limits.NODE_RETAINED_BYTES_DEFAULT // 8  # until the configuration's rules are in the log
     commanded: tuple[ChannelRule, ...] = ()
     version: int = 0
+    has_apps: bool | msgspec.UnsetType = msgspec.UNSET  # an app was added, so there is a rule for cache channels
 
     def __post_init__(self) -> None:
         if not 0 < self.shard_bytes_max <= UNLIMITED:
@@ -84,9 +94,14 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(f"there may be {limits.RULES_MAX} commanded rules")
 
     @property
+    def uncommanded(self) -> tuple[ChannelRule, ...]:
+        """The configured rules, and then the one of added apps."""
+        return (*self.channels, cache_rule(_OF_ADDED_APPS, self.default)) if self.has_apps else self.channels
+
+    @property
     def in_order(self) -> tuple[ChannelRule, ...]:
         """The first match holds. The last rule matches every name."""
-        return (*map(self.completed, (*self.commanded, *self.channels)), self.default)
+        return (*map(self.completed, (*self.commanded, *self.uncommanded)), self.default)
 
     def completed(self, rule: ChannelRule) -> ChannelRule:
         """The rule with what it inherits from the default one."""
@@ -95,7 +110,7 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def stated(self, rule: ChannelRule) -> tuple[ChannelRule, str]:
         """A rule that holds for some channel, without what it inherits, and where it comes from."""
-        for source, rules in ((COMMANDED, self.commanded), (CONFIGURED, self.channels)):
+        for source, rules in ((COMMANDED, self.commanded), (CONFIGURED, self.uncommanded)):
             if (found := next((each for each in rules if each.match == rule.match), None)) is not None:
                 return found, source
         return self.default, DEFAULT
@@ -121,7 +136,11 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.structs.replace(self, shard_bytes_max=shard_bytes_max)
 
     def with_commands_of(self, other: Rules) -> Rules:
-        return msgspec.structs.replace(self, commanded=other.commanded, version=other.version)
+        return msgspec.structs.replace(self, commanded=other.commanded, version=other.version, has_apps=other.has_apps)
+
+    def spelled_out(self) -> Rules:
+        """The same rules without `has_apps`, which released gateways can't read."""
+        return msgspec.structs.replace(self, channels=self.uncommanded, has_apps=msgspec.UNSET)
 
 
 rules_to_bytes = msgspec.json.Encoder(order="deterministic").encode

@@ -58,7 +58,7 @@ class Reporting(Clock, Protocol):
 
 
 def node_status(engine: Reporting) -> Status:
-    """The runtime adds what only it knows, such as the process id."""
+    """The runtime adds what only it knows, such as the process id. It adds the apps only when they are shown."""
     peers, reasons, warnings = engine.members.peers, why_unready(engine), node_warnings(engine)
     return Status(
         node=engine.settings.node,
@@ -69,7 +69,6 @@ def node_status(engine: Reporting) -> Status:
         data=data_status([shard.replica.machine for shard in engine.shards]),
         history=engine.maintenance.history.status(),
         sessions=sessions_status(engine.registry),
-        apps=engine.registry.gateways.with_apps(engine.pusher.status()),
         gateways=gateways_status(engine.registry),
         log=engine.log.statistics(),
         log_stalled=engine.log.stalled(),
@@ -106,7 +105,6 @@ def gateway_status(pusher: PusherService, home: int, reasons: list[str]) -> Stat
         warnings=alarming(warnings),
         warnings_by_subject=warnings,
         sessions=sessions_status(registry),
-        apps=pusher.status(),
     )
 
 
@@ -135,10 +133,10 @@ def gateways_status(registry: Registry) -> GatewaysStatus:
     return status
 
 
-def report_apps(pusher: PusherService, _: Given) -> Task[Totals]:
-    """The report `apps`: the traffic of each app here, and at all gateways that are linked now."""
-    total = pusher.status()
-    for _origin, _name, apps in (yield from ask_gateways("apps", {}, Totals)):
+def report_apps(pusher: PusherService, given: Given) -> Task[Totals]:
+    """The report `apps`: the traffic of each app, or of the given `app`, here and at all gateways that are linked."""
+    total = pusher.status(given.get("app"))
+    for _origin, _name, apps in (yield from ask_gateways("apps", given, Totals)):
         total = {app: summed(traffic, apps.get(app, {})) for app, traffic in total.items()}
     return total
 
@@ -268,6 +266,7 @@ def node_warnings(engine: Reporting) -> dict[str, str]:
     return {
         **({} if shortage is None else {"clients' memory": shortage}),
         **engine.registry.front_warnings,
+        **engine.pusher.added.warnings,
         **engine.registry.reads.warnings,
         **engine.maintenance.agreement.warnings(),
         **engine.maintenance.retention.warnings(),

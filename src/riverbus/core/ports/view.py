@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from riverbus._native import GlobIndex
+from riverbus.core.access.apps import AppTable
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.revocations import Revocations
 from riverbus.core.model.levels import LEVEL_MIN
@@ -21,6 +22,7 @@ class ClusterView:
         self.rules = [Rules()] * shards  # those in force
         self.users = AclState()
         self.revocations = Revocations()
+        self.apps = AppTable()  # empty at a gateway
         self.settings: Mapping[bytes, bytes] = {}  # changed by CONFIG SET
         self.has_special_rules = False  # some rule limits payloads, or has a durability other than quorum
         self.full_shards: set[int] = set()  # these take no more writes now (sessions/admission.py)

@@ -38,7 +38,7 @@ class SubscriberCounts:
         self._next = 0  # an index into the channels that a leader counts: they take turns if they are too many
 
     def configure(self, apps: Sequence[App]) -> None:
-        self._has_hooks = any(hooks_wanted(app) & COUNTS for app in apps)
+        self._has_hooks = any(hooks_wanted(app) & COUNTS for app in apps if app.has_counts)
         if self._has_hooks and not self._is_polling:
             self._poll_for_hooks()
 

@@ -16,17 +16,20 @@ from __future__ import annotations
 
 import hmac
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
-from itertools import islice
+from itertools import chain, islice
 
 import msgspec
 
 from riverbus import limits
+from riverbus._native import GlobIndex
 from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, Hook, HooksSent
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import HOOK_REFUSED
-from riverbus.core.model.glob import Glob
+from riverbus.core.model.glob import Glob, literal
+from riverbus.core.ports.interfaces import Done
 from riverbus.core.ports.queries import QueuedHooks
 from riverbus.core.pusher.ports import Poster, write
 from riverbus.core.sessions.registry import Registry
@@ -95,11 +98,17 @@ class _Receiver:
 class Hooks:
     """The world provides `poster`. If it is None, or if there are no webhooks, nothing is posted."""
 
-    def __init__(self, registry: Registry) -> None:
+    def __init__(self, registry: Registry, catch_up: Callable[[Done], None]) -> None:
+        """See `PusherService.catch_up`."""
+        self._catch_up = catch_up
         self.poster: Poster | None = None
         self._backend = registry.backend
         self._counters = registry.counters
         self._receivers: list[_Receiver] = []
+        self._by_prefix = GlobIndex[list[_Receiver]]()
+        self._due: dict[_Receiver, None] = {}  # those that have got hooks since the last poll
+        self._checked: dict[int, int] = {}  # by shard: this node knows the apps of all hooks up to this number
+        self._checking: set[int] = set()
         self._seen: dict[int, int] = {}  # by shard that this node leads: the number of the last hook read
         self._epochs: dict[int, int] = {}
         self._open: dict[tuple[int, int], int] = {}  # by shard and number: how many webhooks still want it
@@ -111,12 +120,15 @@ class Hooks:
         """Unchanged webhooks keep their queues. New ones get the hooks that the others have not finished."""
         known = {(each.app.prefix, each.webhook): each for each in self._receivers}
         self._receivers, new = [], []
+        by_prefix: dict[bytes, list[_Receiver]] = {}
         for app, webhook in [(each, webhook) for each in apps for webhook in each.webhooks]:
             if (receiver := known.pop((app.prefix, webhook), None)) is None:
                 receiver = _Receiver(app, webhook)
                 new.append(receiver)
             receiver.app = app
             self._receivers.append(receiver)
+            by_prefix.setdefault(app.prefix, []).append(receiver)
+        self._by_prefix = GlobIndex((literal(prefix) + b"*", some) for prefix, some in by_prefix.items())
         if not self._receivers:
             for shard in list(self._seen):
                 self._forget(shard)
@@ -154,10 +166,30 @@ class Hooks:
             self._counters.dropped[HOOK_REFUSED] += max(dropped - self._dropped.get(shard, dropped), 0)
             self._dropped[shard] = dropped
             for number, hook in hooks:
+                if self._may_lack_app(shard, number, hook):
+                    self._check(shard, hooks[-1][0])
+                    break
                 self._seen[shard] = number
                 self._take(shard, number, hook)
-        for receiver in self._receivers:
+        due, self._due = self._due, {}
+        for receiver in due:
             self._pump(receiver)
+
+    def _may_lack_app(self, shard: int, number: int, hook: Hook) -> bool:
+        """A hook without a webhook is dropped. But this node may lead its shard, and be behind in the one with apps."""
+        is_unchecked = shard != USERS_SHARD and number > self._checked.get(shard, 0)
+        return is_unchecked and not self._by_prefix.matching(hook.channel)
+
+    def _check(self, shard: int, number: int) -> None:
+        def on_caught_up(error: BusError | None) -> None:
+            self._checking.remove(shard)
+            if error is None:
+                self._checked[shard] = number
+                self.poll()
+
+        if shard not in self._checking:
+            self._checking.add(shard)
+            self._catch_up(on_caught_up)
 
     def _forget(self, shard: int) -> None:
         """Forgets a shard, because another node posts its hooks."""
@@ -173,7 +205,8 @@ class Hooks:
 
     def _take(self, shard: int, number: int, hook: Hook, some: Sequence[_Receiver] | None = None) -> None:
         """Queues a hook for all webhooks that want it, or only for those in `some`."""
-        receivers = [receiver for receiver in (self._receivers if some is None else some) if receiver.is_for(hook)]
+        of_app = chain.from_iterable(self._by_prefix.matching(hook.channel))
+        receivers = [each for each in of_app if (some is None or each in some) and each.is_for(hook)]
         self._open[shard, number] = self._open.get((shard, number), 0) + len(receivers)
         for receiver in receivers:
             name = hook.channel[len(receiver.app.prefix) :].decode(errors="replace")
@@ -184,6 +217,7 @@ class Hooks:
             if not line:
                 receiver.ready.channels.append(hook.channel)
             line.append(job)
+            self._due[receiver] = None
         if not self._open[shard, number]:
             self._settle(shard, number)
 
@@ -306,7 +340,7 @@ class Hooks:
 # --- which webhooks want an event -------------------------------------------------------------------------------------
 
 
-@lru_cache(64)
+@lru_cache(2 * limits.APPS_MAX)
 def hooks_wanted(app: App) -> int:
     """The flags of the hooks that the app wants, for `PresenceMember.hooks`."""
     occupancy = OCCUPANCY if webhooks_of(app, "channel_occupied") or webhooks_of(app, "channel_vacated") else 0
@@ -314,7 +348,7 @@ def hooks_wanted(app: App) -> int:
     return occupancy | members | (COUNTS if app.has_counts and webhooks_of(app, "subscription_count") else 0)
 
 
-@lru_cache(256)
+@lru_cache(2 * limits.APPS_MAX * len(EVENTS))
 def webhooks_of(app: App, name: str) -> tuple[Webhook, ...]:
     """The webhooks that want events of this name, in some channels or in all."""
     return tuple([webhook for webhook in app.webhooks if _matches(webhook.events, name)])
@@ -329,7 +363,7 @@ def is_for(app: App, webhook: Webhook, channel: bytes) -> bool:
     return channel.startswith(app.prefix) and _glob(webhook.channels).matches(own)
 
 
-@lru_cache(256)
+@lru_cache(2 * limits.APPS_MAX)
 def _glob(pattern: str) -> Glob:
     return Glob(pattern.encode())
 

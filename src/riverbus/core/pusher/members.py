@@ -427,7 +427,9 @@ def member_of(user_id: int | str, user_info: msgspec.Raw, bytes_max: int) -> tup
         raise ValueError(f"a user's id has 1 to {limits.WEB_USER_LENGTH_MAX} characters")
     info = b'{"user_id":%b%b%b}' % (msgspec.json.encode(user_id), _MIDDLE, bytes(user_info))
     if len(info) > bytes_max:
-        raise ValueError(f"this user has {len(info)} bytes, and may have {bytes_max}: the app's setting is member_bytes")
+        raise ValueError(
+            f"this user has {len(info)} bytes, and may have {bytes_max}: the app's setting is member_bytes"
+        )
     return member.encode(), info
 
 

@@ -7,20 +7,24 @@ fan-out, the turns and the memory budget of the node's Redis clients (core/sessi
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import cast
 
 from msgspec.structs import asdict
 
 from riverbus import limits
-from riverbus.commands import Command, Dismiss, PresenceUpdate, WebClientsLost
+from riverbus._native import GlobIndex
+from riverbus.commands import AppRemove, AppSet, Command, Dismiss, PresenceUpdate, WebClientsLost
 from riverbus.core.access.logins import host_of
 from riverbus.core.access.tokens import Tokens
+from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
+from riverbus.core.model.glob import literal
 from riverbus.core.model.presence import MemberChange
-from riverbus.core.ports.interfaces import Output
+from riverbus.core.ports.interfaces import Done, Output
 from riverbus.core.pusher import client_events, grants, subscribing
+from riverbus.core.pusher.added import AddedApps
 from riverbus.core.pusher.client_events import Sightings
 from riverbus.core.pusher.counts import SubscriberCounts
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted
@@ -47,6 +51,7 @@ from riverbus.messages.pusher import (
 )
 
 _POLL_S = 1.0
+_NO_TRAFFIC = AppTraffic()
 _MALFORMED = 4302  # the client may go on
 
 
@@ -55,14 +60,21 @@ class PusherService:
         """`origin` is this process's boot id, a random number of 64 bits."""
         self.registry = registry
         self.tokens = Tokens(lambda: registry.backend.view.revocations)
-        self.hooks = Hooks(registry)
+        self.hooks = Hooks(registry, self.catch_up)
         self.sightings = Sightings(registry.backend, origin)
         self.presence = Presence(registry, origin)
         self.users = SignedIn(self.presence, registry.backend)
         self.counts = SubscriberCounts(registry)
         self.returns = Returns(registry, origin)
         registry.applied.web_clients = self
-        self.apps: dict[str, App] = {}  # by key
+        self.added = AddedApps()
+        self.apps: dict[str, App] = {}  # by key. A change replaces the dict
+        self.by_id: dict[str, App] = {}
+        self.built_in: App | None = None
+        self._by_prefix: GlobIndex[App] | None = None  # made on demand
+        # The world gets the keys of the apps that have come, changed or gone, and their sessions.
+        self.on_apps: Callable[[Sequence[str], Sequence[WebSession]], None] = lambda _keys, _sessions: None
+        self._sessions_of: dict[str, dict[WebSession, None]] = {}  # by the app's key
         self.traffic = defaultdict[str, AppTraffic](AppTraffic)  # by app id
         self.sessions: dict[str, WebSession] = {}  # by socket id
         registry.web_clients = self.sessions
@@ -95,22 +107,56 @@ class PusherService:
         return self._failed_reads >= limits.WEB_ALONE_S
 
     def configure(self, apps: Sequence[App]) -> None:
-        """Disconnects the clients of apps that are removed, disabled, or have another prefix now."""
-        self.apps = {app.key: app for app in apps}
-        self.hooks.configure(apps)
-        self.counts.configure(apps)
-        for session in list(self.sessions.values()):
-            if (refusal := self.refusal(session.app.key)) is not None:
-                session.fail(refusal)
-                continue
-            before, session.app = session.app, self.apps[session.app.key]
-            if (before.id, before.prefix) != (session.app.id, session.app.prefix):
-                session.app = before
-                session.fail(Failure(4200, "this app has other channels now"))
-            else:
-                self._catch_up(session, before)
+        """The apps of a node's configuration, or those of a gateway's home."""
+        self.added.configured = apps
+        self._follow_apps()
 
-    def _catch_up(self, session: WebSession, before: App) -> None:
+    def catch_up(self, done: Done) -> None:
+        """Calls `done` when this process follows all changes of apps that were answered before, or with an error.
+
+        Only then may it say that there is no such app: clients take that as final.
+        """
+        backend = self.registry.backend
+
+        def on_read_index(error: BusError | None) -> None:  # at a gateway, the view may follow in the same frame
+            backend.schedule(backend.time(), partial(done, error))
+
+        backend.await_read_index((USERS_SHARD,), on_read_index)
+
+    def _follow_apps(self) -> None:
+        """Disconnects the clients of apps that are removed, disabled, or have another prefix now."""
+        old, served = self.apps, self.added.served(self.registry.backend.view.apps)
+        changed = {app.key: app for app in served if old.get(app.key) != app}
+        apps = {app.key: changed.get(app.key) or old[app.key] for app in served}
+        if not changed and len(apps) == len(old):
+            return
+        self.apps, self.by_id, self._by_prefix = apps, {app.id: app for app in apps.values()}, None
+        self.built_in = next((app for app in apps.values() if app.is_local), None)
+        keys = [*changed, *(key for key in old if key not in apps)]
+        sessions = [session for key in keys for session in self._sessions_of.get(key, ())]
+        self.hooks.configure(list(apps.values()))
+        self.counts.configure(list(apps.values()))
+        for session in sessions:
+            self._follow_app(session)
+        self.on_apps(keys, sessions)
+
+    def _follow_app(self, session: WebSession) -> None:
+        before = session.app
+        if (refusal := self.refusal(before.key)) is not None:
+            session.fail(refusal)
+        elif (before.id, before.prefix) != ((app := self.apps[before.key]).id, app.prefix):
+            session.fail(Failure(4200, "this app has other channels now"))
+        else:
+            session.app = app
+            self._start_wanted(session, before)
+
+    def app_of(self, channel: bytes) -> App | None:
+        """The app whose prefix the channel has."""
+        if self._by_prefix is None:
+            self._by_prefix = GlobIndex((literal(app.prefix) + b"*", app) for app in self.apps.values())
+        return next(iter(self._by_prefix.matching(channel)), None)
+
+    def _start_wanted(self, session: WebSession, before: App) -> None:
         """Starts the counts and hooks that the app has turned on since the client subscribed."""
         has_counts = session.app.has_counts and not before.has_counts
         has_hooks = bool(hooks_wanted(session.app) & ~hooks_wanted(before)) and not session.is_mute
@@ -125,9 +171,10 @@ class PusherService:
             if has_hooks:
                 self.presence.occupy(session, channel)
 
-    def status(self) -> dict[str, dict[str, int]]:
-        """The traffic of each configured app, by id."""
-        return {app.id: asdict(self.traffic[app.id]) for app in self.apps.values()}
+    def status(self, only: str | None = None) -> dict[str, dict[str, int]]:
+        """The traffic of each app by id, or only of the app with this id."""
+        ids = self.by_id if only is None else self.by_id.keys() & {only}
+        return {app_id: asdict(self.traffic.get(app_id, _NO_TRAFFIC)) for app_id in ids}
 
     def refusal(self, key: str) -> Failure | None:
         """Why nobody can connect by this key, or None."""
@@ -176,6 +223,7 @@ class PusherService:
         known = self, self._opened, output, encoders, app, socket_id, address, is_mute
         session = NamedSession(self.returns, app.prefix + web_client.encode(), *known) if web_client else kind(*known)
         self.sessions[socket_id] = session
+        self._sessions_of.setdefault(app.key, {})[session] = None
         self._count(session, 1)
         session.traffic.opened += 1
         self._line.append(session)
@@ -186,6 +234,9 @@ class PusherService:
     def forget(self, session: WebSession) -> None:
         """WebSession.on_end calls this."""
         del self.sessions[session.socket_id]
+        del (of_app := self._sessions_of[session.app.key])[session]
+        if not of_app:
+            del self._sessions_of[session.app.key]
         self._count(session, -1)
         self.presence.on_end(session)
         self.users.on_end(session)
@@ -228,9 +279,13 @@ class PusherService:
             self.users.on_dismiss(command)
         elif isinstance(command, WebClientsLost):
             self.returns.on_lost(command)
+        elif isinstance(command, AppSet | AppRemove):
+            self._follow_apps()
         self.hooks.poll()
 
     def on_state_replaced(self, shard: int) -> None:
+        if shard == USERS_SHARD:
+            self._follow_apps()
         self.presence.on_state_replaced(shard)
         self.users.on_state_replaced(shard)
 

@@ -36,7 +36,7 @@ class WriteTap(Protocol):
 class WebClients(Protocol):
     """Follows the commands of `commands/pusher.py` for this node's web clients (core/pusher/service.py)."""
 
-    apps: dict[str, App]  # by key
+    by_id: dict[str, App]
 
     def on_write(self, command: Command, outcome: object) -> None: ...
 

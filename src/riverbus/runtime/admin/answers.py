@@ -7,7 +7,7 @@ runtime/tracing/records.py.
 
 from __future__ import annotations
 
-from typing import Generic, NotRequired, TypedDict, TypeVar
+from typing import Any, Generic, NotRequired, TypedDict, TypeVar
 
 T = TypeVar("T")
 
@@ -83,3 +83,50 @@ class Reload(TypedDict):
     taken: list[str]
     needs_restart: list[str]
     warnings: list[str]
+
+
+class _App(TypedDict):
+    id: str
+    key: str
+    name: str
+    source: str  # command, configuration or built-in
+    enabled: bool
+
+
+class AppSummary(_App):
+    connections: int  # in the whole cluster
+
+
+class AppsAnswer(TypedDict):
+    """GET /api/apps."""
+
+    apps: list[AppSummary]
+    uncounted: list[str]  # the nodes and gateways that gave no count
+
+
+class AppSettings(_App):
+    has_old_secret: bool
+    settings: dict[str, Any]  # all fields of [[app]] but the secrets
+    http: str  # the URL of this node's port for browsers and backends
+
+
+class AppAnswer(AppSettings):
+    """GET /api/apps/ID."""
+
+    connections: int
+    uncounted: list[str]
+
+
+class AppChange(AppSettings):
+    """POST /api/apps, and /api/apps/ID."""
+
+    unconfirmed: list[str]  # the nodes and gateways that may not know the change yet
+    secret: NotRequired[str]  # of a new app, and after a rotation
+    ended_built_in: NotRequired[bool]
+
+
+class AppRemoval(TypedDict):
+    """POST /api/apps/ID/remove."""
+
+    id: str
+    unconfirmed: list[str]

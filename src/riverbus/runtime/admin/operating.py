@@ -25,9 +25,11 @@ from riverbus.core.observe.explain.joining import Answers, counts_of, timeline_o
 from riverbus.core.observe.health import alarming
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown
+from riverbus.runtime.admin import apps
 from riverbus.runtime.admin.answers import Reload
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
+from riverbus.runtime.admin.refusal import Refusal
 from riverbus.runtime.config.config import ConfigError
 from riverbus.wire.redis.parsing import CommandError, checked_channel, writable_key
 
@@ -40,16 +42,6 @@ BODY_BYTES_MAX = 65_536
 _HEADERS = {"cache-control": "no-store", "x-content-type-options": "nosniff"}  # answers may have messages in them
 _decode = msgspec.json.Decoder(dict[str, Any]).decode
 _encode = msgspec.json.Encoder().encode
-
-
-class Refusal(Exception):
-    """Why an operation is not carried out, a line for each reason. `status` is the one of HTTP."""
-
-    def __init__(self, *reasons: str, status: int = 409) -> None:
-        super().__init__("; ".join(reasons))
-        self.reasons = reasons
-        self.status = status
-
 
 Given = Mapping[str, Any]
 
@@ -224,6 +216,12 @@ OPERATIONS = (
     Operation("POST", "/shards/{shard}/leader", _change_members, takes=("node",)),
     Operation("GET", "/upgrade", _upgrade, needs_operator=False),
     Operation("POST", "/upgrade", _finalize, takes=("without",)),
+    Operation("GET", "/api/apps", apps.list_apps),
+    Operation("POST", "/api/apps", apps.add_app, logged=("id", "name"), takes=apps.ADD_FIELDS),
+    Operation("GET", "/api/apps/{app}", apps.show_app),
+    Operation("POST", "/api/apps/{app}", apps.set_app, logged=("rotate", "drop_old_secret"), takes=apps.SET_FIELDS),
+    Operation("POST", "/api/apps/{app}/remove", apps.remove_app),
+    Operation("POST", "/api/apps/{app}/token", apps.make_token, logged=("user",), takes=apps.TOKEN_FIELDS),
     query("GET", "/api/status", "status", needs_operator=False),
     query("GET", "/api/pulse", "pulse", needs_operator=False),
     query("GET", "/api/channels", "channels", join=joined_channels),

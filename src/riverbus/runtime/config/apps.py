@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import secrets
 from collections.abc import Mapping
-from itertools import product, starmap
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr
@@ -93,6 +93,7 @@ class AppSection(Section):
     """An app for browsers and their backends. It is the same on all nodes. text.py describes the keys."""
 
     id: str = Field(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.\-]{0,63}$", coerce_numbers_to_str=True)
+    name: str = Field(default="", max_length=100, coerce_numbers_to_str=True)  # for people
     key: Key
     secret: SecretStr = Field(min_length=1)
     old_secret: SecretStr | None = None
@@ -149,6 +150,19 @@ def apps_of(sections: tuple[AppSection, ...], is_loopback: bool = True) -> tuple
     return tuple([section.app() for section in sections]) or ((BUILT_IN,) if is_loopback else ())
 
 
+def new_id() -> str:
+    """A number, as Pusher's Python library needs, and one that fits 31 bits."""
+    return str(10**8 + secrets.randbelow(9 * 10**8))
+
+
+def new_key() -> str:
+    return secrets.token_hex(10)
+
+
+def new_secret() -> str:
+    return secrets.token_hex(limits.TOKEN_SECRET_BYTES_MIN // 2)
+
+
 def with_variables(tables: list[Any], variables: Mapping[str, str]) -> tuple[list[Any], int]:
     """The file's [[app]] tables with the app of RIVERBUS_APP_*, and the index of that app.
 
@@ -166,27 +180,32 @@ def with_variables(tables: list[Any], variables: Mapping[str, str]) -> tuple[lis
 def contradictions(sections: tuple[AppSection, ...]) -> list[str]:
     apps = [section.app() for section in sections]
     found = []
-    for at, app in enumerate(apps):
+    for app in apps:
         if app.prefix.startswith(RESERVED_PREFIX):
             found.append(f"app: the channels {RESERVED_PREFIX.decode()}... are the bus's own: choose another prefix")
         elif app.stream_prefix.startswith(RESERVED_PREFIX):
             found.append(f"app: the keys {RESERVED_PREFIX.decode()}... are the bus's own: choose another stream_prefix")
-        for other in apps[:at]:
-            if app.id == other.id or app.key == other.key:
-                found.append(f"app: {other.id!r} and {app.id!r} need ids and keys of their own")
-            elif _begin_alike(app.prefix, other.prefix):
-                found.append(f"app: the prefixes of {other.id!r} and {app.id!r} begin alike: each would hear the other")
-            elif any(
-                starmap(_begin_alike, product((app.prefix, app.stream_prefix), (other.prefix, other.stream_prefix)))
-            ):
-                found.append(
-                    f"app: a stream_prefix of {other.id!r} or {app.id!r} begins like a prefix of the other app"
-                )
+    for first, second in sorted(_colliding(apps)):
+        other, app = apps[first], apps[second]
+        if app.id == other.id or app.key == other.key:
+            found.append(f"app: {other.id!r} and {app.id!r} need ids and keys of their own")
+        elif app.prefix.startswith(other.prefix) or other.prefix.startswith(app.prefix):
+            found.append(f"app: the prefixes of {other.id!r} and {app.id!r} begin alike: each would hear the other")
+        else:
+            found.append(f"app: a stream_prefix of {other.id!r} or {app.id!r} begins like a prefix of the other app")
     return found
 
 
-def _begin_alike(one: bytes, other: bytes) -> bool:
-    return one.startswith(other) or other.startswith(one)
+def _colliding(apps: list[App]) -> set[tuple[int, int]]:
+    """Pairs of indexes. In sorted order, all names that begin with a prefix follow it directly."""
+    first: dict[tuple[str, str], int] = {}
+    pairs = {(first.setdefault(it, at), at) for at, app in enumerate(apps) for it in (("id", app.id), ("key", app.key))}
+    around: list[tuple[bytes, int]] = []
+    for prefix, at in sorted((it, at) for at, app in enumerate(apps) for it in (app.prefix, app.stream_prefix)):
+        around = [each for each in around if prefix.startswith(each[0])]
+        pairs |= {(min(at, other), max(at, other)) for _, other in around}
+        around.append((prefix, at))
+    return {(one, other) for one, other in pairs if one != other}
 
 
 def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:

@@ -7,7 +7,7 @@ import hmac
 from msgspec import UNSET
 
 from riverbus.core.model.glob import literal
-from riverbus.core.model.rules import APART, ChannelRule, Rules
+from riverbus.core.model.rules import APART, ChannelRule, Rules, cache_rule
 from riverbus.limits import NODE_RETAINED_BYTES_DEFAULT
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.config.config import Config
@@ -15,8 +15,6 @@ from riverbus.runtime.config.passwords import forms_of
 from riverbus.runtime.config.text import texts_of
 from riverbus.runtime.config.units import format_bytes
 from riverbus.runtime.config.users import User
-
-CACHE_AGE_MS = 30 * 60 * 1000  # as Pusher keeps the event of a cache channel
 
 
 def rules_of(config: Config, shards: int) -> Rules:
@@ -36,26 +34,15 @@ def rules_of(config: Config, shards: int) -> Rules:
         )
         for channel in config.channel
     )
-    cached = tuple(
-        ChannelRule(
-            match=f"{literal(app.app().prefix).decode()}*cache-*",
-            count=default.count,
-            age_ms=max(default.age, CACHE_AGE_MS),
-            bytes=default.bytes,
-        )
-        for app in config.app
+    rest = ChannelRule(
+        count=default.count,
+        age_ms=default.age,
+        bytes=default.bytes,
+        streams=APART if default.streams == APART else UNSET,
+        storage=default.storage or UNSET,
     )
-    return Rules(
-        channels=channels + cached,
-        default=ChannelRule(
-            count=default.count,
-            age_ms=default.age,
-            bytes=default.bytes,
-            streams=APART if default.streams == APART else UNSET,
-            storage=default.storage or UNSET,
-        ),
-        shard_bytes_max=max(1, _budget_of(config) // shards),
-    )
+    cached = tuple(cache_rule(literal(app.app().prefix).decode(), rest) for app in config.app)
+    return Rules(channels=channels + cached, default=rest, shard_bytes_max=max(1, _budget_of(config) // shards))
 
 
 def stated_of(config: Config, secret: bytes) -> dict[str, str]:

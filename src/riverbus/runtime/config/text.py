@@ -49,6 +49,7 @@ _TAIL = """\
 # "app-key", its secret "app-secret". RIVERBUS_APP_ID, RIVERBUS_APP_KEY and so on also define an app.
 # [[app]]
 # id = "1"               # a number or a word; Pusher's Python library takes only numbers
+# name = "Shop"          # for people: lists show it
 # key = "..."            # public: clients connect by it
 # secret = "..."         # for the backend only
 # old_secret = "..."     # still taken while you change the secret

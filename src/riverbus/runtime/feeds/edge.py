@@ -164,11 +164,16 @@ class EdgeProcess(GatewayDriver, Service):
             log.info("this edge has a home", home=str(self._said_home))
         if self._takes_clients and (now := self.loop.time()) >= self._poll_at:
             self._poll_at, registry = now + _POLL_S, self.gateway.registry
-            self._watch.poll(self.status(), now, registry.users.log, registry.counters.last_dropped)
+            self._watch.poll(self._own_status(), now, registry.users.log, registry.counters.last_dropped)
 
     # --- the admin endpoints ask --------------------------------------------------------------------------------------
 
     def status(self) -> Status:
+        status = self._own_status()
+        status.apps = self.gateway.pusher.status()
+        return status
+
+    def _own_status(self) -> Status:
         status = self.gateway.status()
         status.version, status.process = riverbus.__version__, os.getpid()
         status.cluster_id = self._dialer.cluster_id or None

@@ -24,7 +24,17 @@ from riverbus.core.pusher.signatures import is_signed_body, request_refusal
 from riverbus.messages import BusError, ErrorReply
 from riverbus.messages.pusher import CHANNEL_NAME, App, decode_json
 from riverbus.runtime.pusher.channel_info import PRESENCE, ChannelInfo
-from riverbus.runtime.pusher.dispatch import GET, POST, Exchange, Handler, Route, one_by_one, respond, respond_later
+from riverbus.runtime.pusher.dispatch import (
+    GET,
+    POST,
+    Exchange,
+    Handler,
+    Route,
+    confirm_apps,
+    one_by_one,
+    respond,
+    respond_later,
+)
 from riverbus.runtime.pusher.origins import is_foreign
 from riverbus.runtime.pusher.responses import JSON, Response, failure, json, text
 from riverbus.runtime.turn import Core, Turn
@@ -78,10 +88,12 @@ class Api:
         """Finds the app, and checks the signature. Raises BadRequest."""
         request, target, core = exchange.request, exchange.target, self._core
         query, id_ = parse_query(request.query, _CHANNELS), target.params.get("app")
-        for app in core.pusher.apps.values():  # by its id, or else by its key. The built-in app takes any id.
-            if (app.key == query.get("auth_key")) if id_ is None else (app.is_local or app.id == id_):
-                break
-        else:
+        pusher, key = core.pusher, query.get("auth_key", "")
+        # By its id, or else by its key. The built-in app takes any id.
+        app = pusher.apps.get(key) if id_ is None else pusher.built_in or pusher.by_id.get(id_)
+        if app is None or not app.is_enabled or (app.is_local and key not in ("", app.key)):
+            confirm_apps(exchange)
+        if app is None:
             raise BadRequest(404, "there is no such app")
         if app.is_local and is_foreign(app, request.headers):
             raise BadRequest(403, "the built-in app is for this machine: add an [[app]] to the configuration")

@@ -44,7 +44,7 @@ class ChannelInfo:
     async def connections(self, app: App) -> Attributes:
         """The app's connections in the cluster. `uncounted_nodes` names nodes and gateways that gave no count."""
         core = self._core
-        reports: list[NodeReport] = await self._turn.call(core.registry.ask_all, _REPORT, {})
+        reports: list[NodeReport] = await self._turn.call(core.registry.ask_all, _REPORT, {"app": app.id})
         counts = {}
         for each in reports:
             with suppress(msgspec.DecodeError):  # a refusal has no JSON

@@ -19,14 +19,18 @@ from riverbus import limits
 from riverbus.core.pusher.publishing import BadRequest, publish_one
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import App, Event
+from riverbus.runtime.config.apps import BUILT_IN
 from riverbus.runtime.pusher import origins
 from riverbus.runtime.pusher.api import acknowledge, decode
 from riverbus.runtime.pusher.demo_answer import Answers
 from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Responder, Route, one_by_one
-from riverbus.runtime.pusher.responses import HEALTHY, Response, json
+from riverbus.runtime.pusher.responses import HEALTHY, Response, json, text
 from riverbus.runtime.turn import Core, Turn
 
 CHANNEL = "presence-chat"
+_NO_DEMO = (
+    "OK. The demos need the built-in app, which ends when an app is configured or added: see `riverbus app list`."
+)
 _STATIC = Path(__file__).with_name("static")
 
 
@@ -44,10 +48,12 @@ def routes(core: Core, turn: Turn, about: Callable[[], dict[str, object]]) -> li
 
     def built_in(exchange: Exchange) -> App | None:
         """The built-in app, if there is one and this request may use it."""
-        app = next((app for app in core.pusher.apps.values() if app.is_local), None)
+        app = core.pusher.built_in
         return None if app is None or origins.is_foreign(app, exchange.request.headers) else app
 
     def home(exchange: Exchange) -> Response:
+        if core.pusher.built_in is None and _is_local_browser(exchange):
+            return text(200, _NO_DEMO)
         if built_in(exchange) is None or exchange.target.prefix:  # the chat's own URLs have no prefix
             return HEALTHY
         return _html("chat.html", exchange)
@@ -71,6 +77,11 @@ def routes(core: Core, turn: Turn, about: Callable[[], dict[str, object]]) -> li
         Route("/resume.js", GET, one_by_one(partial(_file, "resume.js", "text/javascript"))),
         Route("/resume.d.ts", GET, one_by_one(partial(_file, "resume.d.ts", "text/plain"))),
     ]
+
+
+def _is_local_browser(exchange: Exchange) -> bool:
+    headers = exchange.request.headers
+    return b"text/html" in headers.get(b"accept", b"") and not origins.is_foreign(BUILT_IN, headers)
 
 
 def _html(name: str, _: Exchange) -> Response:
@@ -109,5 +120,5 @@ def _sign_user(exchange: Exchange) -> Response:
     return _signed(exchange.app, f"{socket_id}::user::{user}", user_data=user)
 
 
-def _signed(app: App, text: str, **more: str) -> Response:
-    return json({"auth": f"{app.key}:{sign(app.secret, text)}", **more})
+def _signed(app: App, signed: str, **more: str) -> Response:
+    return json({"auth": f"{app.key}:{sign(app.secret, signed)}", **more})

@@ -2,6 +2,9 @@
 
 A route's handler gets all its requests of one poll at once. Only one that is a coroutine gets a task for each.
 
+A process that is behind may not know a new app. So a request is refused for its app only after a read index, for which
+it waits. Then it begins again.
+
 A proxy may leave its prefix on a path: `/ws/apps/1/events` is routed as `/apps/1/events`.
 """
 
@@ -32,6 +35,7 @@ from riverbus.runtime.http_server import HttpServer
 from riverbus.runtime.pusher import responses
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import Response
+from riverbus.runtime.turn import Turn
 
 ANSWER_S = 1.0  # if a handler takes so much longer than a command may wait, the client gets a 504
 GET = ("GET", "HEAD")
@@ -41,6 +45,7 @@ PREFIX_SEGMENTS_MAX = 8  # each costs an attempt with every route
 _PATHS_CACHED = 32  # backends repeat a few paths
 _OF_AN_APP = re.compile("/(?:apps?|sse)/[^/]")  # a wrong path of these must not pass for a prefix
 _DROPS = {401: API_UNSIGNED, 413: EVENT_LARGE, 429: EVENTS_FAST}
+UNSURE = "this node can't find out now whether there is such an app; retry is safe"
 log = structlog.get_logger()
 
 # It responds to each exchange, now or later.
@@ -118,10 +123,15 @@ class Port(Protocol):
     http: HttpServer
     pusher: PusherService
     pace: Pace
+    turn: Turn
 
     def route(self, request: Request) -> Target: ...
 
     def address_of(self, exchange: Exchange) -> Address: ...
+
+
+class _MayBeBehind(Exception):
+    """The request must wait for a read index."""
 
 
 _NOWHERE = Target(Route("", (), lambda _: None))  # of a request that is refused before it is routed
@@ -138,6 +148,7 @@ class Exchange(msgspec.Struct, eq=False):
     subject: Any = None  # what the request is about, if its route needs that
     is_authorized: bool = False
     is_dispatched: bool = False
+    has_caught_up: bool | None = None  # whether it got the read index for which it has waited
 
     def respond(self, response: Response) -> None:
         respond([self], [response])
@@ -145,6 +156,11 @@ class Exchange(msgspec.Struct, eq=False):
     def fail(self, error: Exception) -> None:
         if isinstance(error, BadRequest | BusError | TimeoutError):
             self.respond(self.target.route.failure(error))
+        elif isinstance(error, _MayBeBehind):
+            self.is_dispatched = True
+            self.request.set_deadline(inf)
+            self.request.connection.transport.pause_reading()  # nobody has signed for its body
+            self.port.http.spawn(_begin_again(self))
         else:
             log.error("an HTTP request failed", route=self.target.route.path, exc_info=error)
             self.request.keep_alive = False
@@ -165,6 +181,36 @@ def serve(port: Port, requests: Sequence[Request]) -> None:
     for route, exchanges in batches.items():
         if ready := _admit(port, route, exchanges):
             _handle(route, ready)
+
+
+def knows_apps(exchange: Exchange) -> bool:
+    """Does this process know all changes of apps from before the request? Ask before anything is written or counted.
+
+    The first call raises an exception for `Exchange.fail`, and the request begins again when there is an answer.
+    """
+    if exchange.has_caught_up is None:
+        raise _MayBeBehind
+    return exchange.has_caught_up
+
+
+def confirm_apps(exchange: Exchange) -> None:
+    """Like `knows_apps`. Raises BadRequest if it does not."""
+    if not knows_apps(exchange):
+        raise BadRequest(503, UNSURE)
+
+
+async def _begin_again(exchange: Exchange) -> None:
+    port, request, has_caught_up = exchange.port, exchange.request, True
+    try:
+        await port.turn.call(port.pusher.catch_up)
+    except BusError:
+        has_caught_up = False
+    if not request.connection.transport.is_closing():
+        request.connection.transport.resume_reading()
+        request.connection.apply_backpressure()
+    if not request.is_answered:
+        request.state = Exchange(port, request, port.route(request), has_caught_up=has_caught_up)
+        serve(port, [request])
 
 
 def respond(exchanges: Sequence[Exchange], outcomes: Sequence[Response]) -> None:

@@ -27,6 +27,7 @@ from riverbus.core.model.membership import name_of
 from riverbus.core.pusher import grants, subscribing
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure, Join
+from riverbus.runtime.config.added_apps import read_app
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import HttpServer, Settings, connection_of
@@ -38,6 +39,7 @@ from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
 from riverbus.runtime.security.tls import Certificates
 from riverbus.runtime.streams.responses import METHODS
+from riverbus.runtime.streams.responses import failure as stream_failure
 from riverbus.runtime.streams.routes import FOLDER, NO_APP, StreamRoutes
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
@@ -94,6 +96,8 @@ class PusherServer:
         ]
         self._router = Router([*Api(core, turn).routes, *checks, *demos, self._stream], _MISSING)
         self._streams = StreamRoutes(self, core)
+        self.pusher.on_apps, self.pusher.added.read = self._on_apps, read_app
+        self._on_apps(list(self.pusher.apps), ())
 
     @property
     def about(self) -> dict[str, object]:
@@ -106,16 +110,19 @@ class PusherServer:
 
     def configure(self, apps: Sequence[App]) -> None:
         self.turn.enter()
-        self._encoders = {
-            app.key: (PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True))
-            for app in apps
-        }
-        if self._posts_hooks and self._poster is None and any(app.webhooks for app in apps):
-            from riverbus.runtime.pusher.webhooks import HttpPoster  # the import takes a tenth of a second, and 5 MiB
-
-            self._poster = self.pusher.hooks.poster = HttpPoster(self.turn)
         self.pusher.configure(apps)
-        for session in self.pusher.sessions.values():
+
+    def _on_apps(self, keys: Sequence[str], sessions: Sequence[WebSession]) -> None:
+        for key in keys:
+            if (app := self.pusher.apps.get(key)) is None:
+                self._encoders.pop(key, None)
+                continue
+            self._encoders[key] = PusherEncoder(app.id, app.prefix), PusherEncoder(app.id, app.prefix, has_ids=True)
+            if app.webhooks and self._posts_hooks and self._poster is None:
+                from riverbus.runtime.pusher.webhooks import HttpPoster  # its import takes 0.1 s, and 5 MiB
+
+                self._poster = self.pusher.hooks.poster = HttpPoster(self.turn)
+        for session in sessions:
             if session.is_let_in and isinstance(session.output, WebConnection):
                 session.output.update_limit()
 
@@ -184,7 +191,9 @@ class PusherServer:
                 return _constant(text(404, "this path must not end with a slash"))
             location = f"{request.path.rstrip('/')}?{request.query}".removesuffix("?")
             return _constant(text(307, "Temporary Redirect", f"location: {location}"))
-        return _constant(NO_APP) if path.startswith(FOLDER) else _MISSING
+        if FOLDER not in path:
+            return _MISSING
+        return _without_app(NO_APP if path.startswith(FOLDER) else text(404, _NO_ROUTE))
 
     def _readiness(self, _: Exchange) -> Response:
         is_ready = not self.http.service.is_draining and not self._core.is_unfit()
@@ -209,10 +218,10 @@ class PusherServer:
         request, transport = exchange.request, exchange.request.connection.transport
         if refusal := handshake.refusal(request):
             return refusal
-        transport.write(handshake.acceptance(request))
-        connection = WebConnection(self, transport)
         *path, folder, app_key = ["", "", *map(unquote, request.path.rstrip("/").split("/"))]
         app = self._admit(app_key if folder == "app" else "", request, address)
+        transport.write(handshake.acceptance(request))
+        connection = WebConnection(self, transport)
         if isinstance(app, Failure):
             connection.refuse(app)
         else:
@@ -258,6 +267,8 @@ class PusherServer:
         self.turn.enter()
         refusal = self.pusher.refusal(app_key) or origins.refusal(self.pusher.apps[app_key], request.headers)
         if refusal is not None:
+            if refusal.code in (4001, 4003) and not dispatch.knows_apps(request.state):
+                refusal = Failure(4100, dispatch.UNSURE)
             self.pusher.registry.counters.drop(WEB_REFUSED, address)
             return refusal
         if self.http.service.is_draining:
@@ -277,6 +288,11 @@ def _begin_stream(request: Request, is_over: bool) -> None:
 def _wrong_method(route: Route) -> Response:
     allowed = ", ".join(route.methods)
     return text(405, f"this path allows only {allowed}", f"allow: {allowed}")
+
+
+def _without_app(response: Response) -> Route:
+    """For the streams of an app that this process does not know."""
+    return Route("", (), one_by_one(lambda _: response), authorize=dispatch.confirm_apps, failure=stream_failure)
 
 
 def _constant(response: Response) -> Route:

@@ -29,7 +29,17 @@ from riverbus.messages.pusher import BadRequest
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import connection_of
 from riverbus.runtime.pusher import origins
-from riverbus.runtime.pusher.dispatch import GET, Exchange, Port, Route, Target, is_prefix, one_by_one, respond
+from riverbus.runtime.pusher.dispatch import (
+    GET,
+    Exchange,
+    Port,
+    Route,
+    Target,
+    confirm_apps,
+    is_prefix,
+    one_by_one,
+    respond,
+)
 from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
 from riverbus.runtime.streams import responses
 from riverbus.runtime.turn import Core, Turn
@@ -100,6 +110,7 @@ class StreamRoutes:
         request, params = exchange.request, exchange.target.params
         app, headers = self._pusher.apps[params["key"]], request.headers
         if not app.is_enabled:
+            confirm_apps(exchange)
             raise BadRequest(403, "this app is disabled")
         is_checked = b"origin" in headers or (app.is_local and origins.is_foreign(app, headers))
         if is_checked and (refusal := origins.refusal(app, headers)):

@@ -22,6 +22,7 @@ from xxhash import xxh3_64_intdigest
 
 from riverbus._native import Channel
 from riverbus.commands import APART_PREFIX, OTHERS, split_name
+from riverbus.core.access.apps import AppTable
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.revocations import Revocations
 from riverbus.core.model.levels import ALL_OR_NOTHING, HTTP_STREAMS, NAMED_DELETIONS, STAMPS
@@ -70,6 +71,7 @@ class Keyspace:
         self.web_clients = WebOffsets()
         self.users = AclState()  # only in shard 0
         self.revocations = Revocations()  # only in shard 0
+        self.apps = AppTable()  # only in shard 0
         self.settings: dict[bytes, bytes] = {}  # only in shard 0: the settings of CONFIG SET
         self.membership: Membership | None = None  # only in shard 0, once somebody has changed the members
         self.erased = 0  # the index of the last BUS.ERASE

@@ -1,7 +1,7 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
     KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
-    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*,
+    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
@@ -24,6 +24,7 @@ from msgspec.structs import astuple
 from riverbus._native import Deque, Table
 from riverbus.commands import DurableTarget, Hook
 from riverbus.commands.bounds import Count
+from riverbus.core.access.apps import AppRow
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.access.revocations import Row
 from riverbus.core.model.levels import LEVEL, fault_of
@@ -58,13 +59,14 @@ from riverbus.messages import MessageId
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
 COLLECTION, ELEMENTS, DELETIONS = 60, 61, 62
-REVOCATIONS = 127
+APPS, REVOCATIONS = 126, 127
 PRESENCE, HOOKS = 28, 29
 COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they occur only at levels that those refuse
 RECORDS = (*range(KEYSPACE, HOOKS + 1), COUNTED, SEEN, WEB_OFFSETS, SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS)
-RECORDS += (DELETIONS, REVOCATIONS)
+RECORDS += (DELETIONS, REVOCATIONS, APPS)
 ITEMS_PER_RECORD = 512
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
+APPS_PER_RECORD = 64  # each may have some KiB of settings
 _KINDS = {kind.type_name: kind for kind in (HashKey, SetKey, SortedSetKey, ListKey)}
 
 Record = tuple[int, bytes]
@@ -196,13 +198,15 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         WEB_OFFSETS: map(_encode, map(partial(_WebOffsets, web_clients.opened, floors), offsets)),
         DELETIONS: (_encode(_Deletions(at, list(some), digests)) for at, some, digests in space.deletions.frozen()),
         REVOCATIONS: map(_encode, _parts(space.revocations.since())),
+        APPS: map(_encode, _parts(list(space.apps.rows.values()), size=APPS_PER_RECORD)),
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
 
 
-def _parts(items: Sequence[_Item], at_least_one: bool = False) -> Iterator[Sequence[_Item]]:
-    for at in range(0, len(items) or at_least_one, ITEMS_PER_RECORD):
-        yield items[at : at + ITEMS_PER_RECORD]
+def _parts(items: Sequence[_Item], at_least_one: bool = False, size: int = 0) -> Iterator[Sequence[_Item]]:
+    size = size or ITEMS_PER_RECORD
+    for at in range(0, len(items) or at_least_one, size):
+        yield items[at : at + size]
 
 
 def _used_parts(used: dict[bytes, Used]) -> Iterator[tuple[_UsedItem, ...]]:
@@ -299,6 +303,8 @@ class KeyspaceRestore:
             self._space.users.restore(payload)
         elif kind == REVOCATIONS:
             self._space.revocations.merge(decode(payload, type=list[Row]))
+        elif kind == APPS:
+            self._space.apps.restore(decode(payload, type=list[AppRow]))
         elif kind == CLUSTER:
             self._space.store.level, self._space.membership = decode(payload, type=_Cluster)
             if self._space.level > LEVEL:

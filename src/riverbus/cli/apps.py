@@ -1,0 +1,214 @@
+"""`riverbus app add`, `set`, `show`, `list` and `remove`.
+
+The node knows the fields, and checks them. New ids, keys and secrets are made here, so that a request has no second
+effect when it is repeated at another node.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any, TypeVar
+from urllib.parse import quote, urlsplit
+
+import msgspec
+import typer
+
+from riverbus.cli import output
+from riverbus.cli.admin_client import Cluster, with_cluster
+from riverbus.cli.options import Json, secret_in
+from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer
+
+T = TypeVar("T")
+app_commands = typer.Typer(help="Add, change and watch the apps of browsers and their backends.", no_args_is_help=True)
+
+AppId = Annotated[str, typer.Argument(metavar="ID", help="The app's id.")]
+Fields = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[FIELD=VALUE]...",
+        help="Fields of an app in the configuration, such as name=Shop or origins=https://a.example,https://b.example. "
+        "`riverbus app show` lists them. No value stands for the default.",
+    ),
+]
+SecretFile = Annotated[
+    Path | None, typer.Option(allow_dash=True, help="A file with a secret of your own; - is standard input.")
+]
+SecretVariable = Annotated[str | None, typer.Option(metavar="NAME", help="Instead: an environment variable with it.")]
+
+
+def path_of(app_id: str) -> str:
+    """The app's path in the admin API. Ends the command if no app can have this id."""
+    if not app_id.strip(".") or "/" in app_id:
+        output.fail(f"{app_id!r} is no id of an app: see `riverbus app list`", code=output.USAGE)
+    return f"/api/apps/{quote(app_id, errors='replace')}"
+
+
+@app_commands.command()
+@with_cluster
+def add(
+    cluster: Cluster,
+    fields: Fields = None,
+    secret_file: SecretFile = None,
+    secret_variable: SecretVariable = None,
+    as_json: Json = False,
+) -> None:
+    """Add an app, and print its id, key and secret. Those that you leave out are made for you."""
+    from riverbus.runtime.config.apps import new_id, new_key, new_secret
+
+    stated = {name: value for name, value in _given(fields, secret_file, secret_variable).items() if value is not None}
+    given = {"id": new_id(), "key": new_key(), "secret": new_secret(), **stated}
+    unknown = (
+        f"if app {given['id']} was added all the same, `riverbus app list` has it: rotate its secret, or remove it"
+    )
+    added = _change(cluster, "/api/apps", AppChange, given, unknown)
+    if as_json:
+        output.print_json(added)
+        return
+    output.say(f"Added {_title(added)}. Its secret is shown only now. Settings for a backend:", "")
+    output.say(*_backend_settings(added))
+    if added.get("ended_built_in"):
+        output.say("", "The built-in app has ended, and with it the demos at this port.")
+
+
+@app_commands.command("set")
+@with_cluster
+def set_(
+    cluster: Cluster,
+    app_id: AppId,
+    fields: Fields = None,
+    rotate: Annotated[
+        bool, typer.Option("--rotate", help="Give it a new secret, and print that. The present one still works.")
+    ] = False,
+    drop_old_secret: Annotated[
+        bool, typer.Option("--drop-old-secret", help="End the secret that a rotation has replaced.")
+    ] = False,
+    secret_file: SecretFile = None,
+    secret_variable: SecretVariable = None,
+    as_json: Json = False,
+) -> None:
+    """Change some fields of an added app, or its secret."""
+    from riverbus.runtime.config.apps import new_secret
+
+    given = _given(fields, secret_file, secret_variable)
+    if rotate:
+        given |= {"rotate": True, "secret": given.get("secret") or new_secret()}
+    if drop_old_secret:
+        given["drop_old_secret"] = True
+    if not given:
+        output.fail("say what to change: FIELD=VALUE, --rotate or --drop-old-secret", code=output.USAGE)
+    unknown = f"`riverbus app show {app_id}` says whether it has changed"
+    changed = _change(cluster, path_of(app_id), AppChange, given, unknown)
+    if as_json:
+        output.print_json(changed)
+        return
+    output.say(f"Changed {_title(changed)}.")
+    if rotate:
+        output.say("Its new secret is shown only now:", "", f"PUSHER_APP_SECRET={changed['secret']}", "")
+        output.say(f"Once all backends have it, run: riverbus app set {app_id} --drop-old-secret")
+
+
+@app_commands.command()
+@with_cluster
+def show(cluster: Cluster, app_id: AppId, as_json: Json = False) -> None:
+    """Print an app's settings, without its secrets."""
+    app = cluster.ask("GET", path_of(app_id), AppAnswer)
+    if as_json:
+        output.print_json(app)
+        return
+    old = "; an old secret still works" if app["has_old_secret"] else ""
+    output.say(f"# source: {app['source']}; connections now: {app['connections']}{old}")
+    output.say(*(f"{name}={_text(value)}" for name, value in app["settings"].items()))
+
+
+@app_commands.command("list")
+@with_cluster
+def list_(cluster: Cluster, as_json: Json = False) -> None:
+    """List all apps, with their connections in the whole cluster."""
+    found = cluster.ask("GET", "/api/apps", AppsAnswer)
+    if found["uncounted"]:
+        output.complain(f"connections are not counted at: {', '.join(found['uncounted'])}")
+    rows = [
+        (app["id"], app["name"], app["key"], app["source"], "yes" if app["enabled"] else "no", str(app["connections"]))
+        for app in found["apps"]
+    ]
+    if as_json:
+        for app in found["apps"]:
+            output.print_json(app)
+    elif output.is_terminal():
+        output.print_table(("id", "name", "key", "source", "enabled", "connections"), rows, right=("connections",))
+    else:
+        for row in rows:
+            output.write_fields(*row)
+
+
+@app_commands.command()
+@with_cluster
+def remove(cluster: Cluster, app_id: AppId, as_json: Json = False) -> None:
+    """Remove an added app, and disconnect its clients. Its data stays, and its id and key are never used again."""
+    removed = _change(cluster, f"{path_of(app_id)}/remove", AppRemoval, {}, "it is safe to repeat this")
+    output.print_json(removed) if as_json else output.say(f"Removed app {app_id}.")
+
+
+def _given(fields: list[str] | None, secret_file: Path | None, secret_variable: str | None) -> dict[str, Any]:
+    given: dict[str, Any] = {}
+    for number, field in enumerate(fields or (), 1):
+        name, equals, value = field.partition("=")
+        if not equals or not name.replace("-", "_").isidentifier():  # it is not quoted: it may be a secret
+            output.fail(f"field {number} is not FIELD=VALUE, such as name=Shop", code=output.USAGE)
+        given[name.replace("-", "_")] = value or None
+    if ("secret" in given) + (secret_file is not None) + (secret_variable is not None) > 1:
+        output.fail("give only one of secret=, --secret-file and --secret-variable", code=output.USAGE)
+    if secret_file is not None or secret_variable is not None:
+        given["secret"] = _secret(secret_file, secret_variable or "")
+    return given
+
+
+def _secret(file: Path | None, variable: str) -> str:
+    if file is None:
+        secret, source = os.environ.get(variable, ""), "the variable of --secret-variable"
+    elif str(file) == "-":
+        secret, source = sys.stdin.readline(), "standard input"
+    else:
+        secret, source = secret_in(file, "--secret-file"), str(file)
+    return secret.strip() or output.fail(f"{source} has no secret", code=output.USAGE)
+
+
+def _change(cluster: Cluster, path: str, kind: type[T], given: Mapping[str, object], unknown: str) -> T:
+    """Ends the command if it fails. `unknown` is the advice for a request that may have had its effect."""
+    try:
+        answer, problems = cluster.first_answer("POST", path, kind, given)
+    except UnicodeEncodeError:
+        output.fail("a field is not UTF-8", code=output.USAGE)
+    if answer is None:
+        is_lost = any(problem.startswith("no node answers") for problem in problems)
+        output.fail(*problems, *[unknown] * is_lost)
+    if isinstance(answer, dict) and answer["unconfirmed"]:
+        output.complain(f"these follow when they are back in reach: {', '.join(answer['unconfirmed'])}")
+    return answer
+
+
+def _title(app: AppChange) -> str:
+    return f"app {app['id']} ({app['name']})" if app["name"] else f"app {app['id']}"
+
+
+def _backend_settings(app: AppChange) -> list[str]:
+    """By the names that Laravel and most of Pusher's examples use."""
+    url = urlsplit(app["http"])
+    return [
+        f"PUSHER_APP_ID={app['id']}",
+        f"PUSHER_APP_KEY={app['key']}",
+        f"PUSHER_APP_SECRET={app['secret']}",
+        f"PUSHER_HOST={url.hostname}",
+        f"PUSHER_PORT={url.port}",
+        f"PUSHER_SCHEME={url.scheme}",
+    ]
+
+
+def _text(value: object) -> str:
+    """As `set` takes it."""
+    if value is None or isinstance(value, str):
+        return value or ""
+    return msgspec.json.encode(value).decode()

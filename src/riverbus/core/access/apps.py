@@ -1,0 +1,95 @@
+"""The apps that operators have added: part of shard 0's replicated state.
+
+A replica reads only an app's id and key. Its settings are bytes, which each node makes an `App` of
+(core/pusher/added.py). So a new setting changes nothing here, and no configuration file decides what an entry does.
+
+An app's prefix is its id and a colon, and no id has a colon: no prefix begins like another. A removed app leaves its
+data behind, and perhaps clients that still try its key. So its row stays, without settings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from riverbus import limits
+from riverbus.messages.pusher import App
+
+
+class AppRow(NamedTuple):
+    id: str
+    key: str
+    version: int  # that of the table after the row's last change
+    settings: bytes  # empty if the app is removed
+
+
+class Claim(NamedTuple):
+    """The names that a configured app takes."""
+
+    id: str
+    key: str
+    prefix: str
+    stream_prefix: str
+
+    @classmethod
+    def of(cls, app: App) -> Claim:
+        return cls(app.id, app.key, app.prefix.decode(), app.stream_prefix.decode())
+
+
+def prefix_of(app_id: str) -> str:
+    return f"{app_id}:"
+
+
+class AppTable:
+    def __init__(self) -> None:
+        self.rows: dict[str, AppRow] = {}  # by id, in order of addition; also those of removed apps
+        self.present: dict[str, AppRow] = {}  # without those
+        self._ids: dict[str, str] = {}  # by key
+        self.version = 0  # counts the changes
+
+    def obstacle(self, app_id: str, key: str) -> str | None:
+        """Why no app can be added with this id and key, or None."""
+        if app_id in self.present:
+            return f"there is an app {app_id} already"
+        if app_id in self.rows:
+            return f"app {app_id} was removed, and its data may still be there: an id is never used again"
+        if (other := self._ids.get(key)) is not None:
+            return f"app {other} {'has' if other in self.present else 'had'} this key: a key is never used again"
+        if len(self.present) >= limits.APPS_MAX:
+            return f"there are {limits.APPS_MAX} added apps already: remove one"
+        if len(self.rows) >= limits.APP_IDS_MAX:
+            return f"{limits.APP_IDS_MAX} apps were added to this cluster, and it can remember no more ids"
+        return None
+
+    def put(self, app_id: str, key: str, settings: bytes) -> int:
+        """Adds, changes or removes an app. Returns the new version."""
+        self.restore([AppRow(app_id, key, self.version + 1, settings)])
+        return self.version
+
+    def restore(self, rows: Iterable[AppRow]) -> None:
+        for row in rows:
+            self.rows[row.id], self._ids[row.key], self.version = row, row.id, max(self.version, row.version)
+            if row.settings:
+                self.present[row.id] = row
+            else:
+                self.present.pop(row.id, None)
+
+    def collision(self, claim: Claim) -> str | None:
+        """The id of a present or removed app that shares a name with a configured one, or None."""
+        if claim.id in self.rows:
+            return claim.id
+        found = self._ids.get(claim.key)
+        return found or self._overlapping(claim.prefix) or self._overlapping(claim.stream_prefix)
+
+    def has_same(self, claim: Claim) -> bool:
+        """Is the configured app one of these, by all its names?"""
+        prefix = prefix_of(claim.id)
+        return (
+            self._ids.get(claim.key) == claim.id and claim.prefix == prefix and claim.stream_prefix.startswith(prefix)
+        )
+
+    def _overlapping(self, prefix: str) -> str | None:
+        app_id, colon, _ = prefix.partition(":")
+        if colon:
+            return app_id if app_id in self.rows else None
+        return next((each for each in self.rows if each.startswith(prefix)), None)

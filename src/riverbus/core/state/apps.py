@@ -1,0 +1,35 @@
+"""Applies the changes of added apps. The table is core/access/apps.py.
+
+It is bounded, and is not charged to the shard's memory: a secret must be changeable when that is full.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from riverbus import commands
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import OK, ErrorReply, Reply
+
+
+def app_set(space: Keyspace, command: commands.AppSet) -> Reply:
+    table = space.apps
+    if command.version:
+        row = table.present.get(command.app_id)
+        if row is None or (row.version, row.key) != (command.version, command.app_key):
+            return 0
+    elif obstacle := table.obstacle(command.app_id, command.app_key):
+        return ErrorReply(f"ERR {obstacle}")
+    apps_begin(space, commands.AppsBegin())
+    return table.put(command.app_id, command.app_key, command.settings)
+
+
+def app_remove(space: Keyspace, command: commands.AppRemove) -> Reply:
+    row = space.apps.present.get(command.app_id)
+    return 0 if row is None else space.apps.put(row.id, row.key, b"")
+
+
+def apps_begin(space: Keyspace, command: commands.AppsBegin) -> Reply:
+    if not (rules := space.store.latest_rules).has_apps:
+        space.store.change_rules(msgspec.structs.replace(rules, has_apps=True), space.time_ms)
+    return OK

@@ -1,0 +1,317 @@
+"""The operations that add, change, remove and show apps. operating.py lists them.
+
+A change reads the app after a read index, and is written only if nobody has changed the app since. Otherwise it begins
+again. So two operators lose neither change, and every stored app has passed `AppSection` as a whole. It is answered
+once all nodes and gateways in reach serve it.
+
+Every change that states its values can be repeated: if the app is already as it asks, it succeeds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+import msgspec
+
+from riverbus import limits
+from riverbus.commands import AppRemove, AppSet
+from riverbus.core.access.apps import AppRow, AppTable
+from riverbus.core.access.users import USERS_SHARD
+from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
+from riverbus.core.model.levels import ADDED_APPS
+from riverbus.core.model.rules import COMMANDED, CONFIGURED
+from riverbus.core.ports.writes import submit_one
+from riverbus.messages import ErrorReply, NotAccepted, OutcomeUnknown
+from riverbus.messages.tokens import Rights, issue
+from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer, AppSettings, AppSummary
+from riverbus.runtime.admin.refusal import Refusal
+from riverbus.runtime.config import added_apps
+from riverbus.runtime.config.added_apps import BadSettings, Fields, fields_of
+from riverbus.runtime.config.apps import BUILT_IN, AppSection, new_id, new_key, new_secret
+
+if TYPE_CHECKING:
+    from riverbus.core.engine import Engine
+    from riverbus.runtime.operated import OperatedNode
+
+Given = Mapping[str, Any]
+T = TypeVar("T")
+ADD_FIELDS = added_apps.FIELDS
+SET_FIELDS = (*ADD_FIELDS, "rotate", "drop_old_secret")
+TOKEN_FIELDS = ("rights", "user", "info", "ttl_s")
+BUILT_IN_SOURCE = "built-in"
+_POLL_S = 0.02  # the first pause while a change spreads. Each further one is twice as long
+_TOO_EARLY = (
+    f"apps can be added from level {ADDED_APPS} on: finish the upgrade (`riverbus upgrade finalize`), or add an "
+    "[[app]] to the configuration"
+)
+
+
+class _TokenRequest(msgspec.Struct):
+    rights: Rights = Rights()
+    user: str | int | None = None
+    info: Any = None
+    ttl_s: float = 3600
+
+
+# --- reading ----------------------------------------------------------------------------------------------------------
+
+
+async def list_apps(node: OperatedNode, given: Given) -> AppsAnswer:
+    engine = await _current(node)
+    connections, uncounted = await _connections(node, {})
+    configured, rows = {section.id: section for section in node.config.app}, engine.view.apps.present
+    found = []
+    for app in engine.pusher.by_id.values():
+        source, name = _source_of(node, app.id), ""
+        if source != BUILT_IN_SOURCE:
+            name = fields_of(rows[app.id].settings).get("name", "") if source == COMMANDED else configured[app.id].name
+        about = AppSummary(
+            id=app.id, key=app.key, name=name, source=source, enabled=app.is_enabled, connections=connections[app.id]
+        )
+        found.append(about)
+    return AppsAnswer(apps=found, uncounted=uncounted)
+
+
+async def show_app(node: OperatedNode, given: Given) -> AppAnswer:
+    engine, app_id = await _current(node), given["app"]
+    if (source := _source_of(node, app_id)) == COMMANDED:
+        with _checked():
+            section = added_apps.section_of(fields_of(_row_of(engine, app_id).settings))
+    elif source == CONFIGURED:
+        section = next(each for each in node.config.app if each.id == app_id)
+    else:
+        section = added_apps.section_of({"id": app_id, "key": BUILT_IN.key, "secret": BUILT_IN.secret, "prefix": ""})
+    connections, uncounted = await _connections(node, {"app": app_id})
+    return AppAnswer(**_about(node, section, source), connections=connections[app_id], uncounted=uncounted)
+
+
+async def make_token(node: OperatedNode, given: Given) -> object:
+    """Only nodes know the secret of an added app, so they sign for `riverbus token`."""
+    engine = await _current(node)
+    if (app := engine.pusher.by_id.get(given["app"])) is None:
+        raise _no_app(engine, given["app"])
+    if not app.is_local and len(app.secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
+        raise Refusal(f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes or more")
+    try:
+        asked = msgspec.convert(given, _TokenRequest)
+        return {"token": issue(app.secret, asked.rights, asked.user, asked.info, time.time(), asked.ttl_s)}
+    except ValueError as error:
+        raise Refusal(str(error), status=400) from None
+
+
+# --- changing ---------------------------------------------------------------------------------------------------------
+
+
+async def add_app(node: OperatedNode, given: Given) -> AppChange:
+    with _checked():
+        made = {"id": new_id(), "key": new_key(), "secret": new_secret()}
+        settings = added_apps.changed({}, made | {name: value for name, value in given.items() if value is not None})
+    section = added_apps.section_of(fields_of(settings))
+    engine = await _current(node)
+    if engine.view.levels[USERS_SHARD] < ADDED_APPS:
+        raise Refusal(_TOO_EARLY)
+    await _check_configurations(node, section)
+    has_built_in = engine.pusher.built_in is not None
+    unknown = (
+        f"app {section.id} may have been added, or may still be: see `riverbus app show {section.id}`. It is safe to "
+        "repeat a request that states id, key and secret. Otherwise give that app a secret, or remove it"
+    )
+    reply = await _write(node, AppSet(section.id, section.key, 0, settings), unknown)
+    row = engine.view.apps.present.get(section.id)
+    if isinstance(reply, ErrorReply) and (row is None or row.settings != settings):
+        raise Refusal(reply.text.removeprefix("ERR "))
+    answer = await _changed(node, section, has_secret=True)
+    answer["ended_built_in"] = has_built_in
+    return answer
+
+
+async def set_app(node: OperatedNode, given: Given) -> AppChange:
+    app_id, changes = given["app"], {name: value for name, value in given.items() if name in ADD_FIELDS}
+    rotates, drops = _flag(given, "rotate"), _flag(given, "drop_old_secret")
+    if (rotates or drops) and "old_secret" in changes:
+        raise Refusal("old_secret goes with neither rotate nor drop_old_secret", status=400)
+    if rotates and changes.get("secret") is None:
+        changes["secret"] = new_secret()
+    engine, until = await _current(node), node.loop.time() + limits.CHANGE_DEADLINE_S
+    if _source_of(node, app_id) != COMMANDED:
+        raise _not_added(node, app_id)
+    unknown = (
+        f"app {app_id} may have been changed, or may still be. It is safe to repeat a request that states its values. "
+        "If a rotation has made a secret that you did not get, the earlier one still works: set a secret of your own"
+    )
+    while True:
+        row = _row_of(engine, app_id)
+        stored = fields_of(row.settings)
+        for name in ("id", "key"):
+            if str(changes.get(name, stored[name])) != stored[name]:
+                raise Refusal(f"{name}: an app keeps its id and its key: add another app", status=400)
+        with _checked():
+            settings = added_apps.changed(stored, changes | _old_secret(stored, changes, rotates, drops))
+        if settings == row.settings or await _write(node, AppSet(row.id, row.key, row.version, settings), unknown):
+            return await _changed(node, added_apps.section_of(fields_of(settings)), has_secret=rotates)
+        if node.loop.time() >= until:
+            raise Refusal(f"nothing was changed: others keep changing app {app_id}")
+
+
+async def remove_app(node: OperatedNode, given: Given) -> AppRemoval:
+    """An app that the configuration has taken over loses its row, and goes on."""
+    engine, app_id = await _current(node), given["app"]
+    if app_id not in engine.view.apps.rows:
+        raise _no_app(engine, app_id) if _source_of(node, app_id) == COMMANDED else _not_added(node, app_id)
+    if app_id in engine.view.apps.present:
+        await _write(node, AppRemove(app_id), f"app {app_id} may have been removed: it is safe to repeat this")
+    elif _source_of(node, app_id) == CONFIGURED:
+        raise _not_added(node, app_id)
+    return AppRemoval(id=app_id, unconfirmed=await _spread(node))
+
+
+def _old_secret(stored: Fields, changes: Fields, rotates: bool, drops: bool) -> Fields:
+    if not rotates:
+        return {"old_secret": None} if drops else {}
+    if changes["secret"] == stored["secret"]:  # the request is repeated
+        return {}
+    if "old_secret" in stored and not drops:
+        raise Refusal("the old secret of the last rotation still works: drop it, once no backend uses it")
+    return {"old_secret": stored["secret"]}
+
+
+def _flag(given: Given, name: str) -> bool:
+    if not isinstance(value := given.get(name, False), bool):
+        raise Refusal(f"{name}: is true or false", status=400)
+    return value
+
+
+async def _write(node: OperatedNode, command: AppSet | AppRemove, unknown: str) -> object:
+    """This node has applied the command when it returns. Raises Refusal, BusError."""
+    try:
+        return await node.turn.call(submit_one, node.engine, USERS_SHARD, command)
+    except OutcomeUnknown:
+        raise Refusal(unknown, status=503) from None
+
+
+async def _check_configurations(node: OperatedNode, section: AppSection) -> None:
+    """The new app must share no name with an app in the configuration of any node in reach. Raises Refusal."""
+    table = AppTable()
+    table.put(section.id, section.key, b"")
+    found, _ = await _ask(node, APPS_IN_FORCE, {"configured": "1"}, InForce)
+    for name, report in found.items():
+        for claim in report.configured:
+            if table.collision(claim):
+                raise Refusal(
+                    f"the configuration of node {name} has app {claim.id}, with the prefix {claim.prefix!r}: a new app "
+                    "needs an id and a key of its own, and a prefix that begins like none of that app's"
+                )
+
+
+async def _spread(node: OperatedNode) -> list[str]:
+    """Waits until all processes in reach follow this node's table. Returns those that have not confirmed it."""
+    version, pause_s, until = _engine_of(node).view.apps.version, _POLL_S, node.loop.time() + limits.APP_SPREAD_S
+    while True:
+        found, silent = await _ask(node, APPS_IN_FORCE, {}, InForce)
+        behind = [name for name, each in found.items() if each.version < version]
+        behind += [f"{name}/{gateway}" for name, each in found.items() for gateway in each.behind]
+        if not behind or node.loop.time() >= until:
+            return sorted({*behind, *silent})
+        await asyncio.sleep(pause_s)
+        pause_s *= 2
+
+
+# --- what they share --------------------------------------------------------------------------------------------------
+
+
+def _engine_of(node: OperatedNode) -> Engine:
+    """Raises BusError."""
+    if node.engine is None:
+        raise NotAccepted("; ".join(node.unready()))
+    return node.engine
+
+
+async def _current(node: OperatedNode) -> Engine:
+    """The engine, once it knows all changes that were answered before. Raises BusError."""
+    engine = _engine_of(node)
+    await node.turn.call(engine.pusher.catch_up)
+    return engine
+
+
+@contextmanager
+def _checked() -> Iterator[None]:
+    try:
+        yield
+    except BadSettings as error:
+        raise Refusal(*error.args, status=400) from None
+
+
+def _source_of(node: OperatedNode, app_id: str) -> str:
+    """COMMANDED also stands for an app that there is not."""
+    pusher = _engine_of(node).pusher
+    if (app := pusher.by_id.get(app_id)) is None or app not in pusher.added.configured:
+        return COMMANDED
+    return BUILT_IN_SOURCE if app.is_local else CONFIGURED
+
+
+def _row_of(engine: Engine, app_id: str) -> AppRow:
+    if (row := engine.view.apps.present.get(app_id)) is None:
+        raise _no_app(engine, app_id)
+    return row
+
+
+def _no_app(engine: Engine, app_id: str) -> Refusal:
+    is_removed = app_id in engine.view.apps.rows
+    return Refusal(f"app {app_id} was removed" if is_removed else f"there is no app {app_id[:64]}", status=404)
+
+
+def _not_added(node: OperatedNode, app_id: str) -> Refusal:
+    if _source_of(node, app_id) == BUILT_IN_SOURCE:
+        return Refusal("the built-in app can't be changed: it ends when you add an app")
+    return Refusal(f"app {app_id} is in this node's configuration: change it there, and run `riverbus config reload`")
+
+
+async def _changed(node: OperatedNode, section: AppSection, has_secret: bool) -> AppChange:
+    unconfirmed = await _spread(node)
+    answer = cast("AppChange", {**_about(node, section, COMMANDED), "unconfirmed": unconfirmed})
+    if has_secret:
+        answer["secret"] = section.secret.get_secret_value()
+    return answer
+
+
+def _about(node: OperatedNode, section: AppSection, source: str) -> AppSettings:
+    return {
+        "id": section.id,
+        "key": section.key,
+        "name": section.name,
+        "source": source,
+        "enabled": section.enabled,
+        "has_old_secret": section.old_secret is not None,
+        "settings": added_apps.shown(section),
+        "http": _http_of(node),
+    }
+
+
+def _http_of(node: OperatedNode) -> str:
+    """The URL of this node's port for browsers and backends, as far as the node knows it."""
+    http, engine = node.config.http, _engine_of(node)
+    own, nodes, *_ = engine.topology()
+    host = next((each.host for each in nodes if each.node == own and each.host), "localhost")
+    address = http.listen._replace(host=host) if http.listen.is_everywhere else http.listen
+    return f"{'https' if http.tls.is_on else 'http'}://{address}"
+
+
+async def _connections(node: OperatedNode, given: Mapping[str, str]) -> tuple[Counter[str], list[str]]:
+    """By app, in the whole cluster; and the nodes and gateways that gave no count."""
+    found, silent = await _ask(node, "apps", given, dict[str, dict[str, int]])
+    total = Counter[str]()
+    for apps in found.values():
+        total.update({app_id: traffic["connected"] for app_id, traffic in apps.items()})
+    return total, silent
+
+
+async def _ask(
+    node: OperatedNode, report_name: str, given: Mapping[str, str], kind: type[T]
+) -> tuple[dict[str, T], list[str]]:
+    found: Any = await node.about(report_name, given)
+    return {name: msgspec.json.decode(each, type=kind) for name, each in found["nodes"].items()}, list(found["silent"])

@@ -1,0 +1,142 @@
+"""The settings of an added app: the fields of [[app]] that an operator has stated, stored as a JSON object.
+
+Everything here goes by `AppSection`, so a new field needs no line. What is not stated has the default of the release
+that reads it. A field of a later release is ignored, and is kept when other fields change.
+
+No error quotes a secret or a webhook's URL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, get_args
+from urllib.parse import urlsplit
+
+import msgspec
+from pydantic import BaseModel, BeforeValidator, HttpUrl, SecretStr, ValidationError
+
+from riverbus import limits
+from riverbus.core.access.apps import prefix_of
+from riverbus.messages.pusher import App
+from riverbus.runtime.config.apps import BUILT_IN, SECRET_LENGTH_MIN, AppSection, contradictions
+from riverbus.units import format_bytes, format_duration, parse_bytes, parse_duration
+
+Fields = dict[str, Any]
+FIELDS = tuple(AppSection.model_fields)
+SECRETS = tuple(name for name, it in AppSection.model_fields.items() if it.annotation in (SecretStr, SecretStr | None))
+_HIDDEN = "***"
+_FORMATS: dict[object, Any] = {parse_duration: format_duration, parse_bytes: format_bytes}
+
+fields_of = msgspec.json.Decoder(Fields).decode  # raises ValueError
+
+
+class BadSettings(ValueError):
+    """Its arguments are the problems."""
+
+    def __str__(self) -> str:
+        return "; ".join(self.args)
+
+
+def read_app(settings: bytes) -> App:
+    """Raises ValueError."""
+    return section_of(fields_of(settings)).app()
+
+
+def section_of(fields: Mapping[str, Any]) -> AppSection:
+    """Raises BadSettings."""
+    try:
+        return AppSection.model_validate({name: value for name, value in fields.items() if name in FIELDS})
+    except ValidationError as error:
+        found = error.errors(include_url=False, include_input=False)
+    except RecursionError:
+        raise BadSettings("a list is nested too deeply") from None
+    raise BadSettings(*(f"{'.'.join(map(str, it['loc']))}: {it['msg'].removeprefix('Value error, ')}" for it in found))
+
+
+def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
+    """The settings to store. None gives a field its default. Raises BadSettings."""
+    fields = {name: value for name, value in {**stored, **changes}.items() if value is not None}
+    section = section_of(fields)
+    stated = _written(section, is_stored=True)
+    if "webhooks" in stated:
+        _keep_hidden(stated["webhooks"], stored.get("webhooks", []))
+    try:
+        settings = msgspec.json.encode(fields | stated, order="sorted")
+        for_gateways = msgspec.msgpack.encode(read_app(settings))
+    except (OverflowError, UnicodeError):
+        raise BadSettings("a number is too large, or a text is not Unicode") from None
+    problems = list(_problems(section))
+    if max(len(settings), len(for_gateways)) > limits.APP_BYTES_MAX:
+        problems.append(f"an app's settings may have {limits.APP_BYTES_MAX} bytes in all")
+    if problems:
+        raise BadSettings(*problems)
+    return settings
+
+
+def shown(section: AppSection) -> Fields:
+    """All fields but the secrets, in a form that `changed` takes."""
+    app = section.app()
+    prefixes = {"prefix": app.prefix.decode(), "stream_prefix": app.stream_prefix.decode()}
+    return _written(section, is_stored=False) | prefixes
+
+
+def _problems(section: AppSection) -> Iterator[str]:
+    """Any node or edge may face a network one day, so an added app always passes the checks of exposure."""
+    app, prefix = section.app(), prefix_of(section.id)
+    for name in SECRETS:
+        if (secret := getattr(section, name)) is not None and len(secret.get_secret_value()) < SECRET_LENGTH_MIN:
+            yield f"{name}: must have {SECRET_LENGTH_MIN} characters or more"
+    if app.key == BUILT_IN.key:
+        yield "key: this is the built-in app's, whose clients would connect to this app"
+    if app.prefix != prefix.encode():
+        yield f"prefix: that of an added app is its id and a colon, {prefix}"
+    elif not app.stream_prefix.startswith(app.prefix):
+        yield f"stream_prefix: that of an added app begins with its prefix, {prefix}"
+    elif contradictions((section,)):
+        yield "id: this is the prefix of the bus's own channels"
+
+
+def _written(section: BaseModel, is_stored: bool) -> Fields:
+    """A section as an operator writes it: its stated fields to store it, or all but the secrets to show it."""
+    found = {}
+    for name, field in type(section).model_fields.items():
+        if name in section.model_fields_set if is_stored else name not in SECRETS:
+            value, parsers = getattr(section, name), _parsers_in([*field.metadata, field.annotation])
+            format_ = next((_FORMATS[each] for each in parsers if each in _FORMATS), None)
+            found[name] = _plain(value, is_stored) if format_ is None or value is None else format_(value)
+    return found
+
+
+def _parsers_in(annotations: Any) -> Iterator[object]:
+    for each in annotations:
+        yield from [each.func] if isinstance(each, BeforeValidator) else _parsers_in(get_args(each))
+
+
+def _plain(value: object, is_stored: bool) -> object:
+    match value:
+        case tuple():
+            return [_plain(each, is_stored) for each in value]
+        case BaseModel():
+            return _written(value, is_stored)
+        case SecretStr():
+            return value.get_secret_value()
+        case HttpUrl():
+            return str(value) if is_stored else _masked(str(value))
+    return value
+
+
+def _masked(url: str) -> str:
+    """A URL without its login and its parameters, which may be secret."""
+    parts = urlsplit(url)
+    _, at, host = parts.netloc.rpartition("@")
+    return f"{parts.scheme}://{at and _HIDDEN}{at}{host}{parts.path}{parts.query and f'?{_HIDDEN}'}"
+
+
+def _keep_hidden(webhooks: list[Fields], stored: list[Fields]) -> None:
+    """A URL that is given as it was shown keeps what was hidden of it. Raises BadSettings."""
+    for at, webhook in enumerate(webhooks):
+        if _HIDDEN in (url := webhook["url"]) and url == _masked(url) and _HIDDEN not in urlsplit(url).path:
+            meant = {each["url"] for each in stored if _masked(each["url"]) == url}
+            if len(meant) != 1:
+                raise BadSettings(f"webhooks.{at}.url: write it in full, without {_HIDDEN}")
+            [webhook["url"]] = meant
