@@ -13,7 +13,6 @@ import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from fnmatch import fnmatchcase
-from functools import reduce
 from pathlib import Path
 
 import httpx
@@ -105,7 +104,7 @@ async def laravel(folder: Path, at: Node, *headings: str) -> AsyncIterator[httpx
     await asyncio.to_thread(lambda: write_project(folder, add_app(at), *headings))
     address = f"127.0.0.1:{free_ports(1)[0]}"
     process = await asyncio.create_subprocess_exec(
-        *("php", "-S", address, "-t", "public", HERE / "debian/laravel_app/server.php"),
+        *("php", "-q", "-d", "error_log=/dev/stderr", "-S", address, "-t", "public", HERE / "debian/laravel_app/server.php"),
         cwd=folder,
         env={"PATH": os.environ["PATH"], "COMPOSER_AUTOLOAD": str(COMPOSER) if COMPOSER.exists() else ""},
         preexec_fn=die_with_parent,
@@ -145,7 +144,7 @@ async def logged_in(browser: Chromium, site: httpx.AsyncClient, user: int) -> As
 @pytest.mark.parametrize("headings", [(), (PUSHER,)], ids=["reverb", "pusher"])
 async def test_the_guide_s_project_reaches_two_users(tmp_path: Path, bus: Node, browser: Chromium, headings) -> None:
     async def does(tab: Tab, script: str, hearer: Tab, line: str) -> None:
-        await tab.run(script)
+        await tab.run(f"void {script}")
         await hearer.until(f"lines.includes('{line}')")
 
     async with (
@@ -158,7 +157,7 @@ async def test_the_guide_s_project_reaches_two_users(tmp_path: Path, bus: Node, 
         await does(ann, "say('hello')", bjorn, "lobby: hello")
         await does(bjorn, "say('hej')", ann, "lobby: hej")
         await does(ann, "typing('Ann')", bjorn, "typing: Ann")
-        await does(bjorn, "void Echo.leave('lobby')", ann, "left: Björn")
+        await does(bjorn, "Echo.leave('lobby')", ann, "left: Björn")
         assert await bjorn.run("new Promise((done) => Echo.private('inbox.1').error((it) => done(it.status)))") == 403
         (await site.get("/announce")).raise_for_status()
         news = "news: We are open"
@@ -206,11 +205,10 @@ def column(number: int) -> list[str]:
 def test_the_settings_in_the_tables_exist() -> None:
     assert len(names := column(2)) > 20
     for name in names:
-        reduce(
-            lambda model, key: model.model_fields[key].annotation,
-            name.split("."),
-            Config if "." in name else AppSection,
-        )
+        model = Config if "." in name else AppSection
+        for key in name.split("."):
+            assert key in model.model_fields, name
+            model = model.model_fields[key].annotation
 
 
 @pytest.mark.needs(SOKETI)
