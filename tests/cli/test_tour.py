@@ -53,6 +53,12 @@ def requests():
     yield "POST", "/api/trace", {"name": "tour", "seconds": 1}, '"3":{}'
     yield "GET", "/api/trace", {"name": "tour", "part": 0}, "records"
     yield "DELETE", "/api/trace", {"name": "tour"}, '"3":{}'
+    yield "POST", "/api/apps", {"id": "tour", "name": "Tour"}, '"secret"'
+    yield "POST", "/api/apps/tour", {"members": 5}, '"members":5'
+    yield "GET", "/api/apps", {}, "Tour"
+    yield "GET", "/api/apps/tour", {}, "Tour"
+    yield "POST", "/api/apps/tour/token", {"user": "42"}, "eyJ"
+    yield "POST", "/api/apps/tour/remove", {}, "tour"
     yield "POST", "/reload", {}, "taken"
     yield "GET", "/backup", {}, "plainstring"
     yield "GET", "/members", {}, "voter"

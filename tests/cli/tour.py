@@ -47,6 +47,7 @@ class Tour:
 
     async def everything(self):
         await together(self.status(), self.watch(), self.use(), self.with_odd_arguments(), self.offline())
+        await self.apps()
         await self.change()
         await self.recover()
 
@@ -120,6 +121,15 @@ class Tour:
         self.lines.append("dev")
         with processes.dev(self.path / "dev", nodes=1) as dev:
             assert stop(dev.process) == 0
+
+    async def apps(self):
+        await self.run("app add id=shop name=Shop\x1b[2J", *self.data, shows="PUSHER_APP_SECRET=", forms=[TERMINAL])
+        await together(
+            self.run("app set shop --rotate", *self.admin, shows='"has_old_secret":true', forms=[JSON]),
+            self.run("app show shop", *self.data, shows="name=Shop", forms=[TERMINAL]),
+            self.run("app list", *self.admin, shows="Shop", forms=[JSON, TERMINAL]),
+        )
+        await self.run("app remove shop", *self.data, shows="Removed")
 
     async def change(self):
         await together(

@@ -150,6 +150,7 @@ from riverbus.wire.peers.frame_types import (
     Refused,
     Waits,
 )
+from tests.golden.apps import APP_CHANGES
 from tests.golden.bits_and_algebra import BITS_AND_ALGEBRA_ENTRIES
 from tests.golden.forwarded_scripts import ENTRIES_OF_FORWARDED_SCRIPTS, FRAMES_OF_FORWARDED_SCRIPTS
 from tests.golden.http_streams import HTTP_STREAM_ENTRIES
@@ -362,6 +363,7 @@ ENTRIES: tuple[NamedTuple | Rules, ...] = (
     *ENTRIES_OF_FORWARDED_SCRIPTS,
     *LARGE_WRITES,
     *REVOCATIONS,
+    *APP_CHANGES,
 )
 LAST: tuple[NamedTuple, ...] = (FlushAll(),)  # after the snapshot, which would have nothing to hold
 

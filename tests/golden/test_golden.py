@@ -28,12 +28,14 @@ from riverbus.core.state.restore import Restore
 from riverbus.core.state.snapshot.archive_records import ARCHIVE, PINNED, Totals
 from riverbus.core.state.snapshot.writer import FRAME, RECORD, RECORD_END
 from riverbus.messages import ID_MAX, ID_MIN
+from riverbus.runtime.config.added_apps import read_app
 from riverbus.wire.peers.frame_types import Frame, OtherVersion
 from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, FrameError, encode
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
 from tests.core.state.streams.over_http import messages_of, page_of
 from tests.golden import http_streams, level_8, level_9, level_10
+from tests.golden.apps import APP_ROWS
 from tests.golden.record import GUARDS, HEADER, slices_of, torn
 from tests.golden.revocations import REVOKED
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
@@ -202,6 +204,18 @@ def test_stored_revocations_keep_their_seconds_and_their_order(tmp_path: Path) -
         backed_up = [machine for _, machine in states(BackupReader(file))]
     for machine in (snapshot_of(SETS[-1], volume_of(SETS[-1], tmp_path)), *backed_up):
         assert machine.keyspace.revocations.since() == REVOKED
+
+
+def test_stored_apps_keep_their_settings_and_the_ids_that_were_used(tmp_path: Path) -> None:
+    stored = Path(__file__).with_name("zzz-level-10")
+    with (stored / "data.backup").open("rb") as file:
+        _, backed_up = next(states(BackupReader(file)))
+    for machine in (snapshot_of(stored, volume_of(stored, tmp_path)), backed_up):
+        table = machine.keyspace.apps
+        assert (list(table.rows.values()), table.version, machine.rules.has_apps) == (APP_ROWS, 4, True)
+        [app] = [read_app(row.settings) for row in table.present.values()]
+        assert (app.prefix, app.data_max, app.grace_s, len(app.secrets)) == (b"7:", 1024, 10.0, 2)
+        assert [(each.url, each.retry_s) for each in app.webhooks] == [("https://shop.example/hooks", 60.0)]
 
 
 def test_stored_streams_over_http_have_their_state(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from random import Random
 from riverbus.sim.campaign import run_seed
 from riverbus.sim.swarm import BACKUP, draw
 from riverbus.sim.world import Options
+from tests.sim.app_mutants import APP_MUTANTS
 from tests.sim.backup_mutants import BACKUP_MUTANTS
 from tests.sim.collection_mutants import COLLECTION_MUTANTS
 from tests.sim.durable_mutants import DURABLE_MUTANTS
@@ -35,6 +36,7 @@ SEEDS = 300
 CHAOS_S = (5, 5, 10, 10, 20)  # the time of faults in the first tries; the last is that of all further ones
 ALL = {
     **MUTANTS,
+    **APP_MUTANTS,
     **BACKUP_MUTANTS,
     **COLLECTION_MUTANTS,
     **DURABLE_MUTANTS,

@@ -100,6 +100,8 @@ def set_(
     if not given:
         output.fail("say what to change: FIELD=VALUE, --rotate or --drop-old-secret", code=output.USAGE)
     unknown = f"`riverbus app show {app_id}` says whether it has changed"
+    if rotate:
+        unknown += ". If it has an old secret now, that is the one you know: set a new one with --secret-file"
     changed = _change(cluster, path_of(app_id), AppChange, given, unknown)
     if as_json:
         output.print_json(changed)

@@ -49,6 +49,9 @@ def sim(
     crowd: Annotated[
         int, typer.Option(metavar="N", min=0, help="Give each gateway a subscriber that is counted N times.")
     ] = 0,
+    apps: Annotated[
+        bool | None, typer.Option(help="Add, change and remove apps. By default one seed in four does.")
+    ] = None,
     http_streams: Annotated[
         bool | None, typer.Option(help="Add readers and writers of streams over HTTP. By default each seed decides.")
     ] = None,
@@ -80,7 +83,9 @@ def sim(
         _play_story(story)
         return
     only = None if only_faults is None else _numbers(only_faults)
-    first = Options(seed, nodes, chaos, faults, only, rate, crowd=crowd, has_http_streams=http_streams)
+    first = Options(
+        seed, nodes, chaos, faults, only, rate, crowd=crowd, has_http_streams=http_streams, has_added_apps=apps
+    )
     first.gateways = GATEWAYS if gateways is None else _range(gateways)
     all_options = [replace(first, seed=number) for number in range(seed, seed + seeds)]
     outcomes = run_seeds(all_options, jobs or os.cpu_count() or 1)

@@ -154,7 +154,7 @@ class WebClients:
         """A gateway gets the apps from its home."""
         assert node.core is not None
         pusher = node.core.pusher
-        if not pusher.apps and node not in self.world.gateways:
+        if not pusher.added.configured and node not in self.world.gateways:
             node.input()
             if self._count:  # else the only hooks are those for a backup's members, whom the checker has not seen
                 pusher.hooks.poster = Backend(self, node, Random(self._random.getrandbits(64)))

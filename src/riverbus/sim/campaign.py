@@ -167,6 +167,8 @@ def replay_command(options: Options) -> str:
         parts += ["--gateways", "-".join(map(str, dict.fromkeys(options.gateways)))]
     if options.has_http_streams is not None:
         parts += ["--http-streams" if options.has_http_streams else "--no-http-streams"]
+    if options.has_added_apps is not None:
+        parts += ["--apps" if options.has_added_apps else "--no-apps"]
     if options.crowd:
         parts += ["--crowd", str(options.crowd)]
     if not options.has_faults:

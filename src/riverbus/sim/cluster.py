@@ -45,6 +45,7 @@ class Options:
     gateways: tuple[int, int] = (0, 0)  # the least and the most
     crowd: int = 0  # the subscribers that each gateway stands for
     has_http_streams: bool | None = False  # None: the seed decides
+    has_added_apps: bool | None = False  # likewise
 
 
 @dataclass
@@ -69,6 +70,7 @@ class Tally:
     stream_messages: int = 0  # that readers of streams over HTTP got
     stream_ends: int = 0
     streams_gone: int = 0  # responses with the status 410
+    app_changes: int = 0  # acknowledged
 
 
 class SimCluster:
@@ -87,6 +89,8 @@ class SimCluster:
         own = Random(f"wait of {options.seed}")
         self.swarm = replace(self.swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
         self.swarm = replace(self.swarm, has_small_steps=own.random() < 0.45 and self.swarm.turn_s <= 0.001)
+        has_apps = own.random() < 0.25 if options.has_added_apps is None else options.has_added_apps
+        self.swarm = replace(self.swarm, has_added_apps=has_apps)
         if options.crowd:
             self.swarm = replace(self.swarm, crowd=options.crowd, workers=0)
         self.swarm = replace(self.swarm, **options.changes)  # type: ignore[arg-type]

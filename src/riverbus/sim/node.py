@@ -12,6 +12,8 @@ from copy import copy
 from functools import partial
 from random import Random
 
+import msgspec
+
 from riverbus import limits
 from riverbus._native import HistoryDamaged, LogError, RaftError
 from riverbus.commands import LevelSet, MembershipSet
@@ -29,6 +31,7 @@ from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import CODES, refusal_at
 from riverbus.limits import COMMIT_WAIT_S, SCRIPT_ROUND_S, TICK_S
 from riverbus.messages.peer import Health, PeerMessage, SubscriberCounts, WatchCounts
+from riverbus.messages.pusher import App
 from riverbus.sim.clients import RESP2, RESP3
 from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.disk import Disk, founders
@@ -47,6 +50,7 @@ _TURNS_PER_WALK = 1500  # the state machine checks all of itself that often: it 
 
 CLUSTER_ID = "simulated"
 REMOVED, REPLACED = "removed", "replaced"  # an operator does this (operator.py)
+_read_app = msgspec.json.Decoder(App).decode  # apps.py stores an app as it is
 
 
 class SimNode(SimProcess):
@@ -153,6 +157,8 @@ class SimNode(SimProcess):
         if swarm.gateways:
             engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)
         engine.guests.start((RESP2, RESP3))
+        engine.pusher.added.read = _read_app
+        engine.pusher.configure(())
         self.engine = engine
         if not engine.members.peers:
             self.while_running(self._campaign)

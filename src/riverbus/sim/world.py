@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from random import Random
 
 from riverbus import limits
+from riverbus.sim.apps import AppOperators
 from riverbus.sim.backups import Saved, first_states, inherited, restore, reused
 from riverbus.sim.browsers import WebClients
 from riverbus.sim.checkers import Violation, check
@@ -105,6 +106,7 @@ class World(SimCluster):
         has_names = self.time_checker is not None and self.upgrader is None
         self.listeners = Listeners(self.web_clients, Random(options.seed * 2 + 3), has_names)
         self.stream_clients = StreamClients(self.web_clients, Random(f"clients of streams of {options.seed}"))
+        self.app_operators = AppOperators(self, Random(f"apps of {options.seed}"))
 
     # --- the run ----------------------------------------------------------------------------------------------------
 
@@ -256,6 +258,7 @@ class World(SimCluster):
         self.web_clients.begin()
         self.listeners.begin()
         self.stream_clients.begin()
+        self.app_operators.begin()
 
     # --- peace ------------------------------------------------------------------------------------------------------
 
@@ -284,7 +287,7 @@ class World(SimCluster):
             client.stop()
         self.web_clients.stop()
         self.listeners.stop()
-        self.stream_clients.is_stopped = True
+        self.stream_clients.is_stopped = self.app_operators.is_stopped = True
         if self.upgrader is not None:
             self.upgrader.finish()
             self._demand(CALM_S, self.upgrader.is_finished, "the upgrade did not end")
@@ -303,6 +306,8 @@ class World(SimCluster):
             self._reconnect_in_peace()
         self._await(SEEN_S, "E2", self.web_clients.checker.unsettled)
         self._await(CALM_S, "E5", self.listeners.checker.unsettled)
+        if self.swarm.has_added_apps:
+            self._await(CALM_S, "A4", self.app_operators.unsettled)
         self._await(COUNTED_S, "R1", lambda: wrong_counts(self._serving()))
         if self.gateways:
             self._settle(CALM_S, lambda: [*self.gateway_checker.unsettled()] or self._miscounts())  # G5 and G6

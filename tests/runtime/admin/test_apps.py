@@ -213,7 +213,7 @@ async def test_a_request_with_an_unknown_outcome_is_explained_and_can_be_repeate
 
 
 async def test_a_secret_rotates_without_a_disconnect_until_the_old_one_is_dropped(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(limits, "WEB_POLL_S", 1)
+    monkeypatch.setattr(limits, "WEB_POLL_S", 2)
     async with running(tmp_path) as site:
         await site.post(**SHOP)
         token = (await site.command("token", "--app", "7", "--subscribe", "private-a")).strip()

@@ -10,7 +10,7 @@ import msgspec
 from riverbus.core.access.apps import Claim
 from riverbus.core.delivery.reports import Given, ask_gateways
 from riverbus.core.loop.steps import Task
-from riverbus.core.sessions.gateways import title_of
+from riverbus.core.sessions.gateways import REPORT_NOW, title_of
 
 if TYPE_CHECKING:
     from riverbus.core.feeds.feed import Feed
@@ -34,5 +34,5 @@ def report_in_force(pusher: PusherService, feeds: Mapping[int, Feed], views: Vie
     apps = views.current().apps if feeds else []
     behind = [title_of(feed) for feed in feeds.values() if feed.view is None or feed.view.apps != apps]
     if not behind:
-        yield from ask_gateways("apps", {"app": ""}, object)  # released gateways know this report too
+        yield from ask_gateways(REPORT_NOW, {}, object)  # released gateways know this report too
     return InForce(version, behind)

@@ -121,10 +121,12 @@ async def add_app(node: OperatedNode, given: Given) -> AppChange:
         f"app {section.id} may have been added, or may still be: see `riverbus app show {section.id}`. It is safe to "
         "repeat a request that states id, key and secret. Otherwise give that app a secret, or remove it"
     )
-    reply = await _write(node, AppSet(section.id, section.key, 0, settings), unknown)
-    row = engine.view.apps.present.get(section.id)
-    if isinstance(reply, ErrorReply) and (row is None or row.settings != settings):
-        raise Refusal(reply.text.removeprefix("ERR "))
+    try:
+        await _write(node, AppSet(section.id, section.key, 0, settings), unknown)
+    except Refusal as refusal:
+        row = engine.view.apps.present.get(section.id)
+        if refusal.status != 409 or row is None or row.settings != settings:  # else the request is repeated
+            raise
     answer = await _changed(node, section, has_secret=True)
     answer["ended_built_in"] = has_built_in
     return answer
@@ -186,12 +188,15 @@ def _flag(given: Given, name: str) -> bool:
     return value
 
 
-async def _write(node: OperatedNode, command: AppSet | AppRemove, unknown: str) -> object:
-    """This node has applied the command when it returns. Raises Refusal, BusError."""
+async def _write(node: OperatedNode, command: AppSet | AppRemove, unknown: str) -> bool:
+    """False: the row has changed meanwhile. This node has applied the command by then. Raises Refusal, BusError."""
     try:
-        return await node.turn.call(submit_one, node.engine, USERS_SHARD, command)
+        reply = await node.turn.call(submit_one, node.engine, USERS_SHARD, command)
     except OutcomeUnknown:
         raise Refusal(unknown, status=503) from None
+    if isinstance(reply, ErrorReply):
+        raise Refusal(reply.text.removeprefix("ERR "))
+    return bool(reply)
 
 
 async def _check_configurations(node: OperatedNode, section: AppSection) -> None:
