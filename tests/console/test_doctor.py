@@ -106,6 +106,7 @@ PLANTED = {
     ),
     "late_subscriber": (late(100, 40), "worker at 10.0.0.9:1 on node 2 is 100 s behind in a"),
     "short_history": (change(HEALTHY, gaps=[GapReport(60, "a", 400.2, "x")]), "came too late for its history"),
+    "unserved_apps": (with_node("1", warnings={UNSERVED_APPS: "app 1 collides: give it another id"}), "app 1 collides"),
     "rule_misses_app": (with_node("1", warnings={APP_RULE: "it misses 1:a: add a copy"}), "it misses 1:a"),
     "files": (with_node("1", files=900), "900 of 1024"),
     "memory": (with_node("1", memory_bytes=39 * 10**8), "uses 3.6 of 3.7 GiB"),

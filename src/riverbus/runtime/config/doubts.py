@@ -35,9 +35,7 @@ def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]
     """One line for each warning."""
     of_apps = list(without_app(config))
     if not config.app and not (listen := config.http.listen).is_loopback:
-        of_apps.insert(
-            0, f"http.listen: {listen} admits no browsers until it has an [[app]], or one of `riverbus app add`"
-        )
+        of_apps.insert(0, f"http.listen: {listen} admits no browsers without an [[app]] or `riverbus app add`")
     return [*_small_sizes(config), *memory_warnings(config).values(), *of_apps, *_ignored(environ)]
 
 

@@ -47,6 +47,7 @@ _TAIL = """\
 
 # Apps for browsers, the same on all nodes. Without one there is a built-in app for this machine: its key is
 # "app-key", its secret "app-secret". RIVERBUS_APP_ID, RIVERBUS_APP_KEY and so on also define an app.
+# `riverbus app add` adds one to a running cluster, with the same keys (docs/operate/apps.md).
 # [[app]]
 # id = "1"               # a number or a word; Pusher's Python library takes only numbers
 # name = "Shop"          # for people: lists show it
