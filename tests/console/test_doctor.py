@@ -13,6 +13,7 @@ from riverbus.console.signs import APP_RULE, CHANGE, REPLICAS, UPGRADE
 from riverbus.console.troubles import TROUBLES
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.model.status import GatewayStatus, LostEdge, Usage
+from riverbus.core.pusher.added import UNSERVED_APPS
 from riverbus.core.sessions.clients import GapReport, Lateness
 from tests.console.healthy import BUSY, CLIENT, DAY_S, GROUP, HEALTHY, change, machine
 

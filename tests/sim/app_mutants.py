@@ -26,7 +26,19 @@ def version_stands_still():
     return patch.object(AppTable, "put", put)
 
 
+def snapshot_brings_no_apps():
+    """A node that has installed a snapshot serves the apps that it had before."""
+
+    def replaced(pusher: PusherService, shard: int) -> None:
+        pusher.presence.on_state_replaced(shard)
+        pusher.users.on_state_replaced(shard)
+
+    return patch.object(PusherService, "on_state_replaced", replaced)
+
+
+_SNAPSHOTS = _APPS | {"snapshot_log_bytes": 2000, "snapshot_log_s": 0.5, "fault_kinds": ("isolate", "pause")}
 APP_MUTANTS = {
+    "snapshot brings no apps": Mutant(snapshot_brings_no_apps, ("A1", "A4"), _SNAPSHOTS),
     "app is refused without a read index": Mutant(no_read_index, ("A1",), _APPS),
     "change of an app is overwritten": Mutant(version_stands_still, ("A3",), _APPS),
 }

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus.commands import AppRemove, AppSet, Hook, QueueHooks
-from riverbus.core.access.apps import AppTable, Claim
+from riverbus.core.access.apps import AppNames, AppTable
 from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
 from riverbus.core.model.rules import CACHE_AGE_MS
 from riverbus.core.ports.writes import submit_one
@@ -42,7 +42,7 @@ def put(home: Home, app: App, version: int = 0):
 
 
 @pytest.mark.parametrize(
-    ("claim", "other"),
+    ("names", "other"),
     [
         (("7", "k", "x:", "x:stream:"), "7"),
         (("1", "gone", "1:", "1:stream:"), "88"),
@@ -53,11 +53,11 @@ def put(home: Home, app: App, version: int = 0):
         (("1", "k", "77", "888"), None),
     ],
 )
-def test_a_configured_app_collides_by_its_id_its_key_or_the_start_of_a_prefix(claim, other) -> None:
+def test_a_configured_app_collides_by_its_id_its_key_or_the_start_of_a_prefix(names, other) -> None:
     table = AppTable()
     table.put("7", "shop", b"{}")
     table.put("88", "gone", b"")
-    assert table.collision(Claim(*claim)) == other
+    assert table.collision(AppNames(*names)) == other
 
 
 def test_a_full_memory_of_ids_refuses_a_new_app_and_no_removal(monkeypatch) -> None:

@@ -23,7 +23,7 @@ class AppRow(NamedTuple):
     settings: bytes  # empty if the app is removed
 
 
-class Claim(NamedTuple):
+class AppNames(NamedTuple):
     """The names that a configured app takes."""
 
     id: str
@@ -32,7 +32,7 @@ class Claim(NamedTuple):
     stream_prefix: str
 
     @classmethod
-    def of(cls, app: App) -> Claim:
+    def of(cls, app: App) -> AppNames:
         return cls(app.id, app.key, app.prefix.decode(), app.stream_prefix.decode())
 
 
@@ -74,18 +74,18 @@ class AppTable:
             else:
                 self.present.pop(row.id, None)
 
-    def collision(self, claim: Claim) -> str | None:
+    def collision(self, names: AppNames) -> str | None:
         """The id of a present or removed app that shares a name with a configured one, or None."""
-        if claim.id in self.rows:
-            return claim.id
-        found = self._ids.get(claim.key)
-        return found or self._overlapping(claim.prefix) or self._overlapping(claim.stream_prefix)
+        if names.id in self.rows:
+            return names.id
+        found = self._ids.get(names.key)
+        return found or self._overlapping(names.prefix) or self._overlapping(names.stream_prefix)
 
-    def has_same(self, claim: Claim) -> bool:
+    def has_same(self, names: AppNames) -> bool:
         """Is the configured app one of these, by all its names?"""
-        prefix = prefix_of(claim.id)
+        prefix = prefix_of(names.id)
         return (
-            self._ids.get(claim.key) == claim.id and claim.prefix == prefix and claim.stream_prefix.startswith(prefix)
+            self._ids.get(names.key) == names.id and names.prefix == prefix and names.stream_prefix.startswith(prefix)
         )
 
     def _overlapping(self, prefix: str) -> str | None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from riverbus.core.access.apps import Claim
+from riverbus.core.access.apps import AppNames
 from riverbus.core.delivery.reports import Given, ask_gateways
 from riverbus.core.loop.steps import Task
 from riverbus.core.sessions.gateways import REPORT_NOW, title_of
@@ -23,14 +23,14 @@ APPS_IN_FORCE = "apps in force"
 class InForce(msgspec.Struct):
     version: int  # of the node's table
     behind: list[str] = []  # its gateways that have not been sent its apps yet
-    configured: list[Claim] = []  # only if `configured` is given, and then without `behind`
+    configured: list[AppNames] = []  # only if `configured` is given, and then without `behind`
 
 
 def report_in_force(pusher: PusherService, feeds: Mapping[int, Feed], views: Views, given: Given) -> Task[InForce]:
     """A gateway handles its records in order. So any answer to a question that follows the view confirms the view."""
     version = pusher.registry.backend.view.apps.version
     if "configured" in given:
-        return InForce(version, configured=[Claim.of(app) for app in pusher.added.configured if not app.is_local])
+        return InForce(version, configured=[AppNames.of(app) for app in pusher.added.configured if not app.is_local])
     apps = views.current().apps if feeds else []
     behind = [title_of(feed) for feed in feeds.values() if feed.view is None or feed.view.apps != apps]
     if not behind:

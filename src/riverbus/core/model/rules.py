@@ -27,7 +27,7 @@ SHARED, APART = "shared", "apart"
 DISK = "disk"
 COMMANDED, CONFIGURED, DEFAULT = "command", "configuration", "default"  # where a rule comes from
 CACHE_AGE_MS = 30 * 60 * 1000  # as Pusher keeps the event of a cache channel
-# One rule serves all added apps: each entry looks at every rule, and each new rule moves all channels.
+# One rule serves all added apps: each entry examines every rule, and each new rule moves all channels.
 _OF_ADDED_APPS = "?*:"
 _FIELD_LEVELS = {"streams": STREAMS_APART, "storage": ON_DISK}
 _HEADROOM_PARTS = 8  # a budget that stored data holds up is an eighth above it, so that the next write drops nothing

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from riverbus.core.access.apps import AppTable, Claim
+from riverbus.core.access.apps import AppNames, AppTable
 from riverbus.messages.pusher import App
 
 UNSERVED_APPS = "apps that are not served"  # the subject of a warning
@@ -58,10 +58,10 @@ class AddedApps:
 
 def collision_of(configured: App, table: AppTable) -> str | None:
     """Why a configured app can't be served beside the added ones, or None."""
-    claim = Claim.of(configured)
-    if configured.is_local or table.has_same(claim) or (other := table.collision(claim)) is None:
+    names = AppNames.of(configured)
+    if configured.is_local or table.has_same(names) or (other := table.collision(names)) is None:
         return None
     return (
-        f"the configured app {claim.id} shares its id, its key or the start of a prefix with app {other}, which "
+        f"the configured app {names.id} shares its id, its key or the start of a prefix with app {other}, which "
         f"`riverbus app add` has made{'' if other in table.present else ' (it is removed, and its data may be left)'}"
     )

@@ -205,10 +205,10 @@ async def _check_configurations(node: OperatedNode, section: AppSection) -> None
     table.put(section.id, section.key, b"")
     found, _ = await _ask(node, APPS_IN_FORCE, {"configured": "1"}, InForce)
     for name, report in found.items():
-        for claim in report.configured:
-            if table.collision(claim):
+        for names in report.configured:
+            if table.collision(names):
                 raise Refusal(
-                    f"the configuration of node {name} has app {claim.id}, with the prefix {claim.prefix!r}: a new app "
+                    f"the configuration of node {name} has app {names.id}, with the prefix {names.prefix!r}: a new app "
                     "needs an id and a key of its own, and a prefix that begins like none of that app's"
                 )
 
