@@ -104,7 +104,17 @@ async def laravel(folder: Path, at: Node, *headings: str) -> AsyncIterator[httpx
     await asyncio.to_thread(lambda: write_project(folder, add_app(at), *headings))
     address = f"127.0.0.1:{free_ports(1)[0]}"
     process = await asyncio.create_subprocess_exec(
-        *("php", "-q", "-d", "error_log=/dev/stderr", "-S", address, "-t", "public", HERE / "debian/laravel_app/server.php"),
+        *(
+            "php",
+            "-q",
+            "-d",
+            "error_log=/dev/stderr",
+            "-S",
+            address,
+            "-t",
+            "public",
+            HERE / "debian/laravel_app/server.php",
+        ),
         cwd=folder,
         env={"PATH": os.environ["PATH"], "COMPOSER_AUTOLOAD": str(COMPOSER) if COMPOSER.exists() else ""},
         preexec_fn=die_with_parent,
@@ -203,7 +213,8 @@ def column(number: int) -> list[str]:
 
 
 def test_the_settings_in_the_tables_exist() -> None:
-    assert len(names := column(2)) > 20
+    names = column(2)
+    assert len(names) > 20
     for name in names:
         model = Config if "." in name else AppSection
         for key in name.split("."):

@@ -89,11 +89,11 @@ def test_channels_beyond_the_default_need_memory(make_node, monkeypatch: pytest.
     node = make_node()
     page = Browser(browser.edge_of(node))
     node.registry.client_memory.budget_bytes = 1
-    page.subscribe("a", "b", "c", "d", "a")
+    page.subscribe("a", "b", "c", "a")
     node.settle()
     answers = page.read()
-    assert [each["event"] for each in answers] == [SUCCEEDED] * 3 + [FAILED, SUCCEEDED]
-    assert "limits.client_memory" in answers[3]["data"]
+    assert [each["event"] for each in answers] == [SUCCEEDED] * 2 + [FAILED, SUCCEEDED]
+    assert "limits.client_memory" in answers[2]["data"]
 
 
 @pytest.mark.parametrize("most", [350, variation(limits.WEB_CHANNELS_HIGHEST)])

@@ -202,8 +202,9 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
     if _is_one_too_many(session, channel):
         return f"a connection may have {app.channels_max} channels: the app's setting is channels_per_connection", 413
     held = session.subscribed["bus"]
-    if len(held) + len(session.joining) > limits.WEB_CHANNELS_MAX and not session.registry.has_room_for_subscriptions:
-        return None if channel in held else ("subscriptions take all of this node's limits.client_memory", 413)
+    is_extra = len(held) + len(session.joining) >= limits.WEB_CHANNELS_MAX and channel not in held
+    if is_extra and not session.pusher.registry.has_room_for_subscriptions:
+        return "subscriptions take all of this node's limits.client_memory", 413
     return None
 
 
