@@ -213,7 +213,8 @@ def column(number: int) -> list[str]:
 
 
 def test_the_settings_in_the_tables_exist() -> None:
-    assert len(names := column(2)) > 20
+    names = column(2)
+    assert len(names) > 20
     for name in names:
         model = Config if "." in name else AppSection
         for key in name.split("."):
