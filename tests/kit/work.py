@@ -7,17 +7,21 @@ import sys
 class Work:
     """`with Work() as work:` counts this thread's `calls` and `lines`; each round of a comprehension is a line.
 
-    What happens inside one call of native code (a sort, a copy, a regular expression) is not seen.
+    What happens inside one call of native code (a sort, a copy, a regular expression) is not seen. With `within`, only
+    files count whose paths have one of these parts.
     """
 
-    def __init__(self):
+    def __init__(self, within=()):
+        self._within = within
         self.calls = self.lines = 0
 
     def __enter__(self):
-        def trace(_frame, event, _argument):
+        def trace(frame, event, _argument):
             if event == "line":
                 self.lines += 1
             elif event == "call":
+                if self._within and not any(part in frame.f_code.co_filename for part in self._within):
+                    return None
                 self.calls += 1
             return trace
 

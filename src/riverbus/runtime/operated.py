@@ -21,6 +21,7 @@ from riverbus.core.engine import Engine
 from riverbus.core.model.levels import KNOWN_GUARDS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.status import BasicStatus, Status
+from riverbus.core.observe.health import apps_status
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher import publishing
 from riverbus.messages import ErrorReply, MessageId, NotAccepted
@@ -100,7 +101,7 @@ class OperatedNode(Driver, Service):
     def status(self) -> BasicStatus:
         if self.engine is not None and self._takes_clients:
             status = self._engine_status(self.engine)
-            status.apps = self.engine.registry.gateways.with_apps(self.engine.pusher.status())
+            status.apps = apps_status(self.engine.pusher)
             return status
         config, links = self.config, self.links
         return BasicStatus(

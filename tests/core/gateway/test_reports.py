@@ -10,7 +10,7 @@ from riverbus import limits
 from riverbus.console.reports import add_reports
 from riverbus.core.model.counters import WEB_SILENT, LostHistory
 from riverbus.core.model.status import Usage
-from riverbus.core.observe.health import report_apps
+from riverbus.core.observe.health import apps_status, report_apps
 from riverbus.messages.feed import Reported
 from riverbus.runtime.admin.metrics import Metrics
 from tests.core.gateway.one_server import Server, info, named
@@ -57,15 +57,15 @@ def test_totals_outlast_a_worker_and_what_it_had_ends_with_it(server: Server) ->
     server.one.browser()
     server.one.registry.counters.drop(WEB_SILENT, "a page")
     server.advance(1.3)
-    before = server.engine.status()
-    assert (before.sessions.connected, before.sessions.browsers, before.apps["1"]["connected"]) == (1, 1, 1)
+    before, apps = server.engine.status(), apps_status(server.engine.pusher)
+    assert (before.sessions.connected, before.sessions.browsers, apps["1"]["connected"]) == (1, 1, 1)
     assert (before.gateways.workers_memory_bytes, before.gateways.workers_processor_s) == (1000, 2.5)
     assert server.registry.counters.last_dropped == {WEB_SILENT: "a page"}
     server.one.cut()
     server.advance(1.3)
-    after = server.engine.status()
-    assert (after.sessions.connected, after.sessions.browsers, after.apps["1"]["connected"]) == (0, 0, 0)
-    assert (after.sessions.opened, after.sessions.published_messages, after.apps["1"]["opened"]) == (1, 1, 1)
+    after, apps = server.engine.status(), apps_status(server.engine.pusher)
+    assert (after.sessions.connected, after.sessions.browsers, apps["1"]["connected"]) == (0, 0, 0)
+    assert (after.sessions.opened, after.sessions.published_messages, apps["1"]["opened"]) == (1, 1, 1)
     assert after.sessions.dropped[WEB_SILENT] == 1
     assert (after.gateways.workers, after.gateways.workers_ended, after.gateways.workers_processor_s) == (1, 1, 2.5)
 

@@ -14,7 +14,6 @@ from structlog.testing import capture_logs
 from typer.testing import CliRunner
 from websockets.asyncio.client import connect
 
-import riverbus
 from riverbus import limits
 from riverbus.cli.main import app as command_line
 from riverbus.commands import AppSet
@@ -32,7 +31,7 @@ from tests.runtime.pusher.serving import Backend
 
 SECRET = "a secret that is long enough for tokens"
 SHOP = {"id": "7", "key": "shop-key", "secret": SECRET}
-CONFIGURED = f'[[app]]\nid = "1"\nkey = "configured"\nsecret = "{SECRET}"\nprefix = "5"\n'
+CONFIGURED = f'[[app]]\nid = "1"\nkey = "configured"\nsecret = "{SECRET}"\nprefix = "x"\n'
 HOOK = "http://ann:hook-password@127.0.0.1:9/hooks?token=hook-token"
 
 
@@ -150,7 +149,7 @@ async def test_a_new_app_shares_no_name_with_a_configured_added_or_removed_one(t
         for fields, why in (
             ({"id": "1"}, "configuration of node 1"),
             ({"key": "configured"}, "configuration of node 1"),
-            ({"id": "55"}, "with the prefix '5'"),
+            ({"id": "xy"}, "with the prefix 'x'"),
             ({"id": "7"}, "app 7 already"),
             ({"key": "shop-key"}, "app 7 has this key"),
             ({"id": "8"}, "never used again"),
@@ -168,7 +167,7 @@ async def test_a_new_app_shares_no_name_with_a_configured_added_or_removed_one(t
 
 
 async def test_a_configured_app_that_comes_later_never_shares_the_names_of_an_added_one(tmp_path) -> None:
-    late = CONFIGURED.replace('"5"', '"7:news"')
+    late = CONFIGURED.replace('"x"', '"7:news"')
     async with running(tmp_path) as site:
         await site.post(**SHOP)
         (tmp_path / "riverbus.toml").write_text(late)
@@ -324,23 +323,23 @@ async def test_a_thousand_apps_cost_a_request_and_a_second_no_more_than_two(tmp_
         await site.post(f"/{number}", name="the last")
 
     async def lines(fields) -> int:
-        """The least of some tries, since a tick may come between."""
+        """The least of some tries, since the node's own poll may come between."""
         counts = []
         for _ in range(8):
-            with Work() as work:
+            with Work(within=("/pusher/", "/riverbus/runtime/admin/", "/core/observe/")) as work:
                 assert await site.publish(fields) == 200
                 assert "connections" in await site.backend(fields).get("/connections")
-                await bus.publish("news", b"hello")
                 site.node.take(site.node._poll, engine)
                 site.node.take(engine.pusher.hooks.poll)
             counts.append(work.lines)
         return min(counts)
 
-    async with running(tmp_path) as site, riverbus.connect(f"redis://{site.node.config.resp.listen}") as bus:
+    async with running(tmp_path) as site:
         engine = site.node.engine
         await add(range(1, 3))
         few = await lines({"id": "2", "key": "key2", "secret": SECRET})
         await add(range(3, limits.APPS_MAX + 1))
         many = await lines({"id": "1000", "key": "key1000", "secret": SECRET})
         assert many - few < limits.APPS_MAX  # not even one line for each app
+        assert len(engine.machines[0].store.windows) == 2  # each entry examines them
         assert "1000 added apps already" in await site.post(status=409)

@@ -86,7 +86,7 @@ async def test_nobody_sees_more_than_he_may(tmp_path: Path) -> None:
     async with running(tmp_path) as (node, client):
         seen = {"": "", READING: "", OPERATING: ""}
         for method, path in paths(node):
-            url = re.sub(r"\{.*?\}", "0", path.replace("{name}", "app.js"))
+            url = re.sub(r"\{.*?\}", "0", path.replace("{name}", "app.js").replace("{app}", "7"))
             for token in seen:
                 answer = await client.request(method, url, params=QUERY, headers=bearer(token), json={})
                 is_allowed = answer.status_code not in (401, 403)
@@ -147,7 +147,9 @@ async def test_no_odd_question_harms_the_node(tmp_path: Path) -> None:
         names = [*QUERY, "before", "after", "limit", "slots", "seconds", "stream", "group"]
         for odd in ("", "\\xff", "-1", "9" * 30):
             for path in asked:
-                answer = await client.get(path, params=dict.fromkeys(names, odd), headers=bearer(OPERATING))
+                answer = await client.get(
+                    path.format(app=7), params=dict.fromkeys(names, odd), headers=bearer(OPERATING)
+                )
                 assert answer.status_code in (200, 400), (path, odd, answer.text)
         assert node.engine is not None
 

@@ -58,7 +58,7 @@ class Reporting(Clock, Protocol):
 
 
 def node_status(engine: Reporting) -> Status:
-    """The runtime adds what only it knows, such as the process id. It adds the apps only when they are shown."""
+    """The runtime adds what only it knows, such as the process id. See also `apps_status`."""
     peers, reasons, warnings = engine.members.peers, why_unready(engine), node_warnings(engine)
     return Status(
         node=engine.settings.node,
@@ -131,6 +131,11 @@ def gateways_status(registry: Registry) -> GatewaysStatus:
     if gateways.at_edges is not None:
         status.at_edges = _counted(gateways.at_edges).plus(gateways.sessions(is_worker=False))
     return status
+
+
+def apps_status(pusher: PusherService) -> Totals:
+    """`Status.apps`, with the traffic of workers. Only a status that is shown gets it: there may be many apps."""
+    return pusher.registry.gateways.with_apps(pusher.status())
 
 
 def report_apps(pusher: PusherService, given: Given) -> Task[Totals]:
