@@ -414,18 +414,27 @@ TOKEN_SECRET_BYTES_MIN = 32  # RFC 7518, section 3.2: whoever has one token can 
 TOKEN_CACHE_BYTES = 16 * MIB  # the tokens that a process has read: about 10,000 usual ones
 REVOCATIONS_MAX = 10_000  # users of all apps; a gateway gets them in one record
 
+# Apps that operators add (core/access/apps.py). A change of the first three needs a level.
+APPS_MAX = 1000  # a gateway gets all of them with each change
+APP_BYTES_MAX = 8 * KIB  # the settings of one
+APP_IDS_MAX = 50_000  # with those of removed apps, which are never forgotten: up to 20 MiB
+APP_SPREAD_S = 2.0  # a change waits so long for nodes and gateways that are behind
+
 # Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
 WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it
 WEB_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own
 WEB_EVENT_LENGTH_MAX = 200
 WEB_EVENT_BYTES_MAX = 10 * KIB  # an app may set another limit
 WEB_EVENTS_PER_SECOND = 10  # client events of one client; an app may set another limit
-WEB_CHANNELS_MAX = 256  # the channels of one client
+WEB_CHANNELS_MAX = 256  # the channels of one client, unless its app says otherwise
+WEB_CHANNELS_HIGHEST = 4096  # the most that an app may allow: a client's end leaves them all in one turn
 WEB_SOCKETS_MAX = 8  # earlier socket ids that a client may name
 WEB_SOCKET_LENGTH_MAX = 64  # no node gives a longer socket id
 WEB_USER_LENGTH_MAX = 128  # a member's id, as Pusher has it
-WEB_USER_BYTES_MAX = 2 * KIB  # all that an app says about a member: each member gets the whole list
+WEB_USER_BYTES_MAX = 2 * KIB  # a member's id and info, unless its app says otherwise
+WEB_USER_BYTES_HIGHEST = 16 * KIB  # the most that an app may allow: with its escapes it fits WEB_MESSAGE_BYTES_MAX
 WEB_MEMBERS_MAX = 1000  # in one channel, unless the app says otherwise: joining costs the square of it
+WEB_LIST_BYTES_MAX = 20 * MIB  # an app's `members` times `member_bytes`: each member gets this list in one message
 WEB_WATCHED_MAX = 100  # users of whom a client learns whether they are online, as Pusher has it
 DEMO_ANSWERS_MAX = 100  # that a node's demo writes at once: each costs ten commits a second
 WEB_GRACE_S = 3.0  # a member whose client is gone stays so long: a tab that reloads is back by then
@@ -433,6 +442,7 @@ WEB_ALONE_S = 10  # a node without a majority for so long sends its web clients 
 WEB_LEAVE_S = 5  # about one in so many clients leaves each second, so that others need not take all at once
 WEB_JOIN_S = 5.0  # a client waits so long for the log to take it; then it had better try another node
 PRESENCE_MEMBERS_MAX = 131_072  # members of a shard's channels, by the nodes that hold them: some 600 bytes each
+PRESENCE_BYTES_MAX = 192 * MIB  # their infos, from level 10 on: a gateway that lags gets them in one frame
 PRESENCE_UPDATE_MAX = 1024  # so many members come or go in one operation of the log: 5 ms
 PRESENCE_NOTIFIED_MAX = 65_536  # one operation causes at most so many notices of one member to another
 HOOKS_MAX = 65_536  # so many hooks of a shard wait for webhooks that take none; the oldest go first
@@ -528,6 +538,8 @@ assert MESSAGE_BYTES_MAX < VALUE_BYTES_MAX < FIELDS_BYTES_MAX < 2 * FIELDS_BYTES
 assert VALUE_BYTES_MAX <= POPPED_BYTES_MAX < 2 * FIELDS_BYTES_MAX < OUTBOX_REPLIES_BYTES_MAX
 assert STEP_WORK <= STEPPED_FROM_WORK < OLD_SCRIPT_WORK_MAX < COMMAND_WORK_MAX < TRANSACTION_WORK_MAX
 assert WEB_SILENT_S + WEB_POLL_S < PROXY_PATIENCE_S  # a client may have been checked just before
+assert 3 * WEB_USER_BYTES_HIGHEST < WEB_MESSAGE_BYTES_MAX, "a client's escapes may triple a member's JSON"
+assert 3 * WEB_LIST_BYTES_MAX < OUTBOX_REPLIES_BYTES_MAX, "the list has each id twice, and escapes"
 assert EVENTS_PER_REQUEST_MAX * 6 * WEB_EVENT_BYTES_MAX < API_BODY_BYTES_MAX  # JSON may write a byte as 6
 assert COMMAND_BYTES_MAX + COMMAND_ARGS_MAX * STORED_PREFIX_BYTES < OPERATION_BYTES_MAX < PEER_FRAME_BYTES_MAX - MIB
 assert COMBINED_BYTES_MAX + COMBINED_ELEMENTS_MAX * 256 < COMBINED_MEMORY_MAX
@@ -543,6 +555,7 @@ assert 6 * OPERATION_BYTES_MAX < PEER_OUTBOX_BYTES_MAX, "a follower that is far 
 assert OUTBOX_LOW_BYTES < OUTBOX_HIGH_BYTES < OUTBOX_REPLIES_BYTES_MAX
 assert 2 * OUTBOX_REPLIES_BYTES_MAX < FEED_RECORD_BYTES_MAX < FEED_FRAME_BYTES_MAX - 2 * FEED_BACKLOG_BYTES
 assert BEHIND_READ_BYTES <= OUTBOX_HIGH_BYTES
+assert APPS_MAX * APP_BYTES_MAX < FEED_BACKLOG_BYTES
 assert ANSWER_BYTES_MAX < PEER_FRAME_BYTES_MAX
 assert len(b"durable:") + DURABLE_NAME_BYTES_MAX <= CLIENT_NAME_BYTES_MAX
 assert DURABLE_TARGETS_MAX <= DURABLE_CURSORS_PER_NAME_MAX

@@ -55,6 +55,7 @@ class LocalState:
             view.set_rules(shard, keyspace.store.rules)
         if shard == USERS_SHARD:
             view.users, view.settings, view.revocations = keyspace.users, keyspace.settings, keyspace.revocations
+            view.apps = keyspace.apps
 
     def query(self, shard: int, query: Any) -> Any:
         return ANSWERS.get(type(query), StateMachine.query)(self.machines[shard], query, self.time_ms(shard))
@@ -83,6 +84,7 @@ class LocalState:
         assert view.levels == [machine.level for machine in self.machines]
         assert view.rules == [machine.keyspace.store.rules for machine in self.machines]
         assert (view.users, view.settings, view.revocations) == (first.users, first.settings, first.revocations)
+        assert view.apps is first.apps
 
 
 def machine_of(registry: Registry, name: bytes) -> StateMachine:
@@ -259,7 +261,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
     queries.CursorCount: lambda machine, query, _: len(machine.keyspace.cursors.names.get(query.owner, ())),
     queries.ResumePosition: lambda machine, query, _: machine.keyspace.web_clients.offsets.get(query.name),
     queries.PresenceMembers: lambda machine, query, _: machine.keyspace.presence.members(query.channel),
-    queries.IsPresenceFull: lambda machine, *_: machine.keyspace.presence.is_full,
+    queries.IsPresenceFull: lambda machine, *_: machine.keyspace.presence.is_full(machine.keyspace.level),
     queries.LoggedCounts: lambda machine, *_: machine.keyspace.presence.counted,
     queries.QueuedHooks: lambda machine, query, _: (
         machine.keyspace.hooks.after(query.after),

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import re
+import secrets
 from collections.abc import Mapping
-from itertools import product, starmap
-from typing import Annotated, Any
+from typing import Annotated, Any, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr
+from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr, model_validator
 
 from riverbus import limits
 from riverbus.core.pusher.hooks import EVENTS, is_event
@@ -65,6 +65,7 @@ Origin = Annotated[str, AfterValidator(_origin)]
 Retry = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=24 * 3_600_000)]
 Grace = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=60_000)]
 Data = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=100 * limits.KIB)]
+MemberBytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=limits.WEB_USER_BYTES_HIGHEST)]
 StreamTtl = Annotated[int, BeforeValidator(parse_duration), Field(ge=1000, le=1000 * limits.STREAM_TTL_S_MAX)]
 StreamBytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, lt=2**53)]
 
@@ -92,6 +93,7 @@ class AppSection(Section):
     """An app for browsers and their backends. It is the same on all nodes. text.py describes the keys."""
 
     id: str = Field(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.\-]{0,63}$", coerce_numbers_to_str=True)
+    name: str = Field(default="", max_length=100, coerce_numbers_to_str=True)  # for people
     key: Key
     secret: SecretStr = Field(min_length=1)
     old_secret: SecretStr | None = None
@@ -101,6 +103,8 @@ class AppSection(Section):
     client_events: bool = True
     subscription_count: bool = False
     members: int = Field(default=limits.WEB_MEMBERS_MAX, ge=1, le=10_000)
+    member_bytes: MemberBytes = limits.WEB_USER_BYTES_MAX
+    channels_per_connection: int = Field(default=limits.WEB_CHANNELS_MAX, ge=1, le=limits.WEB_CHANNELS_HIGHEST)
     data: Data = limits.WEB_EVENT_BYTES_MAX
     client_events_per_second: int = Field(default=limits.WEB_EVENTS_PER_SECOND, ge=1)
     connections: int = Field(default=0, ge=0)
@@ -112,6 +116,13 @@ class AppSection(Section):
     stream_prefix: str | None = Field(default=None, max_length=200)  # None: the prefix and `stream:`
     stream_ttl: StreamTtl | None = None
     stream_bytes: StreamBytes = limits.STREAM_BYTES_DEFAULT
+
+    @model_validator(mode="after")
+    def _list_fits(self) -> Self:
+        if self.members * self.member_bytes > limits.WEB_LIST_BYTES_MAX:
+            most = limits.WEB_LIST_BYTES_MAX // limits.MIB
+            raise ValueError(f"members times member_bytes may be {most} MiB: each member gets the whole list")
+        return self
 
     def app(self) -> App:
         return App(
@@ -126,6 +137,8 @@ class AppSection(Section):
             is_enabled=self.enabled,
             has_counts=self.subscription_count,
             members_max=self.members,
+            member_bytes_max=self.member_bytes,
+            channels_max=self.channels_per_connection,
             data_max=self.data,
             client_events_per_second=self.client_events_per_second,
             web_clients_max=self.connections,
@@ -142,6 +155,19 @@ class AppSection(Section):
 def apps_of(sections: tuple[AppSection, ...], is_loopback: bool = True) -> tuple[App, ...]:
     """The built-in app's secret is public, so a port that a network can reach never has it."""
     return tuple([section.app() for section in sections]) or ((BUILT_IN,) if is_loopback else ())
+
+
+def new_id() -> str:
+    """A number, as Pusher's Python library needs, and one that fits 31 bits."""
+    return str(10**8 + secrets.randbelow(9 * 10**8))
+
+
+def new_key() -> str:
+    return secrets.token_hex(10)
+
+
+def new_secret() -> str:
+    return secrets.token_hex(limits.TOKEN_SECRET_BYTES_MIN // 2)
 
 
 def with_variables(tables: list[Any], variables: Mapping[str, str]) -> tuple[list[Any], int]:
@@ -161,27 +187,32 @@ def with_variables(tables: list[Any], variables: Mapping[str, str]) -> tuple[lis
 def contradictions(sections: tuple[AppSection, ...]) -> list[str]:
     apps = [section.app() for section in sections]
     found = []
-    for at, app in enumerate(apps):
+    for app in apps:
         if app.prefix.startswith(RESERVED_PREFIX):
             found.append(f"app: the channels {RESERVED_PREFIX.decode()}... are the bus's own: choose another prefix")
         elif app.stream_prefix.startswith(RESERVED_PREFIX):
             found.append(f"app: the keys {RESERVED_PREFIX.decode()}... are the bus's own: choose another stream_prefix")
-        for other in apps[:at]:
-            if app.id == other.id or app.key == other.key:
-                found.append(f"app: {other.id!r} and {app.id!r} need ids and keys of their own")
-            elif _begin_alike(app.prefix, other.prefix):
-                found.append(f"app: the prefixes of {other.id!r} and {app.id!r} begin alike: each would hear the other")
-            elif any(
-                starmap(_begin_alike, product((app.prefix, app.stream_prefix), (other.prefix, other.stream_prefix)))
-            ):
-                found.append(
-                    f"app: a stream_prefix of {other.id!r} or {app.id!r} begins like a prefix of the other app"
-                )
+    for first, second in sorted(_colliding(apps)):
+        other, app = apps[first], apps[second]
+        if app.id == other.id or app.key == other.key:
+            found.append(f"app: {other.id!r} and {app.id!r} need ids and keys of their own")
+        elif app.prefix.startswith(other.prefix) or other.prefix.startswith(app.prefix):
+            found.append(f"app: the prefixes of {other.id!r} and {app.id!r} begin alike: each would hear the other")
+        else:
+            found.append(f"app: a stream_prefix of {other.id!r} or {app.id!r} begins like a prefix of the other app")
     return found
 
 
-def _begin_alike(one: bytes, other: bytes) -> bool:
-    return one.startswith(other) or other.startswith(one)
+def _colliding(apps: list[App]) -> set[tuple[int, int]]:
+    """Pairs of indexes. In sorted order, all names that begin with a prefix follow it directly."""
+    first: dict[tuple[str, str], int] = {}
+    pairs = {(first.setdefault(it, at), at) for at, app in enumerate(apps) for it in (("id", app.id), ("key", app.key))}
+    around: list[tuple[bytes, int]] = []
+    for prefix, at in sorted((it, at) for at, app in enumerate(apps) for it in (app.prefix, app.stream_prefix)):
+        around = [each for each in around if prefix.startswith(each[0])]
+        pairs |= {(min(at, other), max(at, other)) for _, other in around}
+        around.append((prefix, at))
+    return {(one, other) for one, other in pairs if one != other}
 
 
 def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:
