@@ -20,7 +20,7 @@ from tests.kit import processes
 
 ROOT = Path(__file__).parents[2]
 NAME = f"riverbus-{riverbus.__version__}"
-LICENSES = {"LICENSE", "native/LICENSES.txt"}
+LICENSES = {"LICENSE", "native/LICENSES.txt", "src/riverbus/console/static/preact.LICENSE.txt"}
 NEWEST_MINOR = 20
 
 

@@ -31,16 +31,17 @@ function frame() {
   const theme = localStorage.getItem('riverbus-theme') ?? 'auto'
   document.documentElement.dataset.theme = theme
   const next = THEMES[(THEMES.indexOf(theme) + 1) % THEMES.length]
-  render($('top'),
+  render([
     h('a', { class: 'brand', href: '#/' }, wave(), 'Riverbus'),
     h('nav', { 'aria-label': 'Views' }, Object.entries(TABS).map(([view, name]) =>
-      h('a', { href: link(view), 'aria-current': view === here && 'page' }, name))),
+      h('a', { href: link(view), 'aria-current': view === here ? 'page' : null }, name))),
     h('form', { class: 'find', role: 'search', hidden: !rights?.may_operate || here === 'channels', onsubmit: find },
-      h('input', { id: 'find', type: 'search', placeholder: 'Find a channel', 'aria-label': 'Find a channel', 'aria-keyshortcuts': '/', autocomplete: 'off', spellcheck: 'false' }),
+      h('input', { id: 'find', type: 'search', placeholder: 'Find a channel', 'aria-label': 'Find a channel', 'aria-keyshortcuts': '/', autocomplete: 'off', spellcheck: false }),
       h('kbd', { 'aria-hidden': 'true' }, '/')),
     h('button', { class: 'quiet theme', type: 'button', title: `Colours: ${theme}`, 'aria-label': `Colours: ${theme}. Change to ${next}`,
       onclick: () => { localStorage.setItem('riverbus-theme', next); frame() } }, { auto: '◐', light: '○', dark: '●' }[theme]),
-    hasToken() && h('button', { class: 'quiet', type: 'button', onclick: () => { useToken(null); start() } }, 'Sign out'))
+    hasToken() && h('button', { class: 'quiet', type: 'button', onclick: () => { useToken(null); start() } }, 'Sign out'),
+  ], $('top'))
 }
 
 const wave = () => h('svg', { viewBox: '0 0 32 32', width: 26, height: 26, 'aria-hidden': 'true', class: 'wave' },

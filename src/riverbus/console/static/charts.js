@@ -33,17 +33,19 @@ const LABEL_PX = 22 // room above the scale's top line
 
 /** Messages a second as a stacked area chart, one band a node. It is drawn each second, and scrolls in between. */
 export class River {
-  constructor() {
-    this.chosen = null
-    this.element = document.createElement('div')
-    this.element.className = 'river'
-    this.water = document.createElementNS('http://www.w3.org/2000/svg', 'svg')
-    this.reading = document.createElement('div')
-    this.reading.className = 'reading'
-    this.element.append(this.water, this.reading)
-    Object.assign(this.element, {
-      tabIndex: 0,
-      onpointermove: (event) => this.read((event.clientX - this.element.getBoundingClientRect().left) / this.element.clientWidth),
+  chosen = null
+  #box = { current: null }
+  #water = { current: null }
+  #reading = { current: null }
+
+  /** Its frame. `draw` and `read` fill it at their own pace. */
+  get element() {
+    return h('div', {
+      class: 'river',
+      ref: this.#box,
+      role: 'img',
+      tabindex: 0,
+      onpointermove: ({ clientX, currentTarget: box }) => this.read((clientX - box.getBoundingClientRect().left) / box.clientWidth),
       onpointerleave: () => this.read(null),
       onblur: () => this.read(null),
       onkeydown: (event) => {
@@ -51,8 +53,7 @@ export class River {
         if (step) this.read(Math.min(1, Math.max(0, (this.at ?? 1) + step / shown())))
         if (event.key === 'Escape') this.read(null)
       },
-    })
-    this.element.setAttribute('role', 'img')
+    }, h('svg', { ref: this.#water }), h('div', { class: 'reading', ref: this.#reading, hidden: true }))
   }
 
   /** What somebody chose, or else what there is to see. */
@@ -62,7 +63,8 @@ export class River {
   }
 
   draw() {
-    const { clientWidth: width, clientHeight: height } = this.element
+    const [box, water] = [this.#box.current, this.#water.current]
+    const { clientWidth: width, clientHeight: height } = box ?? {}
     if (!width) return
     const span = shown()
     const scale = width / span
@@ -91,32 +93,35 @@ export class River {
       h('line', { x1: 0, x2: width, y1: y(value), y2: y(value) }),
       h('text', { x: -8, y: y(value) + 4, 'text-anchor': 'end' }, count(value)),
       value === most && h('text', { x: 0, y: y(value) - 8 }, 'messages/s')))
-    this.water.setAttribute('viewBox', `0 0 ${width} ${height}`)
-    render(this.water, ticks, h('svg', { width, height }, h('g', { class: 'flow' }, shapes))) // the inner one clips
-    const flow = this.water.querySelector('.flow')
+    water.setAttribute('viewBox', `0 0 ${width} ${height}`)
+    render([ticks, h('svg', { width, height }, h('g', { class: 'flow' }, shapes))], water) // the inner one clips
+    const flow = water.querySelector('.flow')
     this.flowing?.cancel()
     if (!matchMedia('(prefers-reduced-motion: reduce)').matches) {
       this.flowing = flow.animate([{ transform: 'none' }, { transform: `translateX(${-3 * scale}px)` }], 3000)
     }
     const said = [...nodes.values()].map((node) => `node ${node.name} ${rate(figure(node, name, end) ?? 0)}`)
-    this.element.setAttribute('aria-label', `Messages ${name} each second. Now: ${said.join(', ')}`)
+    box.setAttribute('aria-label', `Messages ${name} each second. Now: ${said.join(', ')}`)
     this.read(this.at)
   }
 
   /** Show the figures of one time; `at` is 0 at the left end and 1 at the right. */
   read(at) {
+    const reading = this.#reading.current
+    if (!reading) return
     this.at = at
-    this.reading.hidden = at === null || at === undefined
-    if (this.reading.hidden) return
+    reading.hidden = at === null || at === undefined
+    if (reading.hidden) return
     const when = now() - LATE_S - (1 - at) * shown()
-    this.reading.style.setProperty('left', `${at * 100}%`)
-    this.reading.classList.toggle('left', at > 0.6)
-    render(this.reading,
+    reading.style.setProperty('left', `${at * 100}%`)
+    reading.classList.toggle('left', at > 0.6)
+    render([
       h('b', {}, at > 0.99 ? 'now' : `${duration(Math.round((1 - at) * shown()) * 1000)} ago`),
       [...nodes.values()].map((node) => {
         const value = figure(node, this.figure, when)
         return h('span', { class: tone(node.name) }, h('i', { class: 'swatch' }), `node ${node.name} `, value === null ? 'away' : `${rate(value)}/s`)
-      }))
+      }),
+    ], reading)
   }
 }
 
@@ -144,9 +149,9 @@ export function spark(node, name, width = 96, height = 22) {
 export function bars(values, most = Math.max(1, ...values.map((bar) => bar.value)), className = '') {
   return h('div', { class: `bars ${className}` }, values.map((bar) => {
     const style = { height: bar.value ? `${Math.max(6, Math.min(1, bar.value / most) * 100)}%` : '1px' }
-    const properties = { class: bar.kind ?? '', style, title: bar.label }
+    const properties = { class: bar.kind ?? '', style }
     return bar.onclick
-      ? h('button', { class: 'slot', type: 'button', tabindex: -1, title: bar.label, onclick: bar.onclick }, h('i', { ...properties, title: null }))
-      : h('i', properties)
+      ? h('button', { class: 'slot', type: 'button', tabindex: -1, title: bar.label, onclick: bar.onclick }, h('i', properties))
+      : h('i', { ...properties, title: bar.label })
   }))
 }

@@ -40,7 +40,7 @@ export function clients(page) {
     page.draw(
       h('h1', {}, 'Clients'),
       h('div', { class: 'search' },
-        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, address, user, or a channel', 'aria-label': 'Search clients', autocomplete: 'off', spellcheck: 'false',
+        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, address, user, or a channel', 'aria-label': 'Search clients', autocomplete: 'off', spellcheck: false,
           oninput: (event) => { match = event.target.value; change(250) } }),
         h('select', { 'aria-label': 'Who comes first', value: sort, onchange: (event) => { sort = event.target.value; change(0) } },
           Object.entries(SORTS).map(([value, name]) => h('option', { value }, name)))),

@@ -1,7 +1,7 @@
 // What all views share: their addresses, how they ask again and again, and the notice at the foot of the page.
 
 import { Refused, ask, isAnswering } from './api.js'
-import { h, render } from './dom.js'
+import { Fragment, h, render } from './dom.js'
 
 const $ = (id) => document.getElementById(id)
 
@@ -30,8 +30,9 @@ export class Page {
     this.#ended.abort()
   }
 
+  /** The key keeps one view from inheriting the elements of another, with what was typed into them. */
   draw(...children) {
-    if (!this.signal.aborted) render($('view'), ...children)
+    if (!this.signal.aborted) render(h(Fragment, { key: this }, children), $('view'))
   }
 
   /** Change the address of this view, without a new one. */
@@ -97,6 +98,6 @@ let saying
 
 export function say(text, stays = false) {
   clearTimeout(saying)
-  render($('news'), text && h('p', {}, text))
+  render(text && h('p', {}, text), $('news'))
   if (text && !stays) saying = setTimeout(() => say(''), 6000)
 }
