@@ -264,6 +264,9 @@ HISTORY_SHOWN_MAX = 200  # messages of a page of history in the console
 HISTORY_EXAMINED_MAX = 100_000  # so many messages are searched for a text: some 50 ms of a node's time, over many turns
 TEXT_SHOWN_BYTES = 4 * KIB  # so much of each message is shown
 TEXT_WHOLE_BYTES = 1 * MIB  # so much is shown of a message that is opened: JSON may write a byte as 6
+KEY_SEARCH_US = 100_000  # one request searches keys for so long, over many turns: some 25,000 of those in memory
+KEY_PAGE_BYTES = ELEMENT_CHUNK_BYTES  # a page of keys, or of a key's contents, ends at this size: it is one step
+KEY_PARTS_SHOWN_MAX = 100  # the groups of a stream, and the fields of an entry
 SUBSCRIBERS_SHOWN_MAX = 100  # for one channel at one node
 PENDING_SHOWN_MAX = 100  # entries of a group
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import signal
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from io import BytesIO
 from itertools import count
 from pathlib import Path
@@ -21,6 +22,8 @@ from websockets.asyncio.client import connect
 import riverbus
 from tests.browser.chromium import CHROMIUM, Chromium, Tab, chromium
 from tests.faults.workload import come_too_late
+from tests.kit.cluster import Cluster, Node, make_cluster, supervised
+from tests.kit.edges import home_of, new_edge, take_edges
 from tests.kit.processes import dev, node
 
 PICTURES = os.environ.get("RIVERBUS_PICTURES")
@@ -379,4 +382,160 @@ async def test_the_console_claims_only_what_it_knows(tmp_path: Path) -> None:
             await tab.until(shows("Pause", ".nodes li"))
             await tab.run(click("Kill", ".nodes li"))
             await tab.until(shows("The state of the cluster is not known."))
+            assert tab.errors == []
+
+
+# --- keys, workers and edges ------------------------------------------------------------------------------------------
+
+ODD = b"odd\xff\x00\n \\ +&#%" + "\u202e".encode()  # no UTF-8, and what an address or a line would take for its own
+ODD_SHOWN = r"odd\xff\x00\x0a \\ +&#%\xe2\x80\xae"
+OPERATED = '[admin]\noperator_token = "token-for-operators"\n'
+
+
+async def look(tab: Tab, name: str) -> None:
+    """The view fits a phone. It is kept in both widths."""
+    for width, height, suffix in ((390, 844, "-phone"), (1280, 900, "")):
+        await tab.do(
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=2, mobile=False
+        )
+        assert await tab.run("document.querySelector('main').scrollWidth") <= width
+        await keep(tab, name + suffix)
+
+
+async def choose(tab: Tab, label: str, value: str, event: str = "change") -> None:
+    field = f"document.querySelector({f'main [aria-label={label!r}]'!r})"
+    await tab.run(f"{field}.value = {value!r}; {field}.dispatchEvent(new Event({event!r}))")
+
+
+async def open_key(tab: Tab, name: str, shown: str) -> None:
+    await tab.run("location.hash = '#/keys?database=3'")
+    await tab.until(shows(name, ".keys"))
+    await tab.run(click(name, ".keys"))
+    await tab.until(f"{shows(name, 'h1')} && {shows(shown)}")
+
+
+async def store_keys(home: Node) -> None:
+    async with Redis(port=home.resp_port, db=3) as other, Redis(port=home.resp_port) as first:
+        await first.mset({f"cache:{number}": number for number in range(130)})
+        await first.xadd("orders", {"order": '{"id":7,"items":["tea"]}', "by": "ann"})
+        await first.xgroup_create("orders", "billing", "0")
+        await first.execute_command("BUS.CLOSE", "orders")
+        await other.set(ODD, b"\x80\x04\x95 pickled \x00" * 400, ex=36_000)
+        await other.set("settings", '{"id":12345678901234567890,"tags":["a"]}')
+        await other.hset("user:7", mapping={"name": "Zo\u00eb", "bio": "long " * 2000 + "end", ODD: ODD, "json": "[1]"})
+        await other.rpush("queue", *[f"job {number}." for number in range(250)])
+        await other.zadd("scores", {"ann": 1.5, "bob": float("inf")})
+        await other.sadd(HOSTILE, HOSTILE)
+
+
+async def search_keys(tab: Tab) -> None:
+    rows = "[...document.querySelectorAll('.keys .name')].map((each) => each.innerText)"
+    await tab.run(click("Keys", "nav"))
+    await tab.until(f"{rows}.length === 100")
+    first = await tab.run(rows)
+    await tab.run(click("Next page"))
+    await tab.until(f"{rows}.length === 31")
+    assert len({*first, *await tab.run(rows)}) == 131
+    await choose(tab, "Search keys", "cache:1?", "input")
+    await tab.until(f"{rows}.length === 10")
+    await choose(tab, "Type", "stream")
+    await tab.until(shows("No key fits."))
+    await choose(tab, "Search keys", "?" * 2000, "input")
+    await tab.until(shows("A pattern has at most"))
+    await choose(tab, "Search keys", "", "input")
+    await tab.until(f"{rows}.join() === 'orders'")
+    await tab.run(click("orders", ".keys"))
+    await tab.until(f"{shows('Closed at')} && {shows('application/json')} && {shows('tea', '.payload')}")
+    await look(tab, "key-stream")
+    await tab.run(click("billing"))
+    await tab.until(shows("Consumers"))
+    await tab.run("history.back()")
+    await tab.until(shows("Search and follow"))
+    await tab.run(click("Search and follow"))
+    await tab.until(shows("ann", ".messages"))
+    await tab.run(click("Keys", "nav"))
+    await tab.until(shows("database 3 (6)"))
+    await choose(tab, "Database", "3")
+    await tab.until(shows("expires in 10 h"))
+    await look(tab, "keys")
+
+
+async def read_keys(tab: Tab) -> None:
+    await open_key(tab, ODD_SHOWN, "Binary data. Bytes 1 to 4,096 of 5,200.")
+    await look(tab, "key-binary")
+    await tab.run(click("Next"))
+    await tab.until(f"{shows('00001000', '.dump')} && {shows('pickled', '.dump')}")
+    await open_key(tab, "settings", '{\n  "id": 12345678901234567890,')
+    await open_key(tab, HOSTILE, "1 member")
+    assert await tab.run(shows(HOSTILE, ".contents"))
+    await open_key(tab, "scores", "inf")
+    await open_key(tab, "queue", "Showing 1 to 100 of 250.")
+    await tab.run(click("Last page"))
+    await tab.until(shows("job 249."))
+    await open_key(tab, "user:7", "Cut after 4.0 KiB of 9.8 KiB.")
+    await look(tab, "key-hash")
+    await tab.run(click("Show more"))
+    await tab.until(shows("long end", ".payload"))
+    await tab.run("location.hash = '#/key?key=missing'")
+    await tab.until(shows("There is no such key."))
+    assert await tab.run("document.images.length === 0 && document.title !== 'broken'")
+
+
+def gateway_shows(title: str, text: str) -> str:
+    rows = "[...document.querySelectorAll('.gateway')].map((each) => each.innerText)"
+    return f"{rows}.some((row) => row.startsWith({title!r}) && row.includes({text!r}))"
+
+
+async def disconnect_at_gateways(tab: Tab, home: Node, edge: Node) -> None:
+    async with AsyncExitStack() as stack:
+        readers = {}
+        for place, name in ((home, "near"), (edge, "distant")):
+            readers[name], writer = await asyncio.open_connection("127.0.0.1", place.resp_port)
+            stack.callback(writer.close)
+            writer.write(f"CLIENT SETNAME {name}\r\nSUBSCRIBE news\r\n".encode())
+        await stack.enter_async_context(connect(f"ws://127.0.0.1:{edge.http_port}/app/app-key?protocol=7", proxy=None))
+        await tab.run(click("Cluster", "nav"))
+        await tab.until(gateway_shows("Worker 1", "1 client, 0 browsers"))
+        for text in ("1 client, 1 browser", f"from 127.0.0.1, release {riverbus.__version__}", "up to date", "MiB"):
+            await tab.until(gateway_shows("Edge", text))
+        await look(tab, "gateways")
+        await tab.run(f"window.confirm = () => true; {click('Clients', 'nav')}")
+        for name, process in (("near", "node 1, worker-1"), ("distant", f":{edge.resp_port}")):
+            button = f"document.querySelector('[aria-label=\"Disconnect {name}\"]')"
+            await tab.until(f"{button}?.closest('.row').innerText.includes({process!r})")
+            await tab.run(f"{button}.click()")
+            async with asyncio.timeout(20):
+                with suppress(ConnectionResetError):
+                    await readers[name].read()  # to its end
+
+
+async def lose_gateways(tab: Tab, home: Node, edge: Node) -> None:
+    worker = home.workers()[1]
+    await tab.run(click("Cluster", "nav"))
+    os.kill(worker, signal.SIGSTOP)
+    try:
+        await tab.until(f"{gateway_shows('Worker 1', 'silent for')} && {shows('Worker 1 of node 1 lags.', 'h1')}")
+        await look(tab, "gateways-lagging")
+    finally:
+        os.kill(worker, signal.SIGKILL)
+    await tab.until(gateway_shows("Worker 1", "restarted"))
+    await edge.kill()
+    await tab.until(f"{gateway_shows('Edge', 'no node has it now')} && {shows(' is lost.', 'h1')}")
+    await look(tab, "gateways-lost")
+
+
+async def test_the_console_shows_keys_and_the_workers_and_edges_of_a_node(tmp_path: Path) -> None:
+    [home] = make_cluster(tmp_path, 1, 2, OPERATED, workers=1).nodes
+    take_edges(home)
+    edge, url = new_edge(tmp_path, 101, [home_of(home)]), f"http://127.0.0.1:{home.admin_port}/"
+    async with supervised(Cluster([home, edge])), chromium(tmp_path / "profile") as browser:
+        await store_keys(home)
+        async with browser.tab(f"{url}#/keys", 1280, 900) as tab:
+            await tab.until(shows("This is for operators"))
+            await tab.run("location.hash = '#token=token-for-operators'")
+            await tab.until(shows("The node is up."))
+            await search_keys(tab)
+            await read_keys(tab)
+            await disconnect_at_gateways(tab, home, edge)
+            await lose_gateways(tab, home, edge)
             assert tab.errors == []

@@ -48,6 +48,10 @@ def requests():
             group = {"stream": name, "database": database, "group": text_of(ODD)}
             yield "POST", "/api/claim", group | {"id": "1-0", "consumer": "bob"}, "1-0"
             yield "GET", "/api/group", group, "bob"
+            yield "GET", "/api/key", {"key": name, "database": database}, ODD.hex()
+    for kind in ("string", "hash", "set", "sorted", "list"):
+        yield "GET", "/api/key", {"key": text_of(ODD) + kind}, ODD.hex()
+    yield "GET", "/api/keys", {"database": 3, "type": "stream"}, "disk.jobs"
     yield "POST", "/api/publish", {"channel": text_of(ODD), "text": "more"}, "id"
     yield "POST", "/api/disconnect", {"node": "2", "id": 10**9}, "false"
     yield "POST", "/api/trace", {"name": "tour", "seconds": 1}, '"3":{}'

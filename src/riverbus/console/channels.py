@@ -22,7 +22,7 @@ from riverbus.core.model.rules import SHARED
 from riverbus.core.sessions.clients import listeners_of
 from riverbus.core.state.channels.channel import Channel
 from riverbus.core.state.scanning import Scanner
-from riverbus.limits import CHANNELS_FOUND_MAX
+from riverbus.limits import CHANNELS_FOUND_MAX, DATABASES
 
 if TYPE_CHECKING:
     from riverbus.core.sessions.registry import Registry
@@ -56,6 +56,13 @@ def number_of(given: Given, name: str, default: int, most: int) -> int:
     if not text.isdecimal():
         raise ValueError(f"{name} is a number, and not {text[:50]!r}")
     return min(int(text), most)
+
+
+def database_of(given: Given) -> int:
+    """Raises ValueError."""
+    if (database := number_of(given, "database", 0, DATABASES)) == DATABASES:
+        raise ValueError(f"database is a number below {DATABASES}")
+    return database
 
 
 # --- a search ---------------------------------------------------------------------------------------------------------

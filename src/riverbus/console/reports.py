@@ -1,4 +1,4 @@
-"""The reports that only the console asks for. Those of channels and of their history have files of their own.
+"""The reports that only the console asks for. Those of channels, history and keys have files of their own.
 
 Here are `group`, with claims of a consumer group's entries, and `pulse`. core/local/groups.py lists all groups.
 """
@@ -13,8 +13,8 @@ import msgspec
 
 from riverbus.commands import XClaim, XInfoConsumers, XPending
 from riverbus.commands.databases import stored_name
-from riverbus.console import channels, history
-from riverbus.console.channels import number_of, worded
+from riverbus.console import channels, contents, history, keys
+from riverbus.console.channels import database_of, number_of, worded
 from riverbus.console.history import id_of
 from riverbus.core.delivery.reports import Given, name_of_text
 from riverbus.core.local.state import machine_of
@@ -22,7 +22,7 @@ from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.status import Status
 from riverbus.core.sessions.registry import Registry
-from riverbus.limits import DATABASES, PENDING_SHOWN_MAX, PULSE_SECONDS
+from riverbus.limits import PENDING_SHOWN_MAX, PULSE_SECONDS
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply
 
 
@@ -32,6 +32,8 @@ def add_reports(registry: Registry) -> None:
         "channels": channels.find,
         "channel": channels.describe,
         "history": history.read,
+        "keys": keys.find,
+        "key": contents.read,
         "group": _describe_group,
     }
     for report_name, report in reports.items():
@@ -60,9 +62,8 @@ def _describe_group(registry: Registry, given: Given) -> Task[object]:
 
 def _group_of(given: Given) -> tuple[bytes, bytes]:
     """The names of the stream and of the group. Raises ValueError."""
-    if (database := number_of(given, "database", 0, DATABASES)) == DATABASES:
-        raise ValueError(f"database is a number below {DATABASES}")
-    return stored_name(name_of_text(given.get("stream", "")), database), name_of_text(given.get("group", ""))
+    stream = stored_name(name_of_text(given.get("stream", "")), database_of(given))
+    return stream, name_of_text(given.get("group", ""))
 
 
 def claim_of(given: Given) -> XClaim:

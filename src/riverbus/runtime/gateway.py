@@ -14,6 +14,7 @@ from functools import partial
 
 import structlog
 
+import riverbus
 from riverbus import system
 from riverbus.core.gateway.gateway import Gateway
 from riverbus.core.model.status import Usage
@@ -57,7 +58,7 @@ class GatewayDriver(Process):
         self.link: Link | None = None
         origin, journal_bytes = secrets.randbits(64), config.journal.size // processes
         self.gateway = Gateway(origin, categories_of(ROWS), secrets.token_bytes, self.turn.touch, journal_bytes)
-        self.gateway.reporter.usage = _usage
+        self.gateway.reporter.usage, self.gateway.reporter.release = _usage, riverbus.__version__
         encoders = Resp2Encoder(), Resp3Encoder()
         self.clients = ClientServer(
             self.gateway.registry, self.turn, encoders, 0, new_connection=_Connection, tally=self.gateway.pusher.tally

@@ -9,6 +9,7 @@ import pytest
 from riverbus import limits
 from riverbus.console.reports import add_reports
 from riverbus.core.model.counters import WEB_SILENT, LostHistory
+from riverbus.core.model.levels import GATEWAY_RELEASES
 from riverbus.core.model.status import Usage
 from riverbus.core.observe.health import report_apps
 from riverbus.messages.feed import Reported
@@ -85,6 +86,26 @@ def test_an_edge_is_listed_at_its_home_and_only_its_own_metrics_count_its_client
     assert {"riverbus_clients_connected 0.0", "riverbus_edges_linked 1.0"} <= set(at_home.splitlines())
     assert {"riverbus_clients_connected 1.0", "riverbus_edge_ready 1.0"} <= set(at_edge.splitlines())
     assert "riverbus_node_" not in at_edge
+
+
+def test_each_gateway_has_its_own_rates_whenever_it_reports(server: Server) -> None:
+    named(server.edge, "listener", "SUBSCRIBE news", "PSUBSCRIBE n*")
+    publisher = named(server.one, "publisher")
+    for _ in range(round(3 / limits.TICK_S)):
+        publisher.do("PUBLISH news 1", "INFO clients")  # which has the workers report at once
+        server.advance(limits.TICK_S)
+    rates = [rate for it in server.engine.status().gateways.linked for rate in (it.published_per_s, it.delivered_per_s)]
+    assert rates == pytest.approx([1 / limits.TICK_S, 0, 0, 0, 0, 2 / limits.TICK_S], rel=0.3)
+    server.advance(3)
+    assert {(it.published_per_s, it.delivered_per_s) for it in server.engine.status().gateways.linked} == {(0, 0)}
+
+
+@pytest.mark.parametrize(("level", "release"), [(GATEWAY_RELEASES - 1, ""), (GATEWAY_RELEASES, "7.1")])
+def test_a_gateway_reports_its_release_from_the_level_that_has_it(level: int, release: str) -> None:
+    server = Server(level=level)
+    server.edge.gateway.reporter.release = "7.1"
+    server.advance(1.3)
+    assert server.engine.status().gateways.linked[-1].release == release
 
 
 def test_a_gateway_that_stands_still_lags_and_holds_up_no_answer(server: Server) -> None:

@@ -144,7 +144,7 @@ async def test_no_odd_question_harms_the_node(tmp_path: Path) -> None:
 
     async with running(tmp_path) as (node, client):
         asked = [path for method, path in paths(node) if method == "GET" and path.startswith("/api/")]
-        names = [*QUERY, "before", "after", "limit", "slots", "seconds", "stream", "group"]
+        names = [*QUERY, "before", "after", "limit", "slots", "seconds", "stream", "group", "key", "cursor"]
         for odd in ("", "\\xff", "-1", "9" * 30):
             for path in asked:
                 answer = await client.get(path, params=dict.fromkeys(names, odd), headers=bearer(OPERATING))

@@ -10,13 +10,15 @@ import { cluster } from './cluster.js'
 import { h, render } from './dom.js'
 import { drops } from './drops.js'
 import { groups } from './groups.js'
+import { key } from './key.js'
+import { keys } from './keys.js'
 import { message } from './message.js'
 import { Page, link, lose, say } from './page.js'
 import * as pulse from './pulse.js'
 
-const VIEWS = { cluster, channels, channel, message, clients, groups, drops }
-const TABS = { cluster: 'Cluster', channels: 'Channels', clients: 'Clients', groups: 'Groups', drops: 'Drops' }
-const PART_OF = { channel: 'channels', message: 'channels' }
+const VIEWS = { cluster, channels, channel, message, keys, key, clients, groups, drops }
+const TABS = { cluster: 'Cluster', channels: 'Channels', keys: 'Keys', clients: 'Clients', groups: 'Groups', drops: 'Drops' }
+const PART_OF = { channel: 'channels', message: 'channels', key: 'keys' }
 const OPEN = new Set(['cluster', 'drops']) // for those who may read, and are no operators
 const THEMES = ['auto', 'light', 'dark']
 

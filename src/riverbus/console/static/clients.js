@@ -32,6 +32,7 @@ export function clients(page) {
     if (!confirm(`Disconnect ${who}? Most clients come back at once.`)) return
     const done = await page.attempt(() => post('api/disconnect', { node: client.node, id: client.id }, page.signal))
     if (done?.silent[client.node]) say(`Node ${client.node} has not answered: ${who} may still be connected.`)
+    else if (done?.silent[`${client.node}/${client.gateway}`]) say(`No answer from ${client.gateway}: ${who} may still be connected.`)
     else if (done) say(Object.values(done.nodes).includes(true) ? `${who} is disconnected.` : `${who} had gone already.`)
     await page.attempt(poll)
   }

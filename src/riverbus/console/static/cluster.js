@@ -5,6 +5,7 @@ import { River, shown, spark, tone } from './charts.js'
 import { h } from './dom.js'
 import { bytes, count, duration, many, rate } from './figures.js'
 import { findings } from './findings.js'
+import { gatewayRows, troubles } from './gateways.js'
 import { figure, isBlind, nodes, now, total } from './pulse.js'
 import { trial } from './trial.js'
 
@@ -12,8 +13,9 @@ const BEHIND_ENTRIES = 1000
 
 export function cluster(page) {
   const river = new River()
-  const seen = { status: { nodes: {}, silent: {} }, dev: null }
+  const seen = { status: { nodes: {}, silent: {} }, dev: null, machines: {} }
   const wrong = findings(page)
+  const gatewaysOf = gatewayRows(draw)
   const isDev = page.rights.is_dev && page.rights.may_operate
 
   const change = (what, node) => page.attempt(async () => {
@@ -30,13 +32,17 @@ export function cluster(page) {
         river.element,
         h('div', { class: 'caption' }, h('span', {}, `${duration(shown() * 1000)} ago`), choice(river, draw), h('span', {}, 'now'))),
       isDev && trial(draw),
-      h('section', {}, h('h2', {}, 'Nodes'), h('ul', { class: 'nodes' }, [...nodes.values()].map((node) => row(node, seen, change))),
+      h('section', {}, h('h2', {}, 'Nodes'), h('ul', { class: 'nodes' }, [...nodes.values()].map((node) => row(node, seen, change, gatewaysOf))),
         Object.values(seen.status.nodes).some((node) => node.shards?.length > 1) && h('p', { class: 'legend' }, h('i', { class: 'shard leader' }), ' leads the shard', h('i', { class: 'shard follower' }), ' has a copy of it',
           h('i', { class: 'shard behind' }), ' is behind')))
   }
 
   page.every(1000, async () => {
     seen.status = await ask('api/status', {}, page.signal)
+  })
+  page.every(2000, async () => { // it says which workers have ended lately
+    const hasAny = Object.values(seen.status.nodes).some((node) => node.gateways?.workers_ended)
+    seen.machines = hasAny ? (await ask('api/machine', {}, page.signal)).nodes : {}
   })
   if (isDev) {
     page.every(1000, async () => {
@@ -56,7 +62,7 @@ function takesMessages(status) {
 }
 
 /** One sentence that says how the cluster is. */
-function headline({ status, dev }) {
+function headline({ status, dev, machines }) {
   const all = [...nodes.values()]
   if (!all.length) return 'Waiting for the nodes …'
   if (isBlind()) return 'No answer. The state of the cluster is not known.'
@@ -68,12 +74,7 @@ function headline({ status, dev }) {
   if (away.length && !takes) return `${names} can't be reached from here.${takes === false ? ' This node takes no messages now.' : ''}`
   if (away.length) return `${names} ${isPaused ? 'is paused' : away.length > 1 ? 'are away' : 'is away'}. The others go on.`
   if (waiting.length) return `All nodes answer, and ${many(waiting.length, 'node')} ${waiting.length > 1 ? 'are' : 'is'} not ready yet.`
-  return (all.length > 1 ? `All ${all.length} nodes are up.` : 'The node is up.') + lostEdges(status)
-}
-
-function lostEdges(status) {
-  const lost = new Set(Object.values(status.nodes).flatMap((node) => node.gateways?.lost ?? []).filter((edge) => !edge.is_back).map((edge) => edge.name))
-  return lost.size > 1 ? ` ${lost.size} edges are lost.` : lost.size ? ` Edge ${[...lost]} is lost.` : ''
+  return (all.length > 1 ? `All ${all.length} nodes are up.` : 'The node is up.') + troubles(status.nodes, machines)
 }
 
 function summary({ status }) {
@@ -89,7 +90,7 @@ function summary({ status }) {
 const choice = (river, draw) => h('span', { class: 'choice', role: 'group', 'aria-label': 'What the chart shows' }, ['delivered', 'published'].map((name) =>
   h('button', { type: 'button', 'aria-pressed': String(river.figure === name), onclick: () => { river.chosen = name; river.draw(); draw() } }, name)))
 
-function row(node, { status, dev }, change) {
+function row(node, { status, dev, machines }, change, gatewaysOf) {
   const report = node.isSilent ? null : status.nodes[node.name]
   const process = dev?.nodes[node.name]
   const state = process && process.state !== 'running' ? process.state : isBlind() ? 'not known' : node.isSilent ? 'away' : report && !report.ready ? 'not ready' : ''
@@ -103,7 +104,8 @@ function row(node, { status, dev }, change) {
     measure('publish', 'publish_ms'),
     measure('disk', 'flush_ms'),
     process && change && h('div', { class: 'actions' }, actions(process.state).map(([what, name]) =>
-      h('button', { type: 'button', class: what === 'kill' ? 'danger' : 'plain', onclick: () => change(what, node.name) }, name))))
+      h('button', { type: 'button', class: what === 'kill' ? 'danger' : 'plain', onclick: () => change(what, node.name) }, name))),
+    report && gatewaysOf(node.name, report, machines[node.name]))
 }
 
 const clientsOf = (sessions) => (sessions?.connected ?? 0) + (sessions?.browsers ?? 0)

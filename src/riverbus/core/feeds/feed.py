@@ -44,6 +44,7 @@ class Feed:
         self._registry = host.registry
         self._backend = host.registry.backend
         self.number, self.link, self.name, self.is_worker = number, link, name, is_worker
+        self.address = ""  # where the link comes from; the runtime sets it for an edge
         self.origin = self.level = 0  # until it has attached
         self.is_closed = False
         self._wake = partial(host.awake.setdefault, number, None)

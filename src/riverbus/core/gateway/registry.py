@@ -19,7 +19,7 @@ from riverbus.core.gateway.tails import Tails, xread
 from riverbus.core.handlers.table import HANDLERS
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.model.counters import Totals, growth
-from riverbus.core.model.levels import LOST_EDGES
+from riverbus.core.model.levels import GATEWAY_RELEASES, LOST_EDGES
 from riverbus.core.model.status import Usage
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.pusher.service import PusherService
@@ -138,7 +138,8 @@ class Reporter:
         self._pusher = pusher
         self._registry = pusher.registry
         self._home = home
-        self.usage: Callable[[], Usage] = Usage  # the world sets it
+        self.usage: Callable[[], Usage] = Usage  # the world sets these two
+        self.release = ""
         self._counted: Totals = {}  # as of the last report
         self._apps: Totals = {}
         self._rejected = 0
@@ -180,6 +181,8 @@ class Reporter:
         report.slow = registry.slowlog.take(_SLOW_MAX)
         if registry.backend.view.level >= LOST_EDGES:
             report.is_stopping = self._is_stopping
+        if self.release and registry.backend.view.level >= GATEWAY_RELEASES:
+            report.release = self.release
         counters.gaps.clear()
         self._counted, self._apps, self._rejected = counted, self._apps | apps, registry.rejected
         return report

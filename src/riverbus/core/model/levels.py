@@ -40,6 +40,7 @@ STREAMS_APART = 8  # from this level on, a rule can keep a stream and the channe
 ON_DISK = 9  # from this level on, streams and channels can keep their history on disk
 RESENDS = 9  # from this level on, every leader takes a batch only once, however often it is sent
 LOST_EDGES = 10  # from this level on, an edge says that it stops on purpose, and nodes exchange lists of their edges
+GATEWAY_RELEASES = 10  # from this level on, a gateway reports its release
 FORWARDED_SCRIPTS = 10  # from this level on, followers send scripts to the leader, which logs their replies
 USER_VERSIONS = 10  # from this level on, a user has the index of its creation, and a count of its changes
 ORDERED_FEED = 10  # a gateway that knows this level is fed changes of users in order, and no erased messages

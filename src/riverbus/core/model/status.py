@@ -132,6 +132,10 @@ class GatewayStatus(Struct):
     silent_s: float = 0.0  # for how long it has owed an answer
     backlog_bytes: int = 0  # sent, and not yet taken by the network
     usage: Usage = field(default_factory=Usage)
+    address: str = ""  # of an edge: where its link comes from
+    release: str = ""  # empty until it has reported one
+    published_per_s: float = 0.0  # messages, between its last two reports
+    delivered_per_s: float = 0.0
 
     @property
     def lag_s(self) -> float:

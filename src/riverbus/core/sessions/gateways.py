@@ -32,6 +32,7 @@ _ROUND_S = 1.0
 REPORT_NOW = "report"  # asks a gateway for its figures: it sends `Reported`, and then answers
 _REFRESH_S = 0.25  # INFO and /metrics wait this long for fresh reports, and then use the last ones
 _ENDED_KEPT = 256  # for `riverbus explain` and the doctor
+_RELEASE_LENGTH_MAX = 64  # it is in every status
 MOVE_S = 3.0  # for an edge to find another home, and for that one to report it
 KEPT_S = 3600.0  # of a lost edge
 
@@ -64,6 +65,7 @@ class Report(msgspec.Struct):
     gaps: list[LostHistory] = []  # `at` counts from now
     slow: list[Slow] = []
     is_stopping: bool | msgspec.UnsetType = msgspec.UNSET  # on purpose. Unset below the level LOST_EDGES
+    release: str | msgspec.UnsetType = msgspec.UNSET  # unset below the level GATEWAY_RELEASES
 
 
 class Fed(Protocol):
@@ -72,6 +74,7 @@ class Fed(Protocol):
     name: str
     origin: int
     is_worker: bool
+    address: str
 
     @property
     def behind_s(self) -> float: ...
@@ -82,12 +85,30 @@ class Fed(Protocol):
     def has_proxy(self, client: int) -> bool: ...
 
 
+class _Rates:
+    """Messages a second at a gateway. INFO brings reports at any time, so a rate spans at least half a round."""
+
+    def __init__(self, now: float) -> None:
+        self.published = self.delivered = 0.0
+        self._since, self._published, self._delivered = now, 0, 0
+
+    def add(self, counted: Totals, now: float) -> None:
+        numbers = counted.get("numbers", {})
+        self._published += numbers.get("published_messages", 0)
+        self._delivered += numbers.get("delivered_messages", 0)
+        if (seconds := now - self._since) >= _ROUND_S / 2:
+            self.published, self.delivered = self._published / seconds, self._delivered / seconds
+            self._since, self._published, self._delivered = now, 0, 0
+
+
 class Linked(msgspec.Struct):
     feed: Fed
     since: float
     round: int  # the last one in which it has reported
     gauges: Gauges
     is_to_stay: bool  # False: it stops on purpose, or could not say so
+    rates: _Rates
+    release: str = ""
 
 
 class Ended(NamedTuple):
@@ -162,8 +183,8 @@ class Gateways:
     # --- called by feeds ----------------------------------------------------------------------------------------------
 
     def on_linked(self, feed: Fed) -> None:
-        is_to_stay = self._backend.view.level >= LOST_EDGES
-        self.linked[feed.origin] = Linked(feed, self._backend.time(), self._round, Gauges(), is_to_stay)
+        is_to_stay, now = self._backend.view.level >= LOST_EDGES, self._backend.time()
+        self.linked[feed.origin] = Linked(feed, now, self._round, Gauges(), is_to_stay, _Rates(now))
         if not feed.is_worker:
             self.at_edges = self.at_edges or Counters()
             self.lost_edges.on_alive(feed.origin, feed.name)
@@ -199,6 +220,8 @@ class Gateways:
             self._totals.workers_system_s += used.system_s - before.system_s
         linked.gauges, linked.round = report.gauges, max(linked.round, min(round_, self._round))
         linked.is_to_stay = report.is_stopping is False
+        linked.release = report.release[:_RELEASE_LENGTH_MAX] if report.release else ""
+        linked.rates.add(report.counted, now)
         if feed.is_worker:
             self._totals.workers_peak_bytes = max(self._totals.workers_peak_bytes, self._workers_memory_bytes())
 
@@ -324,6 +347,10 @@ class Gateways:
             silent_s=round(self._silent_s(linked), 1),
             backlog_bytes=feed.link.backlog_bytes(),
             usage=gauges.usage,
+            address=feed.address,
+            release=linked.release,
+            published_per_s=round(linked.rates.published, 1),
+            delivered_per_s=round(linked.rates.delivered, 1),
         )
 
 

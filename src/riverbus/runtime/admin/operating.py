@@ -229,6 +229,8 @@ OPERATIONS = (
     query("GET", "/api/channels", "channels", join=joined_channels),
     query("GET", "/api/channel", "channel"),
     query("GET", "/api/history", "history", join=_first, is_alone=True),
+    query("GET", "/api/keys", "keys", join=_first, is_alone=True),
+    query("GET", "/api/key", "key", join=_first, is_alone=True),
     query("GET", "/api/group", "group", join=_first, is_alone=True),
     query("POST", "/api/disconnect", "disconnect", logged=("node", "id"), takes=("node", "id")),
     Operation("POST", "/api/publish", _publish, logged=("channel",), takes=("channel", "text", "key")),

@@ -152,6 +152,7 @@ class FeedPort:
         assert engine is not None
         self._linked[link] = login
         feed = engine.feeds.open(link, login.theirs.name, False)
+        feed.address = link.address
         on_lost = partial(self._on_lost, link, feed.on_closed)
         link.open(partial(self._node.take_while_running, feed.on_frame), on_lost, self._node.turn.enter)
         log.info("an edge is linked", edge=login.theirs.name, address=link.address)

@@ -1,0 +1,84 @@
+// Pages through the keys of a database. One request searches only so far, so a rare pattern takes several.
+
+import { ask } from './api.js'
+import { h } from './dom.js'
+import { bytes, count, duration, many, sentence } from './figures.js'
+import { link } from './page.js'
+import { TYPES, answerOf, length, name } from './stored.js'
+
+const PAGE = 100
+const REQUESTS_MAX = 20 // for one page: then the user decides whether the search goes on
+const TYPING_MS = 250
+
+export function keys(page) {
+  const asked = { database: '0', match: '', type: '', cursor: '', ...page.given }
+  const given = (more) => Object.fromEntries(Object.entries({ ...asked, ...more }).filter(([, value]) => value))
+  let found = null
+  let databases = {}
+  let searches = 0 // only the last one goes on
+  let typing
+
+  async function search() {
+    const number = ++searches
+    let rows = []
+    let { cursor } = asked
+    for (let left = REQUESTS_MAX; left > 0; left--) {
+      const answer = await answerOf(page, () => ask('api/keys', given({ cursor, limit: PAGE - rows.length }), page.signal))
+      if (number !== searches) return
+      rows = [...rows, ...answer.keys ?? []].sort((a, b) => (a.name < b.name ? -1 : 1))
+      cursor = answer.next
+      databases = answer.databases ?? databases
+      found = { rows, next: cursor, refusal: answer.refusal, isSearching: Boolean(cursor) && rows.length < PAGE && left > 1 }
+      draw()
+      if (!found.isSearching) return
+    }
+  }
+
+  const change = (what, wait = 0) => (event) => {
+    Object.assign(asked, { [what]: event.target.value, cursor: '' })
+    page.remember(given())
+    searches++
+    clearTimeout(typing)
+    typing = setTimeout(search, wait)
+  }
+
+  const pager = (text) => h('div', { class: 'pager' }, h('p', { class: 'soft' }, text),
+    asked.cursor && h('a', { href: link('keys', given({ cursor: '' })) }, 'First page'),
+    found.next && !found.isSearching && h('a', { href: link('keys', given({ cursor: found.next })) }, found.rows.length < PAGE ? 'Search on' : 'Next page'))
+
+  function draw() {
+    const numbers = [...new Set(['0', ...Object.keys(databases), asked.database])].sort((a, b) => a - b)
+    page.draw(
+      h('div', { class: 'pager' }, h('h1', {}, 'Keys'), h('button', { type: 'button', class: 'plain', onclick: search }, 'Refresh')),
+      h('div', { class: 'search of-keys' },
+        h('input', { id: 'search', type: 'search', value: asked.match, placeholder: 'A part of the name, or a pattern: user:*', 'aria-label': 'Search keys',
+          autocomplete: 'off', spellcheck: false, oninput: change('match', TYPING_MS) }),
+        h('select', { 'aria-label': 'Type', value: asked.type, onchange: change('type') },
+          Object.entries({ '': 'any type', ...TYPES }).map(([value, text]) => h('option', { value }, text))),
+        h('select', { 'aria-label': 'Database', value: asked.database, onchange: change('database') },
+          numbers.map((value) => h('option', { value }, `database ${value} (${count(databases[value] ?? 0)})`)))),
+      found?.refusal && h('p', { class: 'bad' }, sentence(found.refusal)),
+      found && pager(!found.refusal && summary(found, asked)),
+      found && h('div', { class: 'rows keys' }, found.rows.map((key) => row(key, asked.database))),
+      found?.rows.length > 20 && pager(''))
+  }
+
+  draw()
+  document.getElementById('search').focus({ preventScroll: true })
+  search()
+}
+
+function summary({ rows, next, isSearching }, { match, type, database, cursor }) {
+  if (isSearching) return `Searching … ${many(rows.length, 'key')} so far.`
+  if (rows.length) return `${many(rows.length, 'key')}${next ? ' on this page. Other pages may have names in between' : cursor ? ' on the last page' : ''}.`
+  if (next) return 'No key fits so far, but not all have been searched.'
+  if (cursor) return 'There are no more.'
+  return match || type ? 'No key fits.' : `Database ${database} has no keys.`
+}
+
+const row = (key, database) => h('a', { class: 'row', key: key.name, href: link('key', { key: key.name, database }) },
+  h('span', { class: 'name' }, name(key.name)),
+  h('span', {}, TYPES[key.type]),
+  h('span', {}, length(key)),
+  h('span', { class: 'minor' }, `takes ${bytes(key.bytes)}`),
+  h('span', { class: 'when' }, key.ttl_ms !== null && `expires in ${duration(key.ttl_ms)}`))

@@ -1,0 +1,61 @@
+// What the views of keys share: how names and values of any bytes are shown, and how an answer is read once.
+
+import { Refused } from './api.js'
+import { h } from './dom.js'
+import { bytes, many } from './figures.js'
+import { payload } from './message.js'
+
+export const TYPES = { string: 'string', hash: 'hash', set: 'set', zset: 'sorted set', list: 'list', stream: 'stream' }
+const UNITS = { hash: ['field'], set: ['member'], zset: ['member'], list: ['element'], stream: ['entry', 'entries'] }
+const NAME_SHOWN = 300
+const DUMP_WIDTH = 16
+// Characters that can't be seen, or that change the order of others. Joiners stay, for emoji and scripts that need them.
+const HIDDEN = String.raw`(?![\u200c\u200d])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]`
+const ESCAPES = new RegExp(String.raw`((?:\\\\|\\x[0-9a-f]{2}|${HIDDEN})+)`, 'u')
+
+export const length = ({ type, length: size }) => (type === 'string' ? bytes(size) : many(size, ...UNITS[type]))
+
+const hex = (byte) => byte.toString(16).padStart(2, '0')
+const bytesOf = (digits) => (digits.match(/../g) ?? []).map((pair) => parseInt(pair, 16))
+const isAscii = (byte) => byte >= 32 && byte < 127
+const escape = (text) => [...new TextEncoder().encode(text)].map((byte) => `\\x${hex(byte)}`).join('')
+
+/** Text with the node's escapes. Hidden characters are escaped too, so what is shown can be typed into a search. */
+const escaped = (text) => text.split(ESCAPES).map((part, at) =>
+  (at % 2 ? h('span', { class: 'byte' }, part.replace(new RegExp(HIDDEN, 'gu'), escape)) : part))
+
+const empty = () => h('i', { class: 'soft' }, 'empty')
+
+export function name(text) {
+  const characters = [...text]
+  return text === '' ? empty() : [escaped(characters.slice(0, NAME_SHOWN).join('')), characters.length > NAME_SHOWN && h('span', { class: 'soft' }, ' …')]
+}
+
+/** A value of the node (`text` or `hex`) as a run of text. */
+export function inline({ text, hex: digits }) {
+  if (text !== undefined) return text || empty()
+  return escaped(bytesOf(digits).map((byte) => (byte === 92 ? '\\\\' : isAscii(byte) ? String.fromCharCode(byte) : `\\x${hex(byte)}`)).join(''))
+}
+
+/** One of many on a page. */
+export const small = (value) => (/^\s*[{[]/.test(value.text ?? '') ? payload(value.text) : h('div', { class: 'stored' }, inline(value)))
+
+/** The only one on a page. Binary data is a dump, whose offsets begin at `start`. */
+export function large({ text, hex: digits }, start = 0) {
+  if (text !== undefined) return text ? payload(text) : h('p', {}, empty())
+  const lines = digits.match(new RegExp(`.{1,${2 * DUMP_WIDTH}}`, 'g')).map(bytesOf)
+  return h('pre', { class: 'payload dump', tabindex: 0 }, lines.map((line, at) => h('span', {},
+    h('span', { class: 'soft' }, (start + at * DUMP_WIDTH).toString(16).padStart(8, '0')),
+    [0, DUMP_WIDTH / 2].map((from) => h('span', {}, line.slice(from, from + DUMP_WIDTH / 2).map(hex).join(' ').padEnd(DUMP_WIDTH * 1.5 - 1))),
+    h('span', { class: 'text' }, line.map((byte) => (isAscii(byte) ? String.fromCharCode(byte) : '·')).join('')))))
+}
+
+/** The answer of `act`, or `{ refusal }`, which stays on the page: these views ask only when their user does. */
+export async function answerOf(page, act) {
+  let refusal = 'the node has not answered'
+  const answer = await page.attempt(() => act().catch((error) => {
+    if (!(error instanceof Refused) || [0, 401, 403].includes(error.status)) throw error
+    refusal = error.message
+  }))
+  return answer ?? { refusal }
+}
