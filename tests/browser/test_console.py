@@ -464,7 +464,7 @@ async def read_keys(tab: Tab) -> None:
     await open_key(tab, ODD_SHOWN, "Binary data. Bytes 1 to 4,096 of 5,200.")
     await look(tab, "key-binary")
     await tab.run(click("Next"))
-    await tab.until(f"{shows('00001000', '.dump')} && {shows('pickled', '.dump')}")
+    await tab.until(f"{shows('0001000', '.dump')} && {shows('pickled', '.dump')}")
     await open_key(tab, "settings", '{\n  "id": 12345678901234567890,')
     await open_key(tab, HOSTILE, "1 member")
     assert await tab.run(shows(HOSTILE, ".contents"))
@@ -502,8 +502,7 @@ async def disconnect_at_gateways(tab: Tab, home: Node, edge: Node) -> None:
         await tab.run(f"window.confirm = () => true; {click('Clients', 'nav')}")
         for name, process in (("near", "node 1, worker-1"), ("distant", f":{edge.resp_port}")):
             button = f"document.querySelector('[aria-label=\"Disconnect {name}\"]')"
-            await tab.until(f"{button}?.closest('.row').innerText.includes({process!r})")
-            await tab.run(f"{button}.click()")
+            await tab.until(f"{button}?.closest('.row').innerText.includes({process!r}) && !{button}.click()")
             async with asyncio.timeout(20):
                 with suppress(ConnectionResetError):
                     await readers[name].read()  # to its end

@@ -118,7 +118,7 @@ def test_pages_find_each_lasting_key_once_while_others_come_and_go(node: FakeNod
 
 @pytest.mark.parametrize("given", [{"match": "needle"}, {"type": "set"}, {"database": "1"}], ids=str)
 def test_a_search_that_finds_little_ends_in_time_and_can_go_on(node: FakeNode, monkeypatch, given: dict) -> None:
-    monkeypatch.setattr("riverbus.console.keys.KEY_SEARCH_US", 1000)
+    monkeypatch.setattr("riverbus.console.keys.KEY_SEARCH_US", 100)
     set_many(client := node.connect(), [b"hay%d" % number for number in range(8000)])
     do(client, "SELECT", given.get("database", 0))
     ask(client, "SADD needle x")

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from riverbus._native import Deque, Table, Volume, format_double
 from riverbus.commands.bounds import I64_MAX
 from riverbus.commands.databases import stored_name
 from riverbus.console.channels import database_of, number_of
@@ -24,7 +23,7 @@ from riverbus.core.delivery.reports import Given, limit_of, name_of_text, text_o
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task
 from riverbus.core.state.channels.history import View
-from riverbus.core.state.collections.common import Read, chunks_of
+from riverbus.core.state.collections.common import chunks_of
 from riverbus.core.state.entries import message_fields
 from riverbus.core.state.keys.key import CollectionKey, StreamKey, StringKey
 from riverbus.core.state.machine import StateMachine
@@ -37,7 +36,7 @@ if TYPE_CHECKING:
 
 Fields = dict[str, object]
 _CONTROL = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")  # but not a tab or the end of a line
-_READS: dict[str, Read] = {"hash": Table.pairs, "zset": Table.pairs, "set": Table.names, "list": Deque.values}
+_READS = {"hash": "pairs", "zset": "pairs", "set": "names", "list": "values"}  # the method that reads a range
 _VALUE_US, _ENTRY_US = 2, 20
 
 
@@ -68,9 +67,9 @@ def read(registry: Registry, given: Given) -> Task[object]:
 
     Its `type` is "none" if there is no such key. With a `limit` of 1, more of that element is shown.
     """
-    name, limit, volume = _name_of(given), limit_of(given), registry.reads.volume
+    name, limit = _name_of(given), limit_of(given)
     size_max = KEY_PAGE_BYTES if limit == 1 else TEXT_SHOWN_BYTES
-    found, contents = yield from fetching(volume, partial(_opened, registry, name, database_of(given)))
+    found, contents = yield from fetching(registry.reads.volume, partial(_opened, registry, name, database_of(given)))
     if isinstance(contents, StringKey):
         found |= _string(contents, number_of(given, "cursor", 0, I64_MAX))
         yield min(contents.size, KEY_PAGE_BYTES) // BYTES_PER_US
@@ -78,7 +77,7 @@ def read(registry: Registry, given: Given) -> Task[object]:
         found |= yield from _elements(contents, number_of(given, "cursor", 0, I64_MAX), limit, size_max)
     elif contents is not None:
         last = id_of(given["cursor"]) if "cursor" in given else ID_MAX
-        found |= yield from _entries(volume, contents, last, limit, size_max)
+        found |= yield from _entries(registry, contents, last, limit, size_max)
     return found
 
 
@@ -118,12 +117,12 @@ def _elements(key: CollectionKey, start: int, limit: int, size_max: int) -> Task
     length = len(key.items)
     start, stop = min(start, length), min(start + limit, length)
     elements: list[Fields] = []
-    chunk: list[Any] = next(chunks_of(key.items, _READS[key.type_name], start, stop), [])
+    chunk: list[Any] = next(chunks_of(key.items, getattr(type(key.items), _READS[key.type_name]), start, stop), [])
     for each in chunk:
         if key.type_name == "hash":
             elements.append({"field": value_of(each[0], TEXT_SHOWN_BYTES), "value": value_of(each[1], size_max)})
         elif key.type_name == "zset":
-            elements.append({"value": value_of(each[0], size_max), "score": format_double(each[1])})
+            elements.append({"value": value_of(each[0], size_max), "score": repr(each[1]).removesuffix(".0")})
         else:
             elements.append({"value": value_of(each, size_max)})
     stop = start + len(elements)
@@ -152,11 +151,11 @@ def _stream_facts(machine: StateMachine, key: StreamKey, view: View) -> Fields:
     }
 
 
-def _entries(volume: Volume, view: View, last: MessageId, limit: int, size_max: int) -> Task[Fields]:
+def _entries(registry: Registry, view: View, last: MessageId, limit: int, size_max: int) -> Task[Fields]:
     """The newest first. They are read one by one, because any of them may be far larger than the average."""
     entries: list[Fields] = []
     room = KEY_PAGE_BYTES
-    while found := (yield from fetching(volume, partial(view.range, ID_MIN, last, 1, True))):
+    while found := (yield from fetching(registry.reads.volume, partial(view.range, ID_MIN, last, 1, True))):
         [message] = found
         if len(entries) == limit or room <= 0:
             return {"entries": entries, "next": str(message.id)}

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from riverbus._native import catalog_partition
 from riverbus.commands.databases import stored_name
 from riverbus.console.channels import database_of
 from riverbus.core.delivery.reports import Given, limit_of, name_of_text, text_of
@@ -26,7 +25,7 @@ from riverbus.core.observe.health import data_status
 from riverbus.core.ports.queries import KeyCount
 from riverbus.core.state.keys.key import NO_EXPIRY, CollectionKey, Key, StreamKey
 from riverbus.core.state.machine import StateMachine
-from riverbus.core.state.scanning import Page, Scanner, key_names
+from riverbus.core.state.scanning import Page, Scanner, key_names, position_after
 from riverbus.limits import BYTES_PER_US, CHANNEL_BYTES_MAX, KEY_PAGE_BYTES, KEY_SEARCH_US, STORED_PREFIX_BYTES
 from riverbus.wire.redis.parsing import CommandError, checked_pattern
 
@@ -37,7 +36,7 @@ TYPES = ("string", "hash", "set", "zset", "list", "stream")
 _CURSOR = re.compile(r"([0-9]{1,5})-([0-9]{1,5})-((?:[0-9a-f]{2})*)")
 _CURSOR_NAME_BYTES_MAX = STORED_PREFIX_BYTES + CHANNEL_BYTES_MAX + 1
 _WILDCARDS = frozenset(b"*?[")
-_KEY_US, _SUMMARY_US = 3, 15  # to sort and match a key; to describe one
+_SORT_US, _SUMMARY_US = 2, 15  # for each key that is found
 
 
 class Summary(msgspec.Struct):
@@ -67,22 +66,17 @@ def find(registry: Registry, given: Given) -> Task[object]:
     database, glob, limit = database_of(given), _glob_of(given), limit_of(given)
     shards = len(registry.backend.view.shards)
     names: list[bytes] = []
-    following, spent_us, scanned_us, size = None, 0, 0, 0
-    for step in _walk(registry, _cursor_of(given, shards), database, _type_of(given)):
+    following, spent_us, size = None, 0, 0
+    for step in _walk(registry, _cursor_of(given, shards), database, _type_of(given), glob):
         if isinstance(step, int):
-            scanned_us += step
+            spent_us += step
             yield step
             continue
         name, after = step
-        if name is None:  # only now: a request that ended within a page would leave the next one to read it again
-            spent_us, scanned_us = spent_us + scanned_us, 0
-        else:
-            if glob.matches(name):
-                names.append(name)
-                size += len(name)
-            spent_us += (cost_us := glob.cost_us(len(name)))
-            yield cost_us
-        if len(names) == limit or size >= KEY_PAGE_BYTES or spent_us >= KEY_SEARCH_US:
+        if name is not None:
+            names.append(name)
+            size += len(name)
+        if len(names) == limit or size >= KEY_PAGE_BYTES or (name is None and spent_us >= KEY_SEARCH_US):
             following = str(after)
             break
     found = []
@@ -94,9 +88,9 @@ def find(registry: Registry, given: Given) -> Task[object]:
 
 
 def _walk(
-    registry: Registry, start: _Cursor, database: int, wanted_type: str
+    registry: Registry, start: _Cursor, database: int, wanted_type: str, glob: Glob
 ) -> Iterator[int | tuple[bytes | None, _Cursor]]:
-    """The names of a database and type, each with the cursor behind it. None marks the end of a page of the scan.
+    """The names that are wanted, each with the cursor behind it. None marks the end of a page of the scan.
 
     A number is the cost of a step, which the caller must yield.
     """
@@ -108,19 +102,15 @@ def _walk(
             scanner.position = start.partition, start.name
         while scanner.has_more:
             keys = yield from scanner.next_page()
-            cost_us = _KEY_US * len(keys)
             by_name = {key.name: key for key in keys if wanted_type in ("", key.type_name)}
             names = key_names([*by_name.values()], database, read_time_ms(registry, shard))
-            ordered = sorted([(_position_after(by_name[stored_name(name, database)]), name) for name in names])
-            yield cost_us
+            yield len(keys) // 2
+            names = yield from glob.select(names)
+            ordered = sorted([(position_after(by_name[stored_name(name, database)]), name) for name in names])
+            yield _SORT_US * len(names)
             for position, name in ordered:
                 yield name, _Cursor(shard, *position)
             yield None, _Cursor(shard, *scanner.position) if scanner.has_more else _Cursor(shard + 1)
-
-
-def _position_after(key: Key) -> tuple[int, bytes]:
-    name = key.log_name if isinstance(key, StreamKey) else key.name
-    return catalog_partition(name), name + b"\0"
 
 
 def _summary(registry: Registry, name: bytes, database: int) -> Summary | None:

@@ -53,7 +53,7 @@ function linked(gateway, home) {
     state(gateway),
     h('span', {}, `${many(clients, 'client')}, ${many(browsers, 'browser')}`),
     h('span', { class: 'soft' }, isSilent ? '–' : `${rate(gateway.published_per_s ?? 0)}/s in, ${rate(gateway.delivered_per_s ?? 0)}/s out`),
-    h('span', { class: 'soft', title: 'resident memory' }, usage.memory_bytes ? bytes(usage.memory_bytes) : '–'),
+    h('span', { class: 'soft' }, usage.memory_bytes ? `${bytes(usage.memory_bytes)} memory` : '–'),
   ]
 }
 

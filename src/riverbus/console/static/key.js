@@ -46,15 +46,16 @@ export function key(page) {
 
   function draw() {
     page.draw(
-      h('p', { class: 'path' }, h('a', { href: link('keys', { database }) }, 'Keys'), ` / database ${database}`),
-      h('h1', { class: 'name of-key' }, name(wanted)),
-      found && h('div', { class: 'pager' },
-        found.refusal ? h('p', { class: 'bad' }, sentence(found.refusal), ' ', cursor && h('a', { href: to() }, 'First page'))
-          : found.type === 'none' ? h('p', {}, 'There is no such key. Perhaps it has expired, or was deleted.') : facts(found, database),
+      h('div', { class: 'pager path' },
+        h('p', {}, h('a', { href: link('keys', { database }) }, 'Keys'), ` / database ${database}`),
         h('button', { type: 'button', class: 'plain', onclick: read }, 'Refresh')),
-      found?.type in TYPES && contents())
+      h('h1', { class: 'name of-key' }, name(wanted)),
+      found?.refusal && h('p', { class: 'bad' }, sentence(found.refusal), ' ', cursor && h('a', { href: to() }, 'First page')),
+      found?.type === 'none' && h('p', {}, 'There is no such key. Perhaps it has expired, or was deleted.'),
+      found?.type in TYPES && [facts(found, database), contents()])
   }
 
+  addEventListener('resize', draw, { signal: page.signal }) // a dump has shorter lines on a small screen
   draw()
   read()
 }
@@ -76,7 +77,7 @@ function facts(found, database) {
 
 /** Which part of the key this page has. */
 function extent({ type, length: all, start, value, elements, entries, next }) {
-  if (entries) return entries.length ? `${many(entries.length, 'entry', 'entries')}, the newest first.` : 'No entries.'
+  if (entries) return entries.length ? `${many(entries.length, 'entry', 'entries')}${entries.length > 1 ? ', the newest first' : ''}.` : 'No entries.'
   const size = value ? value.shown : elements.length
   const kind = value?.hex ? 'Binary data. ' : type === 'zset' ? 'The lowest score first. ' : ''
   if (!start && !next) return kind

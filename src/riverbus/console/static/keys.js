@@ -51,7 +51,7 @@ export function keys(page) {
     page.draw(
       h('div', { class: 'pager' }, h('h1', {}, 'Keys'), h('button', { type: 'button', class: 'plain', onclick: search }, 'Refresh')),
       h('div', { class: 'search of-keys' },
-        h('input', { id: 'search', type: 'search', value: asked.match, placeholder: 'A part of the name, or a pattern: user:*', 'aria-label': 'Search keys',
+        h('input', { id: 'search', type: 'search', value: asked.match, placeholder: 'A part of the name, or user:*', 'aria-label': 'Search keys',
           autocomplete: 'off', spellcheck: false, oninput: change('match', TYPING_MS) }),
         h('select', { 'aria-label': 'Type', value: asked.type, onchange: change('type') },
           Object.entries({ '': 'any type', ...TYPES }).map(([value, text]) => h('option', { value }, text))),

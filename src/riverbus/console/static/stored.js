@@ -8,7 +8,6 @@ import { payload } from './message.js'
 export const TYPES = { string: 'string', hash: 'hash', set: 'set', zset: 'sorted set', list: 'list', stream: 'stream' }
 const UNITS = { hash: ['field'], set: ['member'], zset: ['member'], list: ['element'], stream: ['entry', 'entries'] }
 const NAME_SHOWN = 300
-const DUMP_WIDTH = 16
 // Characters that can't be seen, or that change the order of others. Joiners stay, for emoji and scripts that need them.
 const HIDDEN = String.raw`(?![\u200c\u200d])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]`
 const ESCAPES = new RegExp(String.raw`((?:\\\\|\\x[0-9a-f]{2}|${HIDDEN})+)`, 'u')
@@ -43,11 +42,13 @@ export const small = (value) => (/^\s*[{[]/.test(value.text ?? '') ? payload(val
 /** The only one on a page. Binary data is a dump, whose offsets begin at `start`. */
 export function large({ text, hex: digits }, start = 0) {
   if (text !== undefined) return text ? payload(text) : h('p', {}, empty())
-  const lines = digits.match(new RegExp(`.{1,${2 * DUMP_WIDTH}}`, 'g')).map(bytesOf)
-  return h('pre', { class: 'payload dump', tabindex: 0 }, lines.map((line, at) => h('span', {},
-    h('span', { class: 'soft' }, (start + at * DUMP_WIDTH).toString(16).padStart(8, '0')),
-    [0, DUMP_WIDTH / 2].map((from) => h('span', {}, line.slice(from, from + DUMP_WIDTH / 2).map(hex).join(' ').padEnd(DUMP_WIDTH * 1.5 - 1))),
-    h('span', { class: 'text' }, line.map((byte) => (isAscii(byte) ? String.fromCharCode(byte) : '·')).join('')))))
+  const width = matchMedia('(max-width: 44rem)').matches ? 8 : 16
+  const lines = digits.match(new RegExp(`.{1,${2 * width}}`, 'g')).map(bytesOf)
+  return h('pre', { class: 'payload dump', tabindex: 0 }, lines.map((line, at) => [
+    h('span', { class: 'soft' }, (start + at * width).toString(16).padStart(7, '0')),
+    `  ${line.map(hex).join(' ').padEnd(3 * width)} `,
+    h('span', { class: 'text' }, line.map((byte) => (isAscii(byte) ? String.fromCharCode(byte) : '·')).join('')),
+    '\n']))
 }
 
 /** The answer of `act`, or `{ refusal }`, which stays on the page: these views ask only when their user does. */

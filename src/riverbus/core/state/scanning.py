@@ -105,6 +105,12 @@ class Scanner(Generic[Found]):
         return found
 
 
+def position_after(key: Key) -> Position:
+    """Where a scan goes on behind this key."""
+    name = key.log_name if isinstance(key, StreamKey) else key.name
+    return catalog_partition(name), name + b"\0"
+
+
 def key_names(keys: list[Key], database: int, now_ms: int) -> list[bytes]:
     """The names of those that are in this database, and have not expired."""
     names = [key.name for key in keys if not NO_EXPIRY < key.expire_ms <= now_ms]
