@@ -32,6 +32,7 @@ export function clients(page) {
     if (!confirm(`Disconnect ${who}? Most clients come back at once.`)) return
     const done = await page.attempt(() => post('api/disconnect', { node: client.node, id: client.id }, page.signal))
     if (done?.silent[client.node]) say(`Node ${client.node} has not answered: ${who} may still be connected.`)
+    else if (done?.silent[`${client.node}/${client.gateway}`]) say(`No answer from ${client.gateway}: ${who} may still be connected.`)
     else if (done) say(Object.values(done.nodes).includes(true) ? `${who} is disconnected.` : `${who} had gone already.`)
     await page.attempt(poll)
   }
@@ -40,7 +41,7 @@ export function clients(page) {
     page.draw(
       h('h1', {}, 'Clients'),
       h('div', { class: 'search' },
-        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, address, user, or a channel', 'aria-label': 'Search clients', autocomplete: 'off', spellcheck: 'false',
+        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, address, user, or a channel', 'aria-label': 'Search clients', autocomplete: 'off', spellcheck: false,
           oninput: (event) => { match = event.target.value; change(250) } }),
         h('select', { 'aria-label': 'Who comes first', value: sort, onchange: (event) => { sort = event.target.value; change(0) } },
           Object.entries(SORTS).map(([value, name]) => h('option', { value }, name)))),
