@@ -169,6 +169,9 @@ CLOCK_ENTRY_S = 10.0  # a shard with something to expire gets an entry with the 
 JOURNAL_BYTES_DEFAULT = 64 * MIB  # minutes of a busy node; an entry of a hundred messages takes some 100 bytes
 JOURNAL_PAGE_BYTES = 64 * KIB  # the journal drops its oldest page as a whole
 JOURNAL_REFUSALS_MAX = 4096  # so that a client that is refused again and again lets nothing else be forgotten
+WEB_REFUSALS_MAX = 2048  # of web clients and backends, in all apps: 1 MiB, or 8 MiB if all texts are at their limits
+APP_REFUSALS_MAX = 100  # those of one app, so that a flood there lets no other app's be forgotten
+REFUSAL_REASON_BYTES = 3 * KIB  # it may have the string that had to be signed, with a member's info
 EXPLAINED_MAX = 200  # subscribers that did not get a message: so many of a node are named
 
 # --- hashes, sets, sorted sets and lists ------------------------------------------------------------------------------
@@ -266,6 +269,18 @@ TEXT_SHOWN_BYTES = 4 * KIB  # so much of each message is shown
 TEXT_WHOLE_BYTES = 1 * MIB  # so much is shown of a message that is opened: JSON may write a byte as 6
 SUBSCRIBERS_SHOWN_MAX = 100  # for one channel at one node
 PENDING_SHOWN_MAX = 100  # entries of a group
+
+# --- the debug log of an app, at each process (core/pusher/debug_log.py) ----------------------------------------------
+DEBUG_LEASE_S = 20.0  # recording ends so long after the last poll: a watcher may wait 10 s for a node that hangs
+DEBUG_WATCHES_MAX = 32  # apps and filters that are watched at a time: each record is tried against all
+DEBUG_WATCH_BYTES = 1 * MIB  # the newest records of one watch
+DEBUG_RECORDS_PER_SECOND = 200  # of each kind in a watch: more than anybody reads, and 2 ms of work
+DEBUG_RECORD_BYTES = 4 * KIB  # each time this size counts as one more record
+DEBUG_PAYLOAD_BYTES = 32 * KIB  # so much of an event is kept: data of the default limit fits, with its escapes
+DEBUG_ANSWER_BYTES = 1 * MIB  # a node and its gateways share this in one poll; the rest waits for the next one
+DEBUG_ABSENT_MAX = 512  # a cursor keeps the positions of so many processes that gave no answer: 15 KiB
+DEBUG_HOOK_BODY_BYTES = 1 * KIB  # so much of a webhook's answer is shown
+DEBUG_CHANNELS_SHOWN_MAX = 100  # of one connection that the search finds
 
 # --- keys -------------------------------------------------------------------------------------------------------------
 GROUPS_PER_STREAM_MAX = 1024  # each is examined when an entry is deleted by ACKED or DELREF

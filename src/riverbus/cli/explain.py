@@ -12,7 +12,7 @@ import typer
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, with_cluster
 from riverbus.core.delivery.reports import shown
-from riverbus.core.observe.explain.answers import Brief, Following, Newest, RefusedTo, Timeline, described
+from riverbus.core.observe.explain.answers import REFUSED, Brief, Following, Newest, RefusedTo, Timeline, described
 from riverbus.runtime.admin.answers import ByNode
 
 T = TypeVar("T")
@@ -28,7 +28,7 @@ def explain(
     ] = None,
     missing: Annotated[
         str | None,
-        typer.Option(metavar="SUBSCRIBER", help="A client's name, id or address: what did it get, and why not all?"),
+        typer.Option(metavar="SUBSCRIBER", help="A client's name, id, socket id or address: what did it get, and why not all?"),
     ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:
@@ -70,6 +70,8 @@ def _print_timeline(timeline: Timeline) -> None:
         lines += ["", "delivered"]
         for node, counts in timeline.deliveries.items():
             outcomes = ", ".join(f"{count} {what.replace('_', ' ')}" for what, count in counts.items())
+            if refused := sum(each.node == node and each.what == REFUSED for each in timeline.missed):
+                outcomes += f"{', ' if outcomes else ''}{refused} refused"
             lines.append(f"  node {node}  {outcomes or 'nobody was subscribed'}")
     if timeline.missed:
         lines += ["", "not delivered"]

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from riverbus._native import Answer, WebSocketReader
+from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.signatures import sign
 from riverbus.limits import HOOK_ANSWER_S, WEB_ACTIVITY_S, WEB_MESSAGE_BYTES_MAX
@@ -104,12 +105,12 @@ class Backend:
         self._boot = node.boot
         self._random = random
 
-    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
+    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]) -> None:
         delay_s, is_lost = self._random.uniform(0.001, 0.05), self._random.random() < 0.02
 
         def answer(is_taken: bool) -> None:
             if self._node.boot == self._boot:
-                self._node.on_client_bytes(lambda: done(is_taken))
+                self._node.on_client_bytes(lambda: done(HookAnswer(200 if is_taken else 503)))
 
         def arrive() -> None:
             is_up = self._web_clients.clock.now % 7.0 < 5.0 or self._web_clients.is_stopped

@@ -15,6 +15,7 @@ from riverbus import limits
 from riverbus.commands import Publish
 from riverbus.core.model.counters import HOOK_REFUSED
 from riverbus.core.ports.writes import submit_one
+from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.pusher.service import PusherService
 from riverbus.core.state import presence
 from riverbus.limits import HOOKS_AT_ONCE
@@ -25,6 +26,7 @@ from tests.core.pusher.attending import APP, Page, edge_of
 from tests.core.shapes import SHAPES
 
 URL, OTHER = "https://a.example/hook", "https://b.example/hook"
+TAKEN, REFUSED = HookAnswer(200), HookAnswer(500)
 
 
 class FakePoster:
@@ -32,16 +34,16 @@ class FakePoster:
 
     def __init__(self) -> None:
         self.requests: list[tuple[str, Mapping[str, str], bytes]] = []
-        self.waiting: list[Callable[[bool], None]] = []
+        self.waiting: list[Callable[[HookAnswer], None]] = []
 
-    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
+    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]) -> None:
         self.requests.append((url, headers, body))
         self.waiting.append(done)
 
     def answer(self, is_taken: bool = True) -> None:
         waiting, self.waiting = self.waiting, []
         for done in waiting:
-            done(is_taken)
+            done(TAKEN if is_taken else REFUSED)
 
     def take(self) -> list[dict[str, Any]]:
         """The events posted since the last call."""
@@ -225,7 +227,7 @@ def test_a_hook_that_nobody_takes_is_given_up_in_time(node: FakeNode) -> None:
     node.settle()
     for _ in range(40):
         for (url, _, _), done in zip(poster.requests, poster.waiting, strict=True):
-            done(url == OTHER)
+            done(TAKEN if url == OTHER else REFUSED)
         poster.requests, poster.waiting = [], []
         node.advance(0.5)
         node.settle()
@@ -286,7 +288,7 @@ def test_channels_for_which_a_webhook_hangs_hold_up_no_others(node: FakeNode) ->
     page = Page(pusher, app)
     for number in range(20):
         page.join(f"hangs-{number}", "ann")
-    hung: list[tuple[float, Callable[[bool], None]]] = []
+    hung: list[tuple[float, Callable[[HookAnswer], None]]] = []
     most = 0
     for second in range(80):
         if second >= 30:  # each of them has hung once
@@ -300,12 +302,12 @@ def test_channels_for_which_a_webhook_hangs_hold_up_no_others(node: FakeNode) ->
                 hung.append((node.time() + limits.HOOK_ANSWER_S, done))
                 continue
             came.add(event["channel"])
-            done(True)
+            done(TAKEN)
         assert came == ({f"chat-{second}"} if second >= 30 else set())
         most = max(most, len(hung))
         node.advance(1.0)
         while hung and hung[0][0] <= node.time():
-            hung.pop(0)[1](False)
+            hung.pop(0)[1](REFUSED)
     assert len(hung) == limits.HOOKS_HUNG_AT_ONCE
     assert most == HOOKS_AT_ONCE
 

@@ -73,7 +73,7 @@ async def test_only_an_answer_of_success_counts(answer: bytes, is_taken: bool, m
     async with answering(answer, requests) as url:
         done = asyncio.get_running_loop().create_future()
         poster.post(url, {"X-Pusher-Key": "key"}, b"body", done.set_result)
-        assert await done is is_taken
+        assert (await done).is_taken is is_taken
         await poster.close()
     [request] = requests
     assert request.startswith(b"POST /hook HTTP/1.1\r\n")
@@ -89,7 +89,7 @@ async def test_connections_are_kept_and_cookies_are_not() -> None:
         for path in ("", "", "", "/of-another-app"):
             done = asyncio.get_running_loop().create_future()
             poster.post(url + path, {}, b"body", done.set_result)
-            assert await done
+            assert (await done).is_taken
         await poster.close()
     assert len(requests) == 4
     assert len(peers) == 2
@@ -107,7 +107,7 @@ async def test_a_request_has_the_urls_password_and_takes_the_proxy_of_the_enviro
         for place in ("http://ann:p%40ss@shop.invalid/hook", url):
             done = asyncio.get_running_loop().create_future()
             poster.post(place, {}, b"body", done.set_result)
-            assert await done
+            assert (await done).is_taken
         await poster.close()
     by_proxy, direct = requests
     assert by_proxy.startswith(b"POST http://shop.invalid/hook HTTP/1.1\r\n")
@@ -122,7 +122,7 @@ async def test_the_log_says_once_why_a_webhook_takes_nothing(tmp_path: Path, mon
             for _ in range(3):
                 done = asyncio.get_running_loop().create_future()
                 poster.post(url, {}, b"body", done.set_result)
-                assert not await done
+                assert not (await done).is_taken
         await poster.close()
         assert {line["url"] for line in lines} == {url.partition("?")[0]}
         return [line["reason"] for line in lines]
@@ -150,9 +150,9 @@ async def test_a_webhook_that_nobody_serves_is_refused_and_a_stop_waits_for_none
     ):
         done = asyncio.get_running_loop().create_future()
         poster.post(url, {}, b"", done.set_result)
-        assert await done is False
+        assert (await done).error
     async with answering(b"", []) as url:
-        poster.post(url, {}, b"body", lambda is_taken: None)
+        poster.post(url, {}, b"body", lambda answer: None)
         await poster.close()
 
 

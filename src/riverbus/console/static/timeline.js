@@ -30,7 +30,7 @@ export function timeline(answer) {
   ]
 }
 
-function picture({ steps, deliveries, leader }) {
+function picture({ steps, deliveries, leader, missed }) {
   const lanes = [...new Set([...steps.map((step) => step.node), ...Object.keys(deliveries)])].sort((a, b) => Number(a) - Number(b))
   const y = (node) => 30 + lanes.indexOf(node) * LANE
   const columns = columnsOf(steps)
@@ -62,17 +62,17 @@ function picture({ steps, deliveries, leader }) {
       steps.map((step) => h('g', { class: tone(step.node) },
         h('circle', { class: step.what, cx: x(step), cy: y(step.node), r: step.what === 'applied' || step.what === 'received' ? 7 : 5 }),
         h('text', { class: 'what', x: x(step), y: y(step.node) - 13 }, NAMES[step.what]))),
-      lanes.map((node) => ends(deliveries[node] ?? {}, y(node))),
+      lanes.map((node) => ends(deliveries[node] ?? {}, missed.filter((each) => each.node === node && each.what === 'refused').length, y(node))),
       [...times].map(([ms, left]) => h('text', { class: 'time', x: left, y: height + 6 }, duration(ms)))))
 }
 
 /** What became of it at a node: at the end of its lane. */
-function ends(outcomes, y) {
+function ends(outcomes, refused, y) {
   const got = GOT.reduce((sum, outcome) => sum + (outcomes[outcome] ?? 0), 0)
-  const others = Object.entries(outcomes).filter(([outcome]) => !GOT.includes(outcome)).reduce((sum, [, number]) => sum + number, 0)
+  const others = Object.entries(outcomes).filter(([outcome]) => !GOT.includes(outcome)).reduce((sum, [, number]) => sum + number, refused)
   return h('g', {},
     h('text', { class: got ? 'got' : 'time nobody', x: WIDTH - RIGHT + 18, y: y + (others ? -3 : 4) }, got ? `${many(got, 'subscriber')} got it` : others ? 'nobody got it here' : 'nobody subscribed here'),
-    others > 0 && h('text', { class: 'lacks', x: WIDTH - RIGHT + 18, y: y + 14 }, `${others} did not, or not yet`))
+    others > 0 && h('text', { class: 'lacks', x: WIDTH - RIGHT + 18, y: y + 14 }, others === refused ? `${many(refused, 'was', 'were')} refused` : `${others} did not, or not yet`))
 }
 
 const columnOf = ({ after_ms: after, what }) => `${String(after).padStart(9, '0')} ${ORDER.indexOf(what)}`

@@ -39,6 +39,7 @@ class Relayer:
     def __init__(self, links: Links, members: Members, registry: Delivery) -> None:
         self._links = links
         self._members = members
+        self._registry = registry
         self._fanout = registry.fanout
         self._counters = registry.counters
         self._gathered: list[Command] = []
@@ -56,6 +57,8 @@ class Relayer:
         channel, kind, payloads, _ = command
         self._fanout.traffic.tally.add(channel, len(payloads), size := sum(map(len, payloads)))
         self._fanout.deliver_now(channel, kind, payloads)
+        if self._registry.watcher is not None:
+            self._registry.watcher.on_ephemeral(channel, kind, payloads)
         if self._members.peers:
             self._gathered.append(command)
             self._bytes += len(channel) + size + _FRAMING_BYTES * len(payloads)

@@ -27,6 +27,7 @@ Given = Mapping[str, str]
 MakeReport = Callable[[Given], object]
 ROWS_DEFAULT, ROWS_MAX = 100, 1000  # the rows of an answer that lists something
 NO_ANSWER = "no answer in time"
+UNKNOWN_REPORT = "this node's version knows nothing about"
 Found = TypeVar("Found")
 _ESCAPE = re.compile(rb"\\(?:\\|x([0-9a-f]{2}))")
 
@@ -88,7 +89,7 @@ class Reports:
     def make(self, node: int, report_name: str, given: Given) -> Task[NodeReport]:
         maker = self._makers.get(report_name)
         if maker is None:
-            return NodeReport(node, refusal=f"this node's version knows nothing about {report_name}")
+            return NodeReport(node, refusal=f"{UNKNOWN_REPORT} {report_name}")
         inquiries: list[Inquiry] = []
         try:
             found: Any = maker(given)

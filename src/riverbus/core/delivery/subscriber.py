@@ -8,6 +8,7 @@ Its base is the crate's `Connection`, which has its output and its commands in f
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import islice
 from typing import Protocol
 
@@ -25,11 +26,21 @@ from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import HISTORY_UNREADABLE, REPLIES_UNREAD, TOO_MANY_CURSORS, Counters
 from riverbus.core.model.known_scripts import KnownScripts
 from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder
+from riverbus.core.ports.results import BatchResult
 from riverbus.messages import ErrorReply
 
 LAST_WORDS_S = 1.0  # a dropped client has so long to read its error; then its unread output is freed
 SUBSCRIPTION_US = {"channel": 10, "pattern": 30, "shard": 10, "bus": 10}  # the cost to begin or end one
 SPACES = ("channel", "pattern", "shard", "bus")
+
+
+class Watcher(Protocol):
+    """Sees what is published while somebody watches an app (core/pusher/debug_log.py). It is no subscriber."""
+
+    def on_batch(self, batch: BatchResult) -> None: ...
+
+    def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes]) -> None:
+        """Messages of durability none, from this node or its gateways."""
 
 
 class Delivery:
@@ -46,6 +57,7 @@ class Delivery:
         self.reports = Reports(self.reads.report)
         self.journal = Journal()
         self.fanout = Fanout(self.counters, self.blocked)
+        self.watcher: Watcher | None = None
         self._is_turn_asked = False
 
     def stop_scripts(self) -> bool:

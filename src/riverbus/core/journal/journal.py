@@ -22,6 +22,7 @@ from typing import NamedTuple, TypeAlias
 
 import msgspec
 
+from riverbus.core.journal.web_refusals import WebRefusals
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.ports.writes import Write
@@ -254,6 +255,7 @@ class Journal:
         self._notes_bytes = 0
         self.parties: dict[int, Party] = {}  # Redis clients that have gone, by the session's id
         self.refusals: deque[WasRefused] = deque(maxlen=JOURNAL_REFUSALS_MAX)
+        self.web_refusals = WebRefusals()  # also while the journal is off: the debug log begins with them
 
     def open(self, size: int, replayed: Mapping[int, int]) -> None:
         self._size, self.replayed = size, replayed

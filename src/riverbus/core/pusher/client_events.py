@@ -26,6 +26,7 @@ from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.pusher.subscribing import CACHE_MISS
 from riverbus.core.pusher.tally import NOTHING, spend
+from riverbus.core.pusher.watches import EVENT
 from riverbus.messages import BusError, Kind, MessageId, NotAccepted
 from riverbus.messages.pusher import ClientEvent, Event, Failure
 
@@ -43,6 +44,8 @@ def pass_on(sightings: Sightings, presence: Presence, session: WebSession, said:
     if member and session.backend.view.level >= AT_HOME:  # nodes of the release before read only text
         user_id = presence.signed_id(channel, member)
     payload = msgspec.json.encode(Event(said.event, said.data, session.socket_id, user_id))
+    if session.pusher.debug.watches:
+        session.pusher.debug.note(session, EVENT, "client_event", said.channel, payload, bytes=len(payload))
     done = partial(_count, session, session.backend.time())
     publish = partial(submit_one, session.backend, None, Publish(channel, Kind.PUBLISH, [payload]), done, ack=NONE)
     if not wants(session.app, "client_event", channel):

@@ -70,13 +70,13 @@ def renew(session: WebSession, said: Renew) -> None:
             session.grants.update({name: grant for name in own if name == SIGN_IN or grant.may_subscribe(name)})
             return
         grant = "the token's sub is not that of the token that it replaces"
-    refuse(session, grant)
+    refuse(session, grant, "token")
 
 
-def refuse(session: WebSession, reason: str) -> None:
+def refuse(session: WebSession, reason: str, what: str = "signin") -> None:
     """The client goes on with what it has."""
     session.counters.drop(WEB_UNSIGNED, session.label)
-    session.fail(Failure(_REFUSED, reason, stays=True))
+    session.fail(Failure(_REFUSED, reason, stays=True), what)
 
 
 def has_lapsed(session: WebSession) -> bool:
@@ -84,7 +84,7 @@ def has_lapsed(session: WebSession) -> bool:
     now_s = session.backend.wall_ms() / 1000
     for grant in dict.fromkeys(session.grants.values()):
         if reason := session.pusher.tokens.lapse(session.app, grant, now_s):
-            session.fail(Failure(_LAPSED, reason))
+            session.fail(Failure(_LAPSED, reason), "token")
             return True
     return False
 

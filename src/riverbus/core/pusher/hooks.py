@@ -28,7 +28,10 @@ from riverbus.commands import COUNTS, MEMBERS, OCCUPANCY, Hook, HooksSent
 from riverbus.core.model.counters import HOOK_REFUSED
 from riverbus.core.model.glob import Glob
 from riverbus.core.ports.queries import QueuedHooks
-from riverbus.core.pusher.ports import Poster, write
+from riverbus.core.pusher.debug_log import DebugLog
+from riverbus.core.pusher.ports import HookAnswer, Poster, write
+from riverbus.core.pusher.redaction import redacted_answer
+from riverbus.core.pusher.watches import WEBHOOK, Subject
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import BusError
 from riverbus.messages.pusher import App, Webhook
@@ -66,6 +69,18 @@ class _Job(msgspec.Struct, eq=False):
     tries: int = 0
 
 
+class _Posted(msgspec.Struct):
+    """The fields of `_Job.event` by which the debug log is filtered."""
+
+    name: str
+    channel: str
+    socket_id: str = ""
+    user_id: str = ""
+
+
+_posted = msgspec.json.Decoder(_Posted)
+
+
 class _Queue(msgspec.Struct, eq=False):
     """Channels whose next hooks can be posted, and how many requests for such channels there are now."""
 
@@ -95,8 +110,9 @@ class _Receiver:
 class Hooks:
     """The world provides `poster`. If it is None, or if there are no webhooks, nothing is posted."""
 
-    def __init__(self, registry: Registry) -> None:
+    def __init__(self, registry: Registry, debug: DebugLog) -> None:
         self.poster: Poster | None = None
+        self._debug = debug
         self._backend = registry.backend
         self._counters = registry.counters
         self._receivers: list[_Receiver] = []
@@ -235,10 +251,12 @@ class Hooks:
         self.poster.post(receiver.webhook.url, headers, body, done)
 
     def _on_answer(
-        self, receiver: _Receiver, queue: _Queue, jobs: Sequence[_Job], posted_at: float, is_taken: bool
+        self, receiver: _Receiver, queue: _Queue, jobs: Sequence[_Job], posted_at: float, answer: HookAnswer
     ) -> None:
         """`Poster.post` has ended."""
-        now = self._backend.time()
+        now, is_taken = self._backend.time(), answer.is_taken
+        if self._debug.is_watched(receiver.app):
+            self._note(receiver, jobs, now - posted_at, answer)
         queue.active -= 1
         if is_taken:
             receiver.refusals = 0
@@ -268,6 +286,25 @@ class Hooks:
                 pause_s = min(2.0 ** (tries - 1), limits.HOOK_RETRY_S_MAX)
                 self._backend.schedule(now + pause_s, partial(self._retry, receiver, queue, channel))
         self._pump(receiver)
+
+    def _note(self, receiver: _Receiver, jobs: Sequence[_Job], took_s: float, answer: HookAnswer) -> None:
+        """Gives the request to the debug log."""
+        app, webhook = receiver.app, receiver.webhook
+        is_late = self._backend.time() - jobs[0].began_at >= webhook.retry_s
+        what = "taken" if answer.is_taken else "given_up" if is_late else "failed"
+        events = [_posted.decode(job.event) for job in jobs]
+        body = redacted_answer(answer.body.decode(errors="replace"), app, webhook.url)
+        details = {
+            "url": redacted_url(webhook.url),
+            "names": list(dict.fromkeys([event.name for event in events])),
+            "status": answer.status,
+            "error": redacted_answer(answer.error, app, webhook.url),
+            "body": body.encode()[: limits.DEBUG_HOOK_BODY_BYTES].decode(errors="ignore"),
+            "duration_ms": round(took_s * 1000),
+            "attempt": jobs[0].tries + 1,
+        }
+        subjects = [Subject(event.channel, event.socket_id, member=event.user_id) for event in events]
+        self._debug.offer(app.id, WEBHOOK, what, subjects, details, b"[%b]" % b",".join([job.event for job in jobs]))
 
     def _retry(self, receiver: _Receiver, queue: _Queue, channel: bytes) -> None:
         queue.channels.append(channel)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 from msgspec import Struct
 
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from riverbus.commands import Command
     from riverbus.core.access.tokens import Tokens
     from riverbus.core.ports.interfaces import Backend, Done
+    from riverbus.core.pusher.debug_log import DebugLog
     from riverbus.core.pusher.session import WebSession
     from riverbus.core.sessions.registry import Registry
 
@@ -40,11 +41,23 @@ class WebEncoder(ReplyEncoder, Protocol):
         """The error, and the end of the connection if the code asks for it."""
 
 
+class HookAnswer(NamedTuple):
+    """How a request to a webhook has ended: with a status and the start of a body, or else with an error."""
+
+    status: int = 0
+    body: bytes = b""
+    error: str = ""
+
+    @property
+    def is_taken(self) -> bool:
+        return 200 <= self.status < 300
+
+
 class Poster(Protocol):
     """Sends requests to webhooks."""
 
-    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
-        """`done` is called once, in a turn and within HOOK_ANSWER_S: was the answer one of 200 to 299?"""
+    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]) -> None:
+        """`done` is called once, in a turn and within HOOK_ANSWER_S."""
 
 
 class AppTraffic(Struct):
@@ -68,6 +81,7 @@ class WebSessions(Protocol):
     """core/pusher/service.py implements this."""
 
     registry: Registry
+    debug: DebugLog
     handlers: Handlers
     tokens: Tokens
     traffic: defaultdict[str, AppTraffic]

@@ -40,7 +40,6 @@ class NamedSession(WebSession):
     __slots__ = (
         "asked",
         "asked_at",
-        "began_at",
         "digests",
         "mark",
         "marked_at",
@@ -57,7 +56,6 @@ class NamedSession(WebSession):
         self.returns = returns
         self.web_client = web_client
         self.shard = self.backend.shard_of(web_client)
-        self.began_at = self.heard_at
         self.number = 0  # the number of its offset in the log; 0: it has none yet
         self.mark: Mark = ()  # what the client has confirmed
         self.marked_at = self.began_at  # when everything up to `mark` had been sent

@@ -20,6 +20,8 @@ from riverbus.messages import Message, MessageId
 from riverbus.messages.pusher import App, ClientEvent, Failure, Join, Notice, Said, SparingFrames
 
 _POSTPONED_MAX = 4  # further client events don't wait for a subscription
+_REFUSED = {4001: "connection", 4003: "connection", 4100: "connection", 4301: "client_event", 4302: "message"}
+_BAD_FRAMES = (1002, 1007, 1009)  # RFC 6455, section 7.4.1
 
 
 class WebSession(Subscriber):
@@ -29,7 +31,9 @@ class WebSession(Subscriber):
     traffic: AppTraffic
     __slots__ = (
         "app",
+        "began_at",
         "encoders",
+        "ended_by",
         "grants",
         "heard_at",
         "is_joining",
@@ -67,7 +71,8 @@ class WebSession(Subscriber):
         self.traffic = pusher.traffic[app.id]
         self.socket_id = socket_id
         self.sockets = {socket_id}  # also the client's earlier sockets: an event may be for all but one socket
-        self.heard_at = self.backend.time()
+        self.began_at = self.heard_at = self.backend.time()
+        self.ended_by: Failure | None = None  # why its connection ends, if either side has said so
         self.is_let_in = False  # it was let into a channel for which its app's backend has signed
         self.grants: dict[str, Grant] = {}  # by the names of the channels that it has by a token (grants.py)
         # Subscriptions that wait for the disk, in order.
@@ -89,6 +94,10 @@ class WebSession(Subscriber):
         party = super().party
         party.is_web_client, party.name, party.user = True, self.socket_id, self.app.id
         return party
+
+    @property
+    def transport(self) -> str:
+        return "sse" if self.is_mute else "websocket"
 
     @property
     def manner(self) -> tuple[str, float]:
@@ -165,10 +174,29 @@ class WebSession(Subscriber):
             self.send(self.encoder.keepalive())
         self.notify("pusher:ping", {})
 
-    def fail(self, failure: Failure) -> None:
-        """Sends an error to the client. Some codes end the connection."""
+    def fail(self, failure: Failure, refused: str = "") -> None:
+        """Sends an error to the client. Some codes end the connection.
+
+        `refused` says what the client has asked for in vain (core/journal/web_refusals.py), unless the code does.
+        """
+        if not self.is_closed and not self.is_closing:
+            if refused := refused or _REFUSED.get(failure.code, ""):
+                self.pusher.debug.refuse_session(self, refused, failure.code, failure.message, failure.channel or "")
+            if failure.is_final:
+                self.ended_by = failure
         self.send(self.encoder.fail(failure))
         self.is_closing = self.is_closing or failure.is_final
+
+    def on_close_frame(self, code: int, reason: str) -> None:
+        """The WebSocket is closed with this frame: the client's own, or one that refuses what it has sent."""
+        self.ended_by = self.ended_by or Failure(code, reason)
+        if code in _BAD_FRAMES:
+            self.pusher.debug.refuse_session(self, "message", code, reason)
+
+    def disconnect(self, reason: str | None) -> None:
+        if reason is None:
+            self.ended_by = self.ended_by or Failure(0, "an operator disconnected it")
+        super().disconnect(reason)
 
     def send(self, frame: bytes) -> None:
         if not self.is_closed and not self.is_closing:

@@ -31,6 +31,15 @@ def is_authorized(app: App, auth: str, text: str) -> bool:
     return key == app.key and is_signed(app, signature, text)
 
 
+def auth_refusal(app: App, auth: str, text: str) -> str:
+    """Why `auth` is not authorized. It quotes no part of `auth`: a backend may have mixed up its key and its secret."""
+    if not auth:
+        return f"auth is missing: it must be the signature of {text} by this app's secret"
+    if auth.partition(":")[0] != app.key:
+        return f"auth begins with another key than this app's: it must be KEY:SIGNATURE, the signature of {text}"
+    return f"auth is not the signature of {text} by this app's secret"
+
+
 def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str, str], now_s: float) -> str | None:
     """Why a backend's request is not authentic, or None. `query` has names in lower case, and unescaped values.
 
@@ -44,8 +53,11 @@ def request_refusal(app: App, method: str, paths: Sequence[str], query: dict[str
     if query["auth_key"] != app.key:
         return "auth_key is not this app's key"
     timestamp = query["auth_timestamp"]
-    if not timestamp.isdecimal() or abs(int(timestamp[:20]) - now_s) > TIMESTAMP_APART_S:
-        return f"auth_timestamp is more than {TIMESTAMP_APART_S} s apart from this node's clock"
+    if not timestamp.isdecimal():
+        return "auth_timestamp is not a number of seconds"
+    if abs(ahead_s := int(timestamp[:20]) - now_s) > TIMESTAMP_APART_S:
+        apart = f"{abs(ahead_s):.0f} s {'ahead' if ahead_s > 0 else 'behind'}"
+        return f"auth_timestamp is more than {TIMESTAMP_APART_S} s apart from this node's clock: it is {apart}"
     signed = sorted_query(query, "auth_signature")
     for path in paths:
         if is_signed(app, query["auth_signature"], f"{method}\n{path}\n{signed}"):

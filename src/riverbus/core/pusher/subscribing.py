@@ -21,7 +21,8 @@ from riverbus.core.model.counters import MEMBERS_FULL, WEB_UNSIGNED
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher import grants
-from riverbus.core.pusher.signatures import is_authorized
+from riverbus.core.pusher.signatures import auth_refusal, is_authorized
+from riverbus.core.pusher.watches import SUBSCRIPTION
 from riverbus.messages import ID_MIN, Kind, Message, MessageId
 from riverbus.messages.pusher import CHANNEL_NAME, USER_CHANNEL, App, Join, Notice, Quit
 
@@ -65,6 +66,7 @@ def join(presence: Presence, session: WebSession, wanted: Join) -> None:
 
 
 def refuse(session: WebSession, name: str, error: str, status: int) -> None:
+    session.pusher.debug.refuse_session(session, SUBSCRIPTION, status, error, name)
     grants.release(session, name)
     is_unauthorized = status in (401, 403)
     kind = "AuthError" if is_unauthorized else "LimitReached"
@@ -162,6 +164,8 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
     if len(recent) > HISTORY_EVENTS_MAX:
         session.send(session.encoder.gap("bus", channel, None, ID_MIN, start))
     session.subscribe("bus", channel)
+    if session.pusher.debug.watches:
+        session.pusher.debug.note(session, SUBSCRIPTION, "subscribed", name)
     session.is_let_in = session.is_let_in or name.startswith(_PRIVATE)
     if cached is not None and start == cached.id.previous() and _may_spare(session, cached):
         # The client was excluded from this event as its sender. It has left the channel since, and may have lost it.
@@ -197,7 +201,7 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
     elif name.startswith(_PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
-            return f"auth is not the signature of {texts[0]} by this app's secret", 401
+            return auth_refusal(app, wanted.auth, texts[0]), 401
     held = session.subscribed["bus"]
     if len(held) + len(session.joining) >= limits.WEB_CHANNELS_MAX and channel not in held:
         return f"a client may subscribe to {limits.WEB_CHANNELS_MAX} channels", 413
@@ -231,7 +235,7 @@ def stream_access(
     if name.startswith(_PRIVATE):
         expires = query.get("expires", "")
         if not is_authorized(app, query.get("auth", ""), f"sse:{expires}:{name}"):
-            return f"auth is not the signature of sse:{expires}:{name} by this app's secret", 401
+            return auth_refusal(app, query.get("auth", ""), f"sse:{expires}:{name}"), 401
         if not expires.isdecimal() or int(expires[:20]) < now_s:
             return "auth has expired: ask for a new one", 401
     return None
@@ -251,6 +255,8 @@ def quit_(presence: Presence, session: WebSession, wanted: Quit) -> None:
     channel = session.app.prefix + wanted.channel.encode()
     session.registry.fanout.spill()
     session.joining.pop(channel, None)
+    if session.pusher.debug.watches and channel in session.subscribed["bus"]:
+        session.pusher.debug.note(session, SUBSCRIPTION, "unsubscribed", wanted.channel)
     session.unsubscribe("bus", channel)
     if not wanted.channel.startswith(USER_CHANNEL):  # a client that leaves its user's channel is still online
         presence.quit(session, channel)

@@ -25,7 +25,8 @@ from riverbus.core.pusher import grants
 from riverbus.core.pusher.members import Presence, member_of
 from riverbus.core.pusher.ports import write
 from riverbus.core.pusher.session import WebSession
-from riverbus.core.pusher.signatures import is_authorized
+from riverbus.core.pusher.signatures import auth_refusal, is_authorized
+from riverbus.core.pusher.watches import SIGNIN
 from riverbus.messages.pusher import USER_CHANNEL, App, Failure, SignIn, decode_json
 
 _REFUSED, _TOO_MANY = 4009, 4302
@@ -64,24 +65,26 @@ class SignedIn:
                 return
             grant = found
             user_data = msgspec.json.encode({"id": grant.user, "user_info": grant.claims.info}).decode()
-        elif not is_authorized(session.app, said.auth, f"{session.socket_id}::user::{user_data}"):
-            grants.refuse(session, "auth is not the signature of user_data by this app's secret")
+        elif not is_authorized(session.app, said.auth, text := f"{session.socket_id}::user::{user_data}"):
+            grants.refuse(session, auth_refusal(session.app, said.auth, text))
             return
         try:
             signed = decode_json(_signed, user_data)
             member = member_of(signed.id, signed.user_info)
         except (ValueError, RecursionError) as error:
-            session.fail(Failure(_REFUSED, f"user_data: {error}", stays=True))
+            session.fail(Failure(_REFUSED, f"user_data: {error}", stays=True), SIGNIN)
             return
         user = member[0].decode()
         if session.signed_in is not None and session.signed_in[0] != member[0]:
-            session.fail(Failure(_REFUSED, "this client is signed in as another user", stays=True))
+            session.fail(Failure(_REFUSED, "this client is signed in as another user", stays=True), SIGNIN)
             return
         if grant is not None:
             grants.keep(session, grants.SIGN_IN, grant)
         session.notify("pusher:signin_success", {"user_data": user_data})
         if session.signed_in is None:
             session.signed_in = member
+            if session.pusher.debug.watches:
+                session.pusher.debug.note(session, SIGNIN, "signed_in", payload=member[1])
             self._presence.hold(session, channel_of(session.app, user), _USER)
             self._watch(session, list(map(str, signed.watchlist or ())))
 

@@ -64,6 +64,8 @@ class Applied:
     def on_batch(self, batch: BatchResult) -> None:
         """Its replies are sent already. Messages, events, presence and changes of rights follow the batch's order."""
         runs, events = batch.appended, batch.events
+        if self._delivery.watcher is not None:
+            self._delivery.watcher.on_batch(batch)
         if (events and self._settings.event_flags) or not _FOLLOWED.isdisjoint(map(type, batch.ops)):
             delivered = 0
             for at, op in enumerate(batch.ops):

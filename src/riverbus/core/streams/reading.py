@@ -40,6 +40,7 @@ class StreamRead(msgspec.Struct):
     grant: Grant | None = None  # None: it has the app's secret, or needs none
     cursor: int = 0  # for all its responses and events (`StreamService.cursor_after`)
     address: str = ""
+    origin: str = ""  # of a browser
 
 
 class Readers(Protocol):
@@ -306,7 +307,7 @@ class EventReader(LiveReader):
             self.leave()
             return None
         output, encoder = opened
-        session = pusher.open(output, (encoder, encoder), read.app, read.address, is_mute=True, kind=EventSession)
+        session = pusher.open(output, (encoder, encoder), read.app, read.address, origin=read.origin, is_mute=True, kind=EventSession)
         assert isinstance(session, EventSession)
         self.session, session.reader = session, self
         client.on_session(session)
@@ -325,6 +326,10 @@ class EventSession(WebSession):
     def __init__(self, *known: Any) -> None:
         super().__init__(*known)
         self.is_behind = False  # there may be more to read, once there is room for it
+
+    @property
+    def transport(self) -> str:
+        return "stream"
 
     def on_taken(self) -> None:
         """The next turn knows whether the socket has taken the output."""

@@ -7,7 +7,9 @@ runtime/tracing/records.py.
 
 from __future__ import annotations
 
-from typing import Generic, NotRequired, TypedDict, TypeVar
+from typing import Any, Generic, NotRequired, TypedDict, TypeVar
+
+import msgspec
 
 T = TypeVar("T")
 
@@ -16,6 +18,32 @@ class ByNode(TypedDict, Generic[T]):
     """The answers of a cluster query by node name, and for each node without one the reason."""
 
     nodes: dict[str, T]
+    silent: dict[str, str]
+
+
+class LogRecord(msgspec.Struct, omit_defaults=True):
+    """A record of an app's debug log."""
+
+    at_ms: int
+    process: str
+    kind: str
+    what: str
+    text: str
+    details: dict[str, Any]
+    advice: str = ""
+    socket_id: str = ""
+    user: str = ""
+    member: str = ""
+    channel: str = ""
+
+
+class LogPage(msgspec.Struct):
+    """GET /api/apps/ID/log."""
+
+    records: list[LogRecord]
+    next: str
+    left_out: int
+    lapsed: list[str]
     silent: dict[str, str]
 
 

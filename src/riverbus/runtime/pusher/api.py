@@ -50,7 +50,7 @@ class Api:
         self._core = core
         self._turn = turn
         self._publications = Publications(core.registry, self._on_published)
-        self._info = ChannelInfo(core, turn)
+        self.info = ChannelInfo(core, turn)
         self._rates = core.pusher.event_rates
         rows: tuple[tuple[Sequence[str], str, Handler], ...] = (
             (POST, "/apps/{app}/events", partial(self._publish, _event)),
@@ -138,13 +138,24 @@ class Api:
         if app.events_per_second:
             count = sum(len(event.targets()) for event in events)
             if self._rates.is_over(app.id, app.events_per_second, self._core.time(), count):
-                raise BadRequest(429, f"this app may publish {app.events_per_second} events a second at each node")
+                raise _too_fast(app)
         return wants_info
+
+    async def publish(self, app: App, event: NewEvent) -> list[bytes]:
+        """An operator sends an event as the app's backend would. Returns its ids. Raises BadRequest, BusError."""
+        self._turn.enter()
+        if not app.is_enabled:
+            raise BadRequest(403, "this app is disabled")
+        if self._rates.is_over(app.id, app.events_per_second, self._core.time(), len(event.targets())):
+            raise _too_fast(app)
+        ids: list[bytes] = await self._turn.call(publishing.publish, self._core.registry, app, [event])
+        self._receipt(app, ids)
+        return ids
 
     async def _publish_with_info(self, app: App, events: Sequence[NewEvent], is_batch: bool) -> Response:
         """Asks the nodes for the attributes of each event's channels meanwhile. If that fails, the events stand."""
         wanted = [(event.targets(), _attributes(event.info or "")) for event in events]
-        queries = asyncio.gather(*[self._info.check(app, *each) for each in wanted], return_exceptions=True)
+        queries = asyncio.gather(*[self.info.check(app, *each) for each in wanted], return_exceptions=True)
         ids = await self._turn.call(publishing.publish, self._core.registry, app, events)
         found = [{} if isinstance(each, BaseException) else each for each in await queries]
         info = {"batch": [next(iter(each.values()), {}) for each in found]} if is_batch else {"channels": found[0]}
@@ -158,13 +169,13 @@ class Api:
     # --- channels and users -------------------------------------------------------------------------------------------
 
     async def _connections(self, exchange: Exchange) -> Response:
-        return json(await self._info.connections(exchange.app))
+        return json(await self.info.connections(exchange.app))
 
     async def _channels(self, exchange: Exchange) -> Response:
         prefix, attributes = exchange.query.get("filter_by_prefix", ""), _attributes(exchange.query.get("info", ""))
         if "user_count" in attributes and not prefix.startswith(PRESENCE):
             raise BadRequest(400, f"user_count is of presence channels: set filter_by_prefix to {PRESENCE}")
-        found = await self._info.occupied(exchange.app, prefix, attributes)
+        found = await self.info.occupied(exchange.app, prefix, attributes)
         if found is None:
             raise BadRequest(400, "these are too many channels for one answer: set filter_by_prefix")
         return json({"channels": found})
@@ -173,7 +184,7 @@ class Api:
         name, attributes = _channel_of(exchange), _attributes(exchange.query.get("info", ""))
         if "user_count" in attributes and not name.startswith(PRESENCE):
             raise BadRequest(400, f"{name} is no presence channel: it has no user_count")
-        found = (await self._info.check(exchange.app, [name], {*attributes, "subscription_count"}))[name]
+        found = (await self.info.check(exchange.app, [name], {*attributes, "subscription_count"}))[name]
         occupied = {"occupied": bool(found["subscription_count"])}
         return json(occupied | {attribute: found[attribute] for attribute in attributes})
 
@@ -181,7 +192,7 @@ class Api:
         name = _channel_of(exchange)
         if not name.startswith(PRESENCE):
             raise BadRequest(400, f"{name} is no presence channel: it has no users")
-        return json({"users": [{"id": user} for user in await self._info.users(exchange.app, name)]})
+        return json({"users": [{"id": user} for user in await self.info.members(exchange.app, name)]})
 
     def _terminate(self, exchange: Exchange) -> None:
         self._turn.enter()
@@ -203,6 +214,10 @@ class Api:
 def acknowledge(exchange: Exchange, outcome: object) -> None:
     """Responds to a write that has no result to report."""
     exchange.respond(failure(outcome) if isinstance(outcome, BusError) else json({}))
+
+
+def _too_fast(app: App) -> BadRequest:
+    return BadRequest(429, f"this app may publish {app.events_per_second} events a second at each node")
 
 
 def _apply_headers(events: Sequence[NewEvent], key: str, traceparent: str) -> None:

@@ -20,6 +20,7 @@ from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.glob import literal
 from riverbus.core.model.membership import name_of
 from riverbus.core.observe.health import report_apps
+from riverbus.core.ports.queries import PresenceMembers
 from riverbus.core.pusher.members import members_of
 from riverbus.core.pusher.ports import AppTraffic
 from riverbus.messages import Kind, Unavailable
@@ -56,18 +57,27 @@ class ChannelInfo:
             found["uncounted_nodes"] = uncounted
         return found
 
-    async def occupied(self, app: App, prefix: str, attributes: Collection[str]) -> dict[str, Attributes] | None:
-        """The channels with a subscriber whose names begin so. None if they are too many for an answer."""
+    async def names(self, app: App, prefix: str) -> list[str] | None:
+        """The channels with a subscriber whose names begin so, in order. None if they are too many for an answer."""
         pattern = literal(app.prefix + prefix.encode()) + b"*"
-        names = await _in_turns(
+        channels = await in_turns(
             cluster_query.joined(await self._ask(cluster_query.Channels(pattern, shard=False), cluster_query.Names))
         )
-        if names is None:
+        if channels is None:
+            return None
+        names: list[str] = []
+        for part in slices(channels):
+            names += filter(CHANNEL_NAME.fullmatch, [name[len(app.prefix) :].decode(errors="replace") for name in part])
+            await asyncio.sleep(0)
+        return names
+
+    async def occupied(self, app: App, prefix: str, attributes: Collection[str]) -> dict[str, Attributes] | None:
+        """The `names`, each with these attributes."""
+        if (names := await self.names(app, prefix)) is None:
             return None
         found: dict[str, Attributes] = {}
         for part in slices(names):
-            some = [name[len(app.prefix) :].decode(errors="replace") for name in part]
-            found |= await self.check(app, list(filter(CHANNEL_NAME.fullmatch, some)), attributes)
+            found |= await self.check(app, part, attributes)
             await asyncio.sleep(0)
         return found
 
@@ -93,11 +103,17 @@ class ChannelInfo:
         """It may have to wait for the disk, or for a gateway's home."""
         self._core.registry.reads.call(read, done, lambda error: done(Unavailable(error.text.removeprefix("ERR "))))
 
-    async def users(self, app: App, name: str) -> list[str]:
-        channel = app.prefix + name.encode()
+    async def members(self, app: App, name: str) -> dict[str, bytes]:
+        """The info of each member, by its id."""
+        core, channel = self._core, app.prefix + name.encode()
         await self._catch_up([channel])
-        users: list[str] = await self._turn.call(self._read, partial(members_of, self._core, channel))
-        return users
+
+        def read() -> dict[str, bytes]:
+            present = core.query(core.shard_of(channel), PresenceMembers(channel))
+            return {member.decode(): each.info for member, each in present.items()}
+
+        members: dict[str, bytes] = await self._turn.call(self._read, read)
+        return members
 
     async def _catch_up(self, channels: list[bytes]) -> None:
         """Waits until this node knows all about these channels that was true when it was asked."""
@@ -130,7 +146,7 @@ class ChannelInfo:
         return cluster_query.decode_answers(answers, kind)
 
 
-async def _in_turns(steps: Task[Made]) -> Made:
+async def in_turns(steps: Task[Made]) -> Made:
     while True:
         try:
             next(steps)

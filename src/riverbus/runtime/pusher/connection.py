@@ -47,21 +47,21 @@ class WebConnection(ClientSocket):
         if (client_socket := transport.get_extra_info("socket")) is not None:
             client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.WEB_HIGH_BYTES)
 
-    def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, web_client: str) -> None:
+    def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, web_client: str, origin: str) -> None:
         """`web_client` is the name by which the client wants to resume, or empty."""
         self._reader = WebSocketReader(limits.WEB_MESSAGE_BYTES_MAX, limits.WEB_PIECE_BYTES)
         if self.socket is not None:
             self.socket.set_reader(self._reader, self, self._server.intake)
         self._server.turn.enter()
         name = web_client if _RESUME_NAME.fullmatch(web_client) else ""
-        self.session = self._server.pusher.open(self, encoders, app, address, web_client=name)
+        self.session = self._server.pusher.open(self, encoders, app, address, origin=origin, web_client=name)
         self.session.greet(self._server.about if app.is_local else {})
         if name != web_client:
             self.session.fail(_NO_RESUME)
 
-    def listen(self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join, grant: Grant | None) -> None:
+    def listen(self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join, grant: Grant | None, origin: str) -> None:
         self._server.turn.enter()
-        self.session = self._server.pusher.open(self, (encoder, encoder), app, address, is_mute=True)
+        self.session = self._server.pusher.open(self, (encoder, encoder), app, address, origin=origin, is_mute=True)
         if grant is not None:
             grants.keep(self.session, wanted.channel, grant)
         subscribing.begin(self.session, wanted, app.prefix + wanted.channel.encode())
@@ -100,10 +100,11 @@ class WebConnection(ClientSocket):
         session.traffic.received_bytes += size
         if reader.held_bytes >= limits.CLIENT_MEMORY_SMALL_BYTES:
             registry.client_memory.weigh(session)
-        self.write(b"".join([item.frames for item in items if isinstance(item, Answer)]))
+        self.write(answers := b"".join([item.frames for item in items if isinstance(item, Answer)]))
         session.handle([read(item) for item in items if not isinstance(item, Answer)])
         self.update_limit()
         if reader.is_over:
+            session.on_close_frame(*_closing(answers))
             self._reader = None
             self.close()
         elif reader.has_more:
@@ -144,6 +145,14 @@ class WebConnection(ClientSocket):
     def held_bytes(self) -> int:
         held = 0 if self._reader is None else self._reader.held_bytes
         return held + self.transport.get_write_buffer_size()
+
+
+def _closing(frames: bytes) -> tuple[int, str]:
+    """The code and the reason of the last of these control frames, which closes the connection."""
+    at, payload = 0, b""
+    while at < len(frames):
+        payload = frames[at + 2 : (at := at + 2 + frames[at + 1])]
+    return int.from_bytes(payload[:2]), payload[2:].decode(errors="replace")
 
 
 def receive(connections: Sequence[WebConnection], batches: Sequence[Sequence[Item]], _size: int) -> None:

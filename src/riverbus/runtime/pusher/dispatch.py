@@ -123,6 +123,8 @@ class Port(Protocol):
 
     def address_of(self, exchange: Exchange) -> Address: ...
 
+    def on_refused(self, exchange: Exchange, response: Response) -> None: ...
+
 
 _NOWHERE = Target(Route("", (), lambda _: None))  # of a request that is refused before it is routed
 
@@ -177,6 +179,8 @@ def respond(exchanges: Sequence[Exchange], outcomes: Sequence[Response]) -> None
             counters.api_answers[f"{status}"] += 1
             if status in _DROPS:
                 counters.drop(_DROPS[status], port.address_of(exchange).host)
+        if status >= 400 and not request.is_answered:
+            port.on_refused(exchange, response)
         answers.append((request, status, response.lines(request), response.body))
     port.http.service.respond(answers)
 

@@ -30,7 +30,7 @@ from riverbus.messages.pusher import App, Failure, Join
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import HttpServer, Settings, connection_of
-from riverbus.runtime.pusher import demo, dispatch, handshake, origins
+from riverbus.runtime.pusher import demo, dispatch, handshake, origins, refusals
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection, receive
 from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Route, Router, Target, one_by_one
@@ -92,7 +92,8 @@ class PusherServer:
             Route("/ready", PROBE, one_by_one(self._readiness)),
             Route("/accept-traffic", PROBE, one_by_one(self._readiness)),
         ]
-        self._router = Router([*Api(core, turn).routes, *checks, *demos, self._stream], _MISSING)
+        self.api = Api(core, turn)
+        self._router = Router([*self.api.routes, *checks, *demos, self._stream], _MISSING)
         self._streams = StreamRoutes(self, core)
 
     @property
@@ -151,6 +152,11 @@ class PusherServer:
     def _on_evicted(self, peer: Address) -> None:
         self.pusher.registry.counters.drop(API_CROWDED, peer.host)
 
+    def on_refused(self, exchange: Exchange, response: Response) -> None:
+        if not self.turn.has_begun:
+            self.turn.enter()  # for the time
+        refusals.note(exchange, response.status, response.body.decode(errors="replace").strip())
+
     def weigh(self, exchange: Exchange) -> None:
         """Call it after a large response."""
         for connection in self.http.unread.add(connection_of(exchange.request)):
@@ -200,6 +206,7 @@ class PusherServer:
         exchange.request.keep_alive = False
         if are_short():  # no answer: over TLS, that would keep it open
             self.pusher.registry.counters.drop(WEB_FULL, connection_of(exchange.request).peer.host)
+            self.on_refused(exchange, text(503, "this node is at its connection limit"))
             exchange.request.connection.transport.abort()
             return None
         return open_(exchange, str(self.address_of(exchange)))
@@ -214,9 +221,11 @@ class PusherServer:
         *path, folder, app_key = ["", "", *map(unquote, request.path.rstrip("/").split("/"))]
         app = self._admit(app_key if folder == "app" else "", request, address)
         if isinstance(app, Failure):
+            refusals.note(exchange, app.code, app.message)
             connection.refuse(app)
         else:
-            connection.open(app, self._encoders[app_key], address, path[-1] if path[-2:-1] == ["page"] else "")
+            name = path[-1] if path[-2:-1] == ["page"] else ""
+            connection.open(app, self._encoders[app_key], address, name, request.header(b"origin"))
         request.connection.detach()
         return None
 
@@ -229,6 +238,7 @@ class PusherServer:
         if isinstance(app, Failure):
             if app.code < 4100:
                 return text(403, app.message)
+            refusals.note(exchange, app.code, app.message)
             _begin_stream(request, is_over=True)
             return None
         since = request.header(b"last-event-id") or query.get("since")
@@ -243,8 +253,8 @@ class PusherServer:
             return text(access[1], access[0])
         _begin_stream(request, is_over=request.method == "HEAD")
         if not request.is_answered:
-            wanted = Join(channel, since=start)
-            WebConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, wanted, access)
+            wanted, origin = Join(channel, since=start), request.header(b"origin")
+            WebConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, wanted, access, origin)
             request.connection.detach()
         return None
 

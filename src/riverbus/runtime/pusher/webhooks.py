@@ -18,11 +18,13 @@ import httpx
 import structlog
 
 from riverbus.core.pusher.hooks import redacted_url
-from riverbus.limits import HOOK_ANSWER_BYTES_MAX, HOOK_ANSWER_S
+from riverbus.core.pusher.ports import HookAnswer
+from riverbus.limits import DEBUG_HOOK_BODY_BYTES, HOOK_ANSWER_BYTES_MAX, HOOK_ANSWER_S
 from riverbus.runtime.turn import Turn
 
 log = structlog.get_logger()
 
+_START_BYTES = 2 * DEBUG_HOOK_BODY_BYTES  # more than is shown, so that a secret at the cut is recognised
 _IDLE_S = 30.0  # unused connections are closed at this interval
 _WARN_S = 60.0  # the time between two log lines about one webhook, if there is a new reason
 _WARN_AGAIN_S = 3600.0  # the time between them if the reason is the same
@@ -56,20 +58,21 @@ class HttpPoster:
         self._requests: set[asyncio.Task[None]] = set()
         self._tidying = asyncio.get_running_loop().create_task(self._tidy())
 
-    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
+    def post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]) -> None:
         request = asyncio.get_running_loop().create_task(self._post(url, headers, body, done))
         self._requests.add(request)
         request.add_done_callback(self._requests.discard)
 
-    async def _post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[bool], None]) -> None:
-        is_taken, reason = False, ""
+    async def _post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]) -> None:
+        status, start, reason = 0, b"", ""
         try:
             idle = self._idle.get(url)
             connection = idle.pop() if idle else _Connection(url, self._tls)
             async with asyncio.timeout(HOOK_ANSWER_S), aclosing(await connection.post(headers, body)) as answer:
-                is_taken, reason = answer.is_success, f"it answered with status {answer.status_code}"
+                status, reason = answer.status_code, f"it answered with status {answer.status_code}"
                 size = 0
                 async for part in answer.aiter_raw():  # to its end, so that the connection can be used again
+                    start += part[: _START_BYTES - len(start)]
                     size += len(part)
                     if size > HOOK_ANSWER_BYTES_MAX:
                         break
@@ -78,10 +81,11 @@ class HttpPoster:
             reason = reason or f"it did not answer within {HOOK_ANSWER_S:g} s"
         except Exception as error:  # noqa: BLE001 - httpx passes on what names and proxies make others raise
             reason = reason or str(error) or repr(error)
-        if not is_taken:
+        outcome = HookAnswer(status, start) if status else HookAnswer(error=reason)
+        if not outcome.is_taken:
             self._warn(url, reason)
         self._turn.enter()
-        done(is_taken)
+        done(outcome)
 
     def _warn(self, url: str, reason: str) -> None:
         last_reason, at = self._warned.get(url, ("", -inf))

@@ -178,7 +178,7 @@ class StreamRoutes:
             streams.read(StreamRead(exchange.app, key, after), client)
             return None
         address = str(self.server.address_of(exchange))
-        read = StreamRead(exchange.app, key, after, grant, cursor, address)
+        read = StreamRead(exchange.app, key, after, grant, cursor, address, request.header(b"origin"))
         try:
             self._admit(exchange, address, is_new=live == "sse")
             client.hold(streams.follow(read, client, as_events=live == "sse"))
@@ -254,6 +254,7 @@ class _Get:
         self._release()
         request, response = self._exchange.request, responses.failure(error)
         if self._mode == "sse" and response.status in (429, 503) and request.header(b"accept") == EVENT_STREAM:
+            self._routes.server.on_refused(self._exchange, response)
             request.keep_alive = False
             request.begin(200, responses.of_events(None).lines(request))
             request.write(b": %b%b" % (response.body, event_stream.retry(randrange(*_REFUSED_MS))))

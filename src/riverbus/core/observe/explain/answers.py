@@ -44,12 +44,13 @@ class Who(msgspec.Struct, frozen=True, omit_defaults=True, rename={"is_web_clien
 
 def described(who: Who) -> str:
     """Describes a client for people."""
-    if not who.id:
+    if not who.id and not who.is_web_client:
         return f"a request over HTTP, or a browser, at {who.gateway}" if who.gateway else _NOBODY
     kind = "browser" if who.is_web_client else "client"
-    name = f"{kind} {who.name}" if who.name else f"{kind} {who.id}"
+    name = f"{kind} {who.name or who.id}" if who.id else "a browser"  # a refused event stream has no session
+    user = who.user and f"{'app' if who.is_web_client else 'user'} {who.user}"
     about = ", ".join(
-        part for part in (who.address, who.user and f"user {who.user}", who.gateway and f"at {who.gateway}") if part
+        part for part in (who.address, user, who.gateway and f"at {who.gateway}") if part
     )
     return f"{name} ({about})" if about else name
 

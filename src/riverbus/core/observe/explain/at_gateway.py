@@ -227,7 +227,7 @@ def add_to_followed(followed: Followed, shares: Shares) -> None:
         if (part := share.followed) is not None:
             followed.connections += [replace(each, who=_at(each.who, name)) for each in part.connections]
             followed.refusals += [replace(each, who=_at(each.who, name)) for each in part.refusals]
-            followed.others += [_at(who, name) for who in part.others if who.id not in here]
+            followed.others += [_at(who, name) for who in part.others if who.is_web_client or who.id not in here]
 
 
 class _OfOne(NamedTuple):

@@ -61,7 +61,7 @@ class Explain(Witness):
         if not given.get("channel"):
             raise ValueError("name a channel")
         if given.get("subscriber") == "":
-            raise ValueError("name a subscriber: a client's name, or its id or address in CLIENT LIST")
+            raise ValueError("name a subscriber: a client's name, its id or address in CLIENT LIST, or a socket id")
         channel = name_of_text(given["channel"])
         if "id" in given:
             return self._trip(channel, id_of(given["id"]))

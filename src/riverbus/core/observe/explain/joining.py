@@ -272,11 +272,12 @@ class Answers:
 
     def _summary(self, subscriber: str, portions: Sequence[Portion]) -> str:
         followed = self._followed.values()
+        was_subscribed = any(each.connections for each in followed)
+        if not was_subscribed and any(each.refusals for each in followed):
+            return f"{subscriber} was not allowed to subscribe"
         if not portions:
             return "no message was published here in the time that the nodes remember"
-        if not any(each.connections for each in followed):
-            if any(each.refusals for each in followed):
-                return f"{subscriber} was not allowed to subscribe"
+        if not was_subscribed:
             if any(each.others for each in followed):
                 return f"{subscriber} is connected, but has not subscribed to this channel"
             return f"no client of this name or id has subscribed in the time that the nodes remember: {subscriber}"

@@ -8,6 +8,7 @@ from math import inf
 
 from riverbus.core.delivery.reports import shown, text_of
 from riverbus.core.journal.journal import WAITS, EntryPage, Party, RunOf, WasRefused
+from riverbus.core.journal.web_refusals import WebRefusal
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.glob import Glob
 from riverbus.core.model.membership import name_of
@@ -72,15 +73,17 @@ class Witness(ABC):
         subscriptions = Subscriptions(self._registry, channel)
         yield from subscriptions.gather()
         had: set[int] = set()
-        allowed: dict[int, float] = {}  # by session: it was subscribed until this moment, in spite of earlier refusals
+        # By session or socket id: it was subscribed until this moment, in spite of earlier refusals.
+        allowed: dict[int | str, float] = {}
         for subscription in subscriptions.all:
             yield subscriptions.take_cost()
             if subscription.key[0] not in SPACES[standing.run.kind]:
                 continue
             outcome, moment = judge(subscriptions, subscription, standing)
             who, is_away = who_of(subscription.party), outcome in answers.AWAY
-            if outcome != answers.NOT_YET and not who.is_web_client:
-                allowed[who.id] = max(allowed.get(who.id, 0), moment if is_away else inf)
+            if outcome != answers.NOT_YET:
+                key = who.name if who.is_web_client else who.id
+                allowed[key] = max(allowed.get(key, 0), moment if is_away else inf)
             if is_away and moment == subscription.party.handed_over:
                 continue  # the other of the two processes knows
             if not is_away:
@@ -93,13 +96,23 @@ class Witness(ABC):
             if _is_about(refusal, channel) and refusal.until >= allowed.get(refusal.by, 0):
                 at_ms = self._wall_ms(refusal.until)
                 trip.missed.append(Missed(self._who(refusal.by), answers.REFUSED, at_ms, why=shown(refusal.error)))
+        for each in self._kept_out(channel):
+            if each.moment >= allowed.get(each.socket_id, 0):
+                trip.missed.append(Missed(_browser(each), answers.REFUSED, self._wall_ms(each.moment), why=each.reason))
         trip.had = sorted(had)
         keep_nearest(trip, self._wall_ms(standing.moment))
 
     # --- a channel, and one subscriber --------------------------------------------------------------------------------
 
     def _refusals(self, channel: bytes) -> list[RefusedTo]:
-        return [self._refusal(each) for each in self._journal.refusals if channel in each.names][-NEWEST:]
+        found = [self._refusal(each) for each in self._journal.refusals if channel in each.names]
+        return sorted([*found, *map(self._web_refusal, self._kept_out(channel))], key=lambda it: it.at_ms)[-NEWEST:]
+
+    def _kept_out(self, channel: bytes) -> list[WebRefusal]:
+        return [each for each in self._journal.web_refusals if each.keeps_out_of(channel)]
+
+    def _web_refusal(self, refusal: WebRefusal) -> RefusedTo:
+        return RefusedTo(_browser(refusal), "subscribe", refusal.reason, self._wall_ms(refusal.moment), refusal.count)
 
     def _refusal(self, refusal: WasRefused) -> RefusedTo:
         at_ms = self._wall_ms(refusal.until)
@@ -116,7 +129,11 @@ class Witness(ABC):
             [self._connection(each) for each in subscriptions.all],
             refusals=[self._refusal(each) for each in self._journal.refusals if self._is_of(each, channel, subscriber)],
         )
-        known = {each.party.id for each in subscriptions.all}
+        kept_out = [each for each in self._kept_out(channel) if subscriber in (each.socket_id, each.address)]
+        followed.refusals += map(self._web_refusal, kept_out)
+        if not subscriptions.all and (browser := self._registry.web_clients.get(subscriber)) is not None:
+            followed.others.append(who_of(browser.party))
+        known = {each.party.id for each in subscriptions.all if not each.party.is_web_client}
         for session in list(self._registry.by_id.values()):
             yield 1
             names = (session.name.decode(errors="replace"), str(session.id), session.address)
@@ -151,6 +168,10 @@ def _is_about(refusal: WasRefused, channel: bytes) -> bool:
     if refusal.command == "psubscribe":
         return any(Glob(pattern).matches(channel) for pattern in refusal.names)
     return refusal.command in ("subscribe", "ssubscribe", "bus.subscribe") and channel in refusal.names
+
+
+def _browser(refusal: WebRefusal) -> Who:
+    return Who(refusal.session, refusal.socket_id, refusal.app, refusal.address, is_web_client=True)
 
 
 def who_of(party: Party) -> Who:

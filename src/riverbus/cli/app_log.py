@@ -1,0 +1,93 @@
+"""`riverbus app log` follows what happens in an app, at all nodes and gateways (GET /api/apps/ID/log)."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Annotated
+from urllib.parse import quote, urlencode
+
+import msgspec
+import typer
+
+from riverbus.cli import output
+from riverbus.cli.admin_client import POLL_S, Cluster, with_cluster
+from riverbus.core.pusher.watches import KINDS
+from riverbus.runtime.admin.answers import LogPage, LogRecord
+
+_SHOWN = ("data", "user_info", "events", "body")  # these details get a line of their own
+
+
+@with_cluster
+def log(
+    cluster: Cluster,
+    id_: Annotated[str, typer.Argument(metavar="ID", help="The app's id.")],
+    kind: Annotated[list[str] | None, typer.Option(help=f"Only these kinds: {', '.join(KINDS)}.")] = None,
+    channel: Annotated[str, typer.Option(help="Only this channel, without the app's prefix.")] = "",
+    user: Annotated[str, typer.Option(help="Only this user: signed in, of a token, or a member.")] = "",
+    member: Annotated[str, typer.Option(help="Only this member of presence channels.")] = "",
+    socket_id: Annotated[str, typer.Option(help="Only this connection.")] = "",
+    follow: Annotated[bool, typer.Option(help="Go on after the recent refusals.")] = True,
+    json: Annotated[bool, typer.Option("--json", help="Print JSON, one record a line.")] = False,
+) -> None:
+    """Follow an app's connections, subscriptions, refusals, events and webhooks.
+
+    It begins with the recent refusals. If a node dies, it goes on at another one of --admin, or waits for that node.
+    """
+    wanted = {"kind": ",".join(kind or ()), "channel": channel, "user": user, "member": member, "socket_id": socket_id}
+    query = urlencode({name: value for name, value in wanted.items() if value}, errors="replace")
+    path = f"/api/apps/{quote(id_, safe='', errors='replace')}/log?{query}"
+    page = cluster.ask("GET", path, LogPage)
+    _print_page(page, json)
+    troubles, after = _report(_silences(page), ()), page.next
+    if follow:
+        output.errors.print(f"following app {id_}")
+    with suppress(KeyboardInterrupt):
+        while follow:
+            time.sleep(POLL_S)
+            found, problems = cluster.first_answer("GET", f"{path}&after={after}", LogPage)
+            if found is not None:
+                _print_page(found, json)
+                problems, after = _silences(found), found.next
+            troubles = _report(problems, troubles)
+
+
+def _silences(page: LogPage) -> list[str]:
+    return [f"{process} is missing in this log: {reason}" for process, reason in page.silent.items()]
+
+
+def _report(troubles: Sequence[str], known: Sequence[str]) -> Sequence[str]:
+    """Prints each trouble once while it lasts."""
+    for trouble in troubles:
+        if trouble not in known:
+            output.complain(trouble)
+    if known and not troubles:
+        output.errors.print("all processes answer again")
+    return troubles
+
+
+def _print_page(page: LogPage, json: bool) -> None:
+    for record in page.records:
+        if json:
+            output.print_json(record)
+        else:
+            for line in lines_of(record):
+                output.write_line(output.printable(line.encode()).encode())
+    if page.left_out:
+        output.complain(f"{page.left_out} records were left out: narrow the log by --kind, --channel or --user")
+    if page.lapsed:
+        output.complain(f"records may be missing: {', '.join(page.lapsed)} had stopped recording")
+
+
+def lines_of(record: LogRecord) -> list[str]:
+    clock = time.strftime("%H:%M:%S", time.localtime(record.at_ms / 1000)) + f".{record.at_ms % 1000:03}"
+    about = {"socket": record.socket_id, "user": record.user, "member": record.member, "id": record.details.get("id")}
+    if record.kind == "refusal":
+        about["from"] = record.details.get("address")
+    known = ", ".join(f"{name} {value}" for name, value in about.items() if value)
+    lines = [f"{clock}  {record.process}  {record.kind:<12}  {record.text}" + (f"  [{known}]" if known else "")]
+    for name in _SHOWN:
+        if name in record.details:
+            lines.append(f"    {name}: {msgspec.json.encode(record.details[name]).decode()}")
+    return [*lines, f"    -> {record.advice}"] if record.advice else lines

@@ -1,0 +1,91 @@
+"""The last refusals of web clients and their backends, for `riverbus explain` and the debug log of each app.
+
+They are kept whether or not anybody watches, because a developer looks only afterwards. Each app has a line of its own,
+so a flood at one app makes no other forget. If all lines together are too long, the longest quiet app forgets first.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Iterator
+
+import msgspec
+
+from riverbus.core.access.logins import host_of
+from riverbus.limits import APP_REFUSALS_MAX, WEB_REFUSALS_MAX
+
+NO_APP = ""  # the app of a client whose key or id is unknown
+
+
+class WebRefusal(msgspec.Struct, eq=False, gc=False):
+    """`what` was refused: a connection, subscription, signin, token, client_event, message, request or stream."""
+
+    app: str  # its id
+    what: str
+    code: int  # Pusher's, or an HTTP status
+    reason: str
+    address: str
+    prefix: bytes = b""  # of the app's channels
+    channel: str = ""  # without the prefix
+    session: int = 0  # its id, if the client has one
+    socket_id: str = ""
+    user: str = ""
+    member: str = ""
+    origin: str = ""
+    request: str = ""  # method and path
+    # These are of the last of `count` equal refusals in a row.
+    count: int = 1
+    number: int = 0
+    moment: int = 0
+    at_ms: int = 0
+
+    @property
+    def channels(self) -> list[str]:
+        """An event stream may ask for several, with commas between them."""
+        return [self.channel, *self.channel.split(",")] if self.request else [self.channel]
+
+    def keeps_out_of(self, channel: bytes) -> bool:
+        """`channel` is the name on the bus."""
+        is_wanted = self.channel != "" and self.app != NO_APP and self.what in ("connection", "subscription")
+        return is_wanted and any(self.prefix + name.encode() == channel for name in self.channels)
+
+
+class WebRefusals:
+    def __init__(self) -> None:
+        self.number = 0  # of the newest refusal
+        self._lines = OrderedDict[str, deque[WebRefusal]]()  # by app, the longest quiet one first
+        self._size = 0
+
+    def __iter__(self) -> Iterator[WebRefusal]:
+        return (refusal for line in self._lines.values() for refusal in line)
+
+    def add(self, refusal: WebRefusal) -> None:
+        line = self._lines.setdefault(refusal.app, deque())
+        self._lines.move_to_end(refusal.app)
+        self.number = refusal.number = self.number + 1
+        if line and _gist(line[-1]) == _gist(refusal):
+            refusal.count += line[-1].count
+            line[-1] = refusal
+            return
+        line.append(refusal)
+        self._size += 1
+        if len(line) > APP_REFUSALS_MAX:
+            self._forget(refusal.app)
+        elif self._size > WEB_REFUSALS_MAX:
+            self._forget(next(iter(self._lines)))
+
+    def _forget(self, app: str) -> None:
+        self._lines[app].popleft()
+        self._size -= 1
+        if not self._lines[app]:
+            del self._lines[app]
+
+    def of_app(self, app: str, after: int) -> list[WebRefusal]:
+        """Those of this app and those of no app that are newer than the number `after`, the oldest first."""
+        found = [each for name in (app, NO_APP) for each in self._lines.get(name, ()) if each.number > after]
+        return sorted(found, key=lambda each: each.number)
+
+
+def _gist(it: WebRefusal) -> tuple[object, ...]:
+    """A client that tries again has another port."""
+    return it.what, it.reason, it.channel, it.socket_id, it.origin, it.request, host_of(it.address)

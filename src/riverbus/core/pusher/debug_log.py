@@ -1,0 +1,274 @@
+"""What happens in an app at this process, for whoever watches it: the report `app log` (core/delivery/reports.py).
+
+Each poll begins or renews a lease on a watch (watches.py). Without one nothing is recorded: callers test `watches`
+first, and the node calls `on_batch` only while it is set as its watcher. So the paths of events gain no call. Refusals
+are the exception: the journal always keeps the last ones, and a new watcher begins with them.
+
+Every node applies every event and every change of members. Only the node that submitted a batch records it, or the home
+of the gateway that did. So each is recorded once, and no node needs to subscribe to anything.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec.structs import replace
+
+from riverbus import limits
+from riverbus.commands import PresenceUpdate
+from riverbus.core.delivery.fanout import DELIVERED
+from riverbus.core.delivery.reports import Given, as_given, ask_gateways, from_given, text_of
+from riverbus.core.journal.web_refusals import NO_APP, WebRefusal
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.counters import REASONS
+from riverbus.core.model.presence import MemberChange
+from riverbus.core.ports.results import BatchResult
+from riverbus.core.pusher import watches
+from riverbus.core.pusher.redaction import redacted
+from riverbus.core.pusher.watches import Asked, Filter, Part, Position, Record, Run, Subject, Watch
+from riverbus.core.sessions.gateways import title_of
+from riverbus.core.sessions.registry import Registry
+from riverbus.messages import ID_MIN
+from riverbus.messages.pusher import USER_CHANNEL, App
+
+if TYPE_CHECKING:
+    from riverbus.core.pusher.session import WebSession
+
+REPORT = "app log"
+_CLIENT_EVENT, _SENDER = b'{"event":"client-', b',"socket":"'  # as client_events.py encodes one
+_NAME_BYTES = limits.WEB_CHANNEL_LENGTH_MAX + 100  # of a channel, an origin or a path that a client has chosen
+
+
+class DebugLog:
+    def __init__(self, registry: Registry, origin: int, app_of: Callable[[str], App | None]) -> None:
+        """`origin` is this process's boot id. `app_of` takes an app's id."""
+        self.watches: dict[tuple[str, Filter], Watch] = {}
+        self._registry = registry
+        self._backend = registry.backend
+        self._refusals = registry.journal.web_refusals
+        self._origin = origin
+        self._app_of = app_of
+        self._begun = 0  # watches so far
+        registry.reports.add(REPORT, self._report)
+
+    # --- watchers -----------------------------------------------------------------------------------------------------
+
+    def _report(self, given: Given) -> Task[list[Part]]:
+        """The parts of this process and of its gateways. Raises ValueError."""
+        asked, linked = from_given(given, Asked), self._registry.gateways.linked
+        asked.bytes_max //= 1 + len(linked)
+        parts = [self._read(asked)]
+        yield 50 + len(parts[0].records)
+        asked.after = {name: asked.after[name] for origin in linked if (name := f"{origin:x}") in asked.after}
+        for _, name, theirs in (yield from ask_gateways(REPORT, as_given(asked), list[Part])):
+            parts += [replace(part, gateway=name) for part in theirs]
+        return parts
+
+    def _read(self, asked: Asked) -> Part:
+        watch, process = self._renew(asked), f"{self._origin:x}"
+        after = asked.after.get(process)
+        if after is not None and after.watch == watch.number and after.record <= watch.count:
+            records, reached = watch.read(after.record, asked.bytes_max)
+            left_out = reached - after.record - len(records)
+            return Part(process, Position(watch.number, reached, self._refusals.number), records, left_out)
+        records, room, left_out = [], asked.bytes_max, 0
+        for refusal in reversed(self._refusals.of_app(asked.app, 0 if after is None else after.refusal)):
+            if (subject := asked.filter.first_match(watches.REFUSAL, _subjects_of(refusal))) is None:
+                continue
+            if room <= 0:
+                left_out += 1
+                continue
+            record = Record(refusal.at_ms, watches.REFUSAL, refusal.what, subject, _details_of(refusal))
+            records.append(msgspec.Raw(msgspec.json.encode(record)))
+            room -= len(records[-1])
+        position = Position(watch.number, watch.count, self._refusals.number)
+        return Part(process, position, records[::-1], left_out, after is not None)
+
+    def _renew(self, asked: Asked) -> Watch:
+        if (app := self._app_of(asked.app)) is None:
+            raise ValueError("it does not have this app")
+        key, until = (app.id, asked.filter), self._backend.time() + limits.DEBUG_LEASE_S
+        if (watch := self.watches.get(key)) is None:
+            if len(self.watches) >= limits.DEBUG_WATCHES_MAX:
+                raise ValueError(
+                    f"{limits.DEBUG_WATCHES_MAX} logs are being watched already: each app and filter counts as one, "
+                    f"until {limits.DEBUG_LEASE_S:g} s after its last poll"
+                )
+            if not self.watches:
+                self._registry.watcher = self
+                self._backend.schedule(until, self._end_lapsed)
+            self._begun += 1
+            watch = self.watches[key] = Watch(self._begun, app, asked.filter)
+        watch.app, watch.until = app, until
+        return watch
+
+    def _end_lapsed(self) -> None:
+        now = self._backend.time()
+        self.watches = {key: watch for key, watch in self.watches.items() if watch.until > now}
+        if self.watches:
+            self._backend.schedule(min(watch.until for watch in self.watches.values()), self._end_lapsed)
+        else:
+            self._registry.watcher = None
+
+    def offer(
+        self, app: str, kind: str, what: str, subjects: Sequence[Subject], details: dict[str, Any], payload: bytes = b""
+    ) -> None:
+        """Gives a record to each watch of the app that wants one of its subjects."""
+        for watch in self.watches.values():
+            if app in (watch.app.id, NO_APP):
+                self._offer(watch, kind, what, subjects, details, payload)
+
+    def _offer(
+        self,
+        watch: Watch,
+        kind: str,
+        what: str,
+        subjects: Sequence[Subject],
+        details: dict[str, Any],
+        payload: bytes,
+        gateway: str = "",
+    ) -> None:
+        if (subject := watch.filter.first_match(kind, subjects)) is None:
+            return
+        if watch.has_room(kind, self._backend.time()):
+            payload = payload[: limits.DEBUG_PAYLOAD_BYTES]
+            watch.add(Record(self._backend.wall_ms(), kind, what, subject, details, payload, gateway))
+        else:
+            watch.count += 1
+
+    def is_watched(self, app: App) -> bool:
+        return any(id_ == app.id for id_, _ in self.watches)
+
+    # --- web clients. Call these only if there are `watches` ----------------------------------------------------------
+
+    def note(
+        self, session: WebSession, kind: str, what: str, channel: str = "", payload: bytes = b"", **details: object
+    ) -> None:
+        if self.is_watched(session.app):
+            self.offer(session.app.id, kind, what, [subject_of(session, channel)], details, payload)
+
+    def on_opened(self, session: WebSession, origin: str) -> None:
+        about = {"address": session.address, "origin": _cut(origin, _NAME_BYTES), "transport": session.transport}
+        self.offer(session.app.id, watches.CONNECTION, "opened", [subject_of(session)], about)
+
+    def on_closed(self, session: WebSession) -> None:
+        """The session still has its channels."""
+        if not self.is_watched(session.app):
+            return
+        for name in channels_of(session):
+            self.note(session, watches.SUBSCRIPTION, "unsubscribed", name)
+        failure, why = session.ended_by, session.party.why
+        code, reason = (0, REASONS.get(why) or why) if failure is None else (failure.code, failure.message)
+        age_s = round(self._backend.time() - session.began_at, 1)
+        self.note(session, watches.CONNECTION, "closed", address=session.address, code=code, reason=reason, age_s=age_s)
+
+    # --- refusals -----------------------------------------------------------------------------------------------------
+
+    def refuse_session(self, session: WebSession, what: str, code: int, reason: str, channel: str = "") -> None:
+        who = subject_of(session, channel)
+        refusal = WebRefusal(session.app.id, what, code, reason, session.address, channel=channel, session=session.id)
+        refusal.socket_id, refusal.user, refusal.member = who.socket_id, who.user, who.member
+        self.refuse(session.app, refusal)
+
+    def refuse(self, app: App | None, refusal: WebRefusal) -> None:
+        """Keeps the refusal, with its texts cut and without secrets."""
+        refusal.reason = _kept(refusal.reason, limits.REFUSAL_REASON_BYTES, app)
+        refusal.channel, refusal.origin, refusal.request = (
+            text and _kept(text, _NAME_BYTES, app) for text in (refusal.channel, refusal.origin, refusal.request)
+        )
+        refusal.prefix = b"" if app is None else app.prefix
+        refusal.moment, refusal.at_ms = self._registry.journal.moment, self._backend.wall_ms()
+        if self.watches:
+            self.offer(refusal.app, watches.REFUSAL, refusal.what, _subjects_of(refusal), _details_of(refusal))
+        self._refusals.add(refusal)
+
+    # --- what this node's clients and gateways publish (`Watcher`) ----------------------------------------------------
+
+    def on_batch(self, batch: BatchResult) -> None:
+        linked = self._registry.gateways.linked.get(batch.origin)
+        if linked is None and batch.origin != self._origin:
+            return
+        gateway = "" if linked is None else title_of(linked.feed)
+        if PresenceUpdate in map(type, batch.ops):
+            for op, changes in zip(batch.ops, batch.outcomes, strict=True):
+                if type(op) is PresenceUpdate and isinstance(changes, list):
+                    self._on_changes(changes, gateway)
+        prefixes = tuple([watch.app.prefix for watch in self.watches.values()])
+        if channels := {name: None for name, _ in batch.appended.counts() if name.startswith(prefixes)}:
+            self._on_runs(batch.appended.select([channels], DELIVERED), gateway)
+
+    def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes]) -> None:
+        """A client event is recorded by the process that has its sender."""
+        if not (payloads[0].startswith(_CLIENT_EVENT) and _SENDER in payloads[0]):
+            self._on_runs([(channel, kind, ID_MIN, payloads)], "")
+
+    def _on_changes(self, changes: Sequence[MemberChange], gateway: str) -> None:
+        for watch in self.watches.values():
+            for change in changes:
+                if change.member and change.channel.startswith(watch.app.prefix):  # occupancy has no name
+                    subject = Subject(_name_in(watch.app, change.channel), member=change.member.decode())
+                    what = "added" if change.has_come else "removed"
+                    self._offer(watch, watches.MEMBER, what, [subject], {}, change.info, gateway)
+
+    def _on_runs(self, runs: Sequence[Run], gateway: str) -> None:
+        for watch in self.watches.values():
+            wanted = watch.select(runs)
+            end = watch.count + sum([len(run[3]) for run in wanted])
+            self._add_events(watch, wanted, gateway)
+            watch.count = end
+
+    def _add_events(self, watch: Watch, runs: Sequence[Run], gateway: str) -> None:
+        """Adds as many as there is room for."""
+        for channel, kind, first, payloads in runs:
+            for at, payload in enumerate(payloads):
+                if not watch.has_room(watches.EVENT, self._backend.time()):
+                    return
+                name = _name_in(watch.app, channel)
+                subject = Subject(name, user=name[len(USER_CHANNEL) :] if name.startswith(USER_CHANNEL) else "")
+                details: dict[str, Any] = {"bytes": len(payload)}
+                details["subscribers"] = self._registry.fanout.receivers(channel, kind)
+                if first != ID_MIN:
+                    details |= {"id": str(first.plus(at)), "bus_channel": text_of(channel)}
+                self._offer(watch, watches.EVENT, "published", [subject], details, payload, gateway)
+
+
+def subject_of(session: WebSession, channel: str = "") -> Subject:
+    """Outside of a presence channel, the member is the one that the client is in another."""
+    member = session.member_of.get(session.app.prefix + channel.encode()) or max(session.member_of.values(), default=b"")
+    return Subject(channel, session.socket_id, user_of(session), member.decode())
+
+
+def user_of(session: WebSession) -> str:
+    """The user that it has signed in as, or else that of its token."""
+    if session.signed_in is not None:
+        return session.signed_in[0].decode()
+    return next((grant.user for grant in session.grants.values() if grant.user), "")
+
+
+def channels_of(session: WebSession) -> list[str]:
+    return [_name_in(session.app, channel) for channel in session.subscribed["bus"]]
+
+
+def _name_in(app: App, channel: bytes) -> str:
+    return channel[len(app.prefix) :][: 4 * _NAME_BYTES].decode(errors="backslashreplace")
+
+
+def _subjects_of(refusal: WebRefusal) -> list[Subject]:
+    return [Subject(name, refusal.socket_id, refusal.user, refusal.member) for name in refusal.channels]
+
+
+def _details_of(refusal: WebRefusal) -> dict[str, Any]:
+    details = {name: getattr(refusal, name) for name in ("reason", "code", "address", "origin", "request", "count")}
+    return details | {"has_no_app": refusal.app == NO_APP}
+
+
+def _kept(text: str, size: int, app: App | None) -> str:
+    """The first cut bounds the work, and leaves room for a secret that the second one would split."""
+    return _cut(redacted(text[: size + limits.KIB], app), size)
+
+
+def _cut(text: str, size: int) -> str:
+    data = text.encode(errors="replace")
+    return data[:size].decode(errors="ignore") + "..." * (len(data) > size)

@@ -1,0 +1,50 @@
+"""Takes secrets out of the texts that logs show.
+
+No record is made of a secret, a signature or a token. But clients and webhooks choose some of a record's text, and may
+put one there by mistake. Each is replaced by as many stars, so a text can be cut afterwards as it would be before.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from collections.abc import Iterable
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from riverbus.messages.pusher import App
+
+_SECRET_LENGTH_MIN = 8  # a shorter one may be an ordinary word, and stars in its place would give it away
+_TOKEN = re.compile(r"(?<![\w-])eyJ[\w-]+\.[\w-]+\.[\w-]*")
+_SHARED_SECRET = re.compile(r'(?<=shared_secret)(\\*"\s*:\s*\\*")([^"]*)')
+_SIGNATURE = re.compile("[0-9a-fA-F]{64,}")
+
+
+def redacted(text: str, app: App | None) -> str:
+    """Without the app's secrets, tokens, and the keys of encrypted channels."""
+    for secret in () if app is None else app.secrets:
+        if len(secret) >= _SECRET_LENGTH_MIN:
+            text = text.replace(secret, "*" * len(secret))
+    return _SHARED_SECRET.sub(lambda found: found[1] + "*" * len(found[2]), _TOKEN.sub(_stars, text))
+
+
+def redacted_answer(text: str, app: App, url: str) -> str:
+    """What a webhook has answered. An error page may quote the request, and the signature that it expected."""
+    for secret in sorted(filter(None, _secrets_in(url)), key=len, reverse=True):
+        pattern = re.escape(secret) if len(secret) >= _SECRET_LENGTH_MIN else rf"(?<!\w){re.escape(secret)}(?!\w)"
+        text = re.sub(pattern, _stars, text)
+    return _SIGNATURE.sub(_stars, redacted(text, app))
+
+
+def _secrets_in(url: str) -> Iterable[str]:
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return (url,)
+    user, password = parts.username or "", parts.password or ""
+    basic = b64encode(unquote(f"{user}:{password}").encode()).decode() if user or password else ""
+    written = [each.partition("=")[2] for each in parts.query.split("&")]
+    return password, unquote(password), basic, parts.query, *written, *[value for _, value in parse_qsl(parts.query)]
+
+
+def _stars(found: re.Match[str]) -> str:
+    return "*" * len(found[0])

@@ -1,0 +1,73 @@
+"""Finds an app's connections by socket id, user, member or channel: the report `app connections`.
+
+It scans the sessions in steps, because an index would cost every connection memory for what is rarely asked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import islice
+
+import msgspec
+from msgspec.structs import replace
+
+from riverbus.core.delivery.reports import Given, ask_gateways, limit_of
+from riverbus.core.loop.steps import Task
+from riverbus.core.pusher.debug_log import channels_of, user_of
+from riverbus.core.pusher.session import WebSession
+from riverbus.limits import DEBUG_CHANNELS_SHOWN_MAX
+
+REPORT = "app connections"
+
+
+class Found(msgspec.Struct):
+    socket_id: str
+    process: str  # a node names only its gateway here
+    address: str
+    transport: str
+    age_s: float
+    user: str | None
+    channels: list[str]
+    members: dict[str, str]  # by channel
+
+
+class Connections(msgspec.Struct):
+    count: int
+    connections: list[Found]  # the newest first
+
+
+def report(sessions: Mapping[str, WebSession], given: Given) -> Task[Connections]:
+    """`app`, and perhaps `match`, `channel` and `limit`. Raises ValueError."""
+    limit, match, channel = limit_of(given), given.get("match", ""), given.get("channel", "")
+    found = Connections(0, [])
+    for session in reversed(list(sessions.values())):
+        yield 2 + len(session.member_of) // 16
+        if session.app.id == given.get("app") and not session.is_closed and _matches(session, match, channel):
+            found.count += 1
+            if len(found.connections) < limit:
+                found.connections.append(_row(session))
+                yield 10 + len(session.subscribed["bus"])
+    for _, name, theirs in (yield from ask_gateways(REPORT, given, Connections)):
+        found.count += theirs.count
+        found.connections = newest([*found.connections, *[replace(it, process=name) for it in theirs.connections]], limit)
+        yield limit
+    return found
+
+
+def newest(connections: list[Found], limit: int) -> list[Found]:
+    return sorted(connections, key=lambda each: each.age_s)[:limit]
+
+
+def _matches(session: WebSession, match: str, channel: str) -> bool:
+    if channel and session.app.prefix + channel.encode() not in session.subscribed["bus"]:
+        return False
+    return match in ("", session.socket_id, user_of(session)) or match.encode() in session.member_of.values()
+
+
+def _row(session: WebSession) -> Found:
+    skipped, age_s = len(session.app.prefix), round(session.backend.time() - session.began_at, 1)
+    members = ((channel[skipped:].decode(), member.decode()) for channel, member in session.member_of.items() if member)
+    channels, shown = channels_of(session)[:DEBUG_CHANNELS_SHOWN_MAX], dict(islice(members, DEBUG_CHANNELS_SHOWN_MAX))
+    return Found(
+        session.socket_id, "", session.address, session.transport, age_s, user_of(session) or None, channels, shown
+    )

@@ -1,0 +1,133 @@
+"""The data of an app's debug log (debug_log.py): its records, a watcher's filter, and what a process keeps for it.
+
+A *watch* is an app and a filter. All who ask with the same ones share it, each with a `Position` of their own. The
+filter comes before the limits, so one user can be followed in a busy app. A watch numbers all records that match, also
+those that it has no room for: the numbers that a watcher does not get are the records that were left out.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from riverbus import limits
+from riverbus.messages.pusher import USER_CHANNEL, App
+
+KINDS = ("connection", "subscription", "signin", "member", "refusal", "event", "webhook")
+CONNECTION, SUBSCRIPTION, SIGNIN, MEMBER, REFUSAL, EVENT, WEBHOOK = KINDS
+Run = tuple[bytes, int, Any, Sequence[bytes]]  # channel, kind, first id and payloads
+
+
+class Subject(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Whom and what a record is about. In a filter, an empty field matches all."""
+
+    channel: str = ""
+    socket_id: str = ""
+    user: str = ""
+    member: str = ""
+
+
+class Filter(msgspec.Struct, frozen=True):
+    kinds: frozenset[str] = frozenset(KINDS)
+    subject: Subject = Subject()
+
+    def first_match(self, kind: str, subjects: Sequence[Subject]) -> Subject | None:
+        wanted = self.subject
+        for each in subjects if kind in self.kinds else ():
+            if (
+                wanted.channel in ("", each.channel)
+                and wanted.socket_id in ("", each.socket_id)
+                and wanted.user in ("", each.user, each.member)
+                and wanted.member in ("", each.member)
+            ):
+                return each
+        return None
+
+
+class Record(msgspec.Struct, omit_defaults=True):
+    """The facts alone. The node that is asked puts them into words (runtime/admin/debug_words.py)."""
+
+    at_ms: int
+    kind: str
+    what: str
+    subject: Subject
+    details: dict[str, Any] = {}
+    payload: bytes = b""  # the start of an event, or a user's info
+    gateway: str = ""  # where it happened, if a home records it for its gateway
+
+
+class Position(NamedTuple):
+    """How far a watcher has read at one process."""
+
+    watch: int
+    record: int
+    refusal: int  # the process' newest one at that time
+
+
+class Asked(msgspec.Struct):
+    app: str
+    filter: Filter
+    after: dict[str, Position]  # by process: its origin in hex
+    bytes_max: int = limits.DEBUG_ANSWER_BYTES
+
+
+class Part(msgspec.Struct):
+    """One process' answer."""
+
+    process: str
+    position: Position
+    records: list[msgspec.Raw]
+    left_out: int
+    has_lapsed: bool = False  # the watcher was here before, and its watch had ended
+    gateway: str = ""
+
+
+class Watch:
+    def __init__(self, number: int, app: App, filter_: Filter) -> None:
+        self.number = number
+        self.app = app
+        self.filter = filter_
+        self.until = 0.0  # the end of its lease
+        self.count = 0  # of the records that have matched
+        self._records: deque[tuple[int, bytes]] = deque()
+        self._bytes = 0
+        self._second = 0
+        self._spent: dict[str, int] = {}  # in that second, by kind: a flood of events hides no refusal
+
+    def has_room(self, kind: str, now: float) -> bool:
+        if int(now) != self._second:
+            self._second, self._spent = int(now), {}
+        return self._spent.get(kind, 0) < limits.DEBUG_RECORDS_PER_SECOND
+
+    def add(self, record: Record) -> None:
+        """Call `has_room` first."""
+        json = msgspec.json.encode(record)
+        self._spent[record.kind] = self._spent.get(record.kind, 0) + 1 + len(json) // limits.DEBUG_RECORD_BYTES
+        self.count += 1
+        self._records.append((self.count, json))
+        self._bytes += len(json)
+        while self._bytes > limits.DEBUG_WATCH_BYTES:
+            self._bytes -= len(self._records.popleft()[1])
+
+    def read(self, after: int, bytes_max: int) -> tuple[list[msgspec.Raw], int]:
+        """The next records, and the number up to which they reach. The last one may exceed `bytes_max`."""
+        found: list[msgspec.Raw] = []
+        for number, json in self._records:
+            if number > after:
+                if bytes_max <= 0:
+                    return found, number - 1
+                found.append(msgspec.Raw(json))
+                bytes_max -= len(json)
+        return found, self.count
+
+    def select(self, runs: Sequence[Run]) -> Sequence[Run]:
+        """The runs whose events match, without a call for each. An event to a user's channel is about that user."""
+        prefix, wanted = self.app.prefix, self.filter.subject
+        name = USER_CHANNEL + wanted.user if wanted.user else wanted.channel
+        if EVENT not in self.filter.kinds or wanted.socket_id or wanted.member or wanted.channel not in ("", name):
+            return ()
+        channel = prefix + name.encode()
+        return [run for run in runs if (run[0] == channel if name else run[0].startswith(prefix))]

@@ -1,0 +1,177 @@
+"""The operations by which a developer looks into one app: its log, channels, members and connections, and an event.
+
+operating.py lists them. A log's cursor has a position for each process, and no node keeps it, so the next poll may go
+to any node.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec.structs import replace
+
+from riverbus.core.delivery.reports import UNKNOWN_REPORT, as_given, limit_of
+from riverbus.core.loop.steps import Task
+from riverbus.core.pusher import debug_log, search
+from riverbus.core.pusher.publishing import BadRequest, NewEvent
+from riverbus.core.pusher.watches import KINDS, Asked, Filter, Part, Position, Record, Subject
+from riverbus.limits import DEBUG_ABSENT_MAX, WEB_CHANNEL_LENGTH_MAX
+from riverbus.messages import NotAccepted
+from riverbus.messages.pusher import App
+from riverbus.runtime.admin.answers import LogPage
+from riverbus.runtime.admin.debug_words import user_info_of, worded
+from riverbus.runtime.admin.refusal import Refusal
+from riverbus.runtime.pusher.channel_info import PRESENCE, in_turns
+
+if TYPE_CHECKING:
+    from riverbus.runtime.operated import OperatedNode
+    from riverbus.runtime.pusher.server import PusherServer
+
+Given = Mapping[str, Any]
+EVENT_FIELDS = ("name", "data", "channel", "channels", "socket_id", "idempotency_key")
+_POSITION = re.compile(r"([0-9a-f]{1,16})\.([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})")
+_LOG_FIELDS = ("app", "after", "kind", *Subject.__struct_fields__)
+_NO_PART = "it does not take part, because it runs an earlier release"
+_parts, _records = msgspec.json.Decoder(list[Part]), msgspec.json.Decoder(Record)
+_connections = msgspec.json.Decoder(search.Connections)
+
+
+async def read_log(node: OperatedNode, given: Given) -> LogPage:
+    server, app = await _app_of(node, given)
+    with _refusing():
+        asked = question_of(given)
+    with _refusing(409):
+        found = await node.about(debug_log.REPORT, as_given(asked))
+    secrets = {secret for each in server.pusher.apps.values() for secret in each.secrets}
+    return await in_turns(page_of(asked, found, app, secrets))
+
+
+async def list_channels(node: OperatedNode, given: Given) -> object:
+    server, app = await _app_of(node, given)
+    with _refusing():
+        texts = _texts(given)
+        limit = limit_of(texts)
+    if (names := await server.api.info.names(app, texts.get("prefix", ""))) is None:
+        raise Refusal("these are too many channels for one answer: give a prefix", status=400)
+    found = await server.api.info.check(app, names[:limit], ("subscription_count", "user_count"))
+    channels = [
+        {"name": name, "subscribers": each.get("subscription_count", 0), "members": each.get("user_count")}
+        for name, each in found.items()
+    ]
+    return {"count": len(names), "channels": channels}
+
+
+async def list_members(node: OperatedNode, given: Given) -> object:
+    server, app = await _app_of(node, given)
+    with _refusing():
+        texts = _texts(given)
+        limit, name = limit_of(texts), texts.get("channel", "")
+        if not name.startswith(PRESENCE):
+            raise ValueError(f"name a channel that begins with {PRESENCE}: no other has members")
+    members = await server.api.info.members(app, name)
+    shown = [{"id": id_, "user_info": user_info_of(info, app)} for id_, info in islice(members.items(), limit)]
+    return {"count": len(members), "members": shown}
+
+
+async def find_connections(node: OperatedNode, given: Given) -> object:
+    await _app_of(node, given)
+    with _refusing():
+        texts = _texts(given)
+        found: Any = await node.about(search.REPORT, texts)
+    by_node = {name: _connections.decode(raw) for name, raw in found["nodes"].items()}
+    rows = [replace(it, process=_process(name, it.process)) for name in by_node for it in by_node[name].connections]
+    count = sum(each.count for each in by_node.values())
+    return {"count": count, "connections": search.newest(rows, limit_of(texts)), "silent": _silent(found)}
+
+
+async def send_event(node: OperatedNode, given: Given) -> object:
+    server, app = await _app_of(node, given)
+    data = given.get("data", "")
+    try:
+        with _refusing():
+            text = data if isinstance(data, str) else msgspec.json.encode(data).decode()
+            event = msgspec.convert({**given, "data": text}, NewEvent)
+        return {"ids": [id_.decode() for id_ in await server.api.publish(app, event)]}
+    except BadRequest as error:
+        raise Refusal(str(error), status=error.status) from None
+
+
+# --- the log ----------------------------------------------------------------------------------------------------------
+
+
+def question_of(given: Given) -> Asked:
+    """Raises ValueError."""
+    if unknown := sorted(given.keys() - _LOG_FIELDS):
+        raise ValueError(f"there is no parameter {unknown[0]!r} here; they are: {', '.join(_LOG_FIELDS[1:])}")
+    after, texts = str(given.get("after", "")), _texts({**given, "after": ""})
+    kinds = frozenset(filter(None, texts.get("kind", "").split(","))) or frozenset(KINDS)
+    if not kinds.issubset(KINDS):
+        raise ValueError(f"kind is a list of {', '.join(KINDS)}")
+    positions = {}
+    for text in filter(None, after.split("-")):
+        if (found := _POSITION.fullmatch(text)) is None:
+            raise ValueError("after is the field next of an earlier answer")
+        positions[found[1]] = Position(*map(int, found.groups()[1:]))
+    return Asked(texts["app"], Filter(kinds, msgspec.convert(texts, Subject)), positions)
+
+
+def page_of(asked: Asked, found: Mapping[str, Any], app: App, secrets: Collection[str]) -> Task[LogPage]:
+    """Joins the nodes' answers. The cursor keeps the positions of absent processes: an edge may be between homes."""
+    page = LogPage([], "", 0, [], _silent(found))
+    positions: dict[str, Position] = {}
+    for node, part in [(node, part) for node, raw in found["nodes"].items() for part in _parts.decode(raw)]:
+        if part.process in positions:  # an edge that has moved while it was asked
+            continue
+        positions[part.process] = part.position
+        page.left_out += part.left_out
+        page.lapsed += [_process(node, part.gateway)] * part.has_lapsed
+        for record in map(_records.decode, part.records):
+            page.records.append(worded(record, _process(node, record.gateway or part.gateway), app, secrets))
+            yield 20
+    page.records.sort(key=lambda record: record.at_ms)
+    absent = [each for each in asked.after.items() if each[0] not in positions][:DEBUG_ABSENT_MAX]
+    page.next = "-".join([".".join([name, *map(str, position)]) for name, position in (*positions.items(), *absent)])
+    return page
+
+
+# --- helpers ----------------------------------------------------------------------------------------------------------
+
+
+async def _app_of(node: OperatedNode, given: Given) -> tuple[PusherServer, App]:
+    """Only an unknown app needs a majority, so a log can be read while the cluster is in trouble."""
+    if (server := node.pusher) is None:
+        raise NotAccepted("this node is starting")
+    if given["app"] not in server.pusher.by_id:
+        await node.turn.call(server.pusher.catch_up)
+    if (app := server.pusher.by_id.get(given["app"])) is None:
+        raise Refusal(f"there is no app {given['app']!r}: see `riverbus app list`", status=404)
+    return server, app
+
+
+def _texts(given: Given) -> dict[str, str]:
+    """Raises ValueError."""
+    for name, value in given.items():
+        if len(str(value)) > WEB_CHANNEL_LENGTH_MAX:
+            raise ValueError(f"{name} has at most {WEB_CHANNEL_LENGTH_MAX} characters")
+    return {name: str(value) for name, value in given.items()}
+
+
+@contextmanager
+def _refusing(status: int = 400) -> Iterator[None]:
+    try:
+        yield
+    except ValueError as error:
+        raise Refusal(str(error), status=status) from None
+
+
+def _process(node: str, gateway: str) -> str:
+    return f"{node}/{gateway}" if gateway else node
+
+
+def _silent(found: Mapping[str, Any]) -> dict[str, str]:
+    return {name: _NO_PART if why.startswith(UNKNOWN_REPORT) else why for name, why in found["silent"].items()}

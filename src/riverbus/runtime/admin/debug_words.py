@@ -1,0 +1,205 @@
+"""Puts the records of an app's debug log (core/pusher/watches.py) into words, with advice for what has gone wrong.
+
+This is done at the node that a watcher asks, so that no delivery waits for it.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from collections.abc import Callable, Collection
+
+import msgspec
+
+from riverbus.core.pusher import watches
+from riverbus.core.pusher.redaction import redacted
+from riverbus.core.pusher.watches import Record
+from riverbus.messages.pusher import App, is_target
+from riverbus.runtime.admin.answers import LogRecord
+from riverbus.wire.pusher.encoder import read_event
+
+Words = tuple[str, str]  # what happened, and what to do
+_NAME = re.compile(rb'\{"event":"([^"\\]{1,200})"')
+_CUT_BYTES = 1024  # of an event that is too long to be decoded
+_DEPTH_MAX = 64  # deeper data stays text: not every reader of JSON could take it
+_BRACKETS = re.compile(r'"(?:[^"\\]|\\.)*"|([\[{])|([\]}])')
+_REFUSED = {"signin": "sign-in", "client_event": "client event", "stream": "request for a stream"}
+
+# The first row whose words are in a refusal's reason has the advice. Words that a client may choose come last in it.
+ADVICE = (
+    ("auth is missing", "Give the client the backend's auth endpoint, and see that it answers with JSON that has auth."),
+    ("auth begins with another key", "The backend signs for another app: give it this app's key and secret."),
+    (
+        "auth is not the signature",
+        "Give the backend this app's secret, and let it sign exactly this string. An answer of the auth endpoint is "
+        "for one socket id, so it must not be cached.",
+    ),
+    ("auth_signature is not", "Give the backend this app's secret. A proxy must not change the path or the query."),
+    ("auth_timestamp", "Set the backend's clock, or this node's, by NTP. The timestamp is in seconds."),
+    ("auth_key is not", "The backend has the id of this app and the key of another: correct one of them."),
+    ("body_md5", "The body was changed after it was signed, or its digest is missing: check the library and proxies."),
+    ("the query has no", "Sign the request, as Pusher's server libraries do."),
+    ("no app with this key", "Give the client the key of an app: `riverbus app list` has them. Is it the id instead?"),
+    ("no such app", "Give the backend the id of an app: `riverbus app list` has them."),
+    ("no such path", "Check the host, port and path in the settings of the client or the backend."),
+    ("app is disabled", "Turn the app's setting enabled on."),
+    ("does not allow the origin", "Add this origin, with its scheme and port, to the app's setting origins."),
+    ("allows only its origins", "This client is no browser: turn the app's setting native_clients on."),
+    ("proxies must pass Upgrade", "Let the proxy pass the headers Upgrade and Connection on, over HTTP/1.1."),
+    ("has expired", "Let the client fetch a new one in time, and check the clock of the backend."),
+    ("is not signed with this app's secret", "Sign the token with this app's secret."),
+    ("is no longer one of this app's", "Issue a new token with the app's present secret."),
+    ("token is revoked", "Issue a new token, if this user may have one."),
+    ("the token's rights", "Add the name to the token's rights."),
+    ("ahead of this node's clock", "Set the backend's clock, or this node's, by NTP."),
+    ("only clients that are signed in", "Sign in first: pusher.signin()."),
+    ("has no client events", "Turn the app's setting client_events on."),
+    ("is not subscribed to", "Send client events only after pusher:subscription_succeeded."),
+    ("client events a second", "Send fewer, or raise the app's setting client_events_per_second."),
+    ("a second at each node", "Send fewer, or raise the app's setting events_per_second."),
+    ("an event's data has at most", "Send less, such as an id to fetch, or raise the app's setting data."),
+    ("a message may have", "Send less, or raise the app's setting data."),
+    ("body has at most", "Send fewer or smaller events in one request."),
+    ("this app is at its connection limit", "Raise the app's setting connections."),
+    ("this node is at its connection limit", "Add nodes or edges, or raise the limit of open files."),
+    ("too many new connections", "Behind a proxy, set http.proxies. Or raise the app's setting connections_per_second."),
+    ("setting is channels_per_connection", "Leave channels that the page no longer needs, or raise this setting."),
+    ("setting is member_bytes", "Sign a smaller user_info, or raise this setting."),
+    ("channel has as many members", "Raise the app's setting members."),
+    ("no majority", "Run `riverbus doctor`: the cluster has lost nodes."),
+)
+_NO_SUBSCRIBER = (
+    "Nobody is subscribed to this channel. Compare its name with the subscriptions in this log, also private- or "
+    "presence- in front, and look for a refused one."
+)
+_NO_CHANNEL = "No browser can subscribe to this name. It has up to 200 of the characters A-Z a-z 0-9 _-=@,.;"
+_NO_EVENT = 'Publish JSON such as {"event": "name", "data": {}}. The name must not begin with pusher:.'
+_HOOK_ADVICE = {
+    **dict.fromkeys((301, 302, 303, 307, 308), "Redirects are not followed: set the webhook's final URL."),
+    **dict.fromkeys((401, 403), "The backend must check X-Pusher-Signature with this app's secret, and need no login."),
+    **dict.fromkeys((404, 405), "The backend has no route for POST at this URL."),
+    419: "Exempt this route from the backend's CSRF check.",
+    0: "Check that every node reaches this URL, and that the backend answers at once.",
+}
+
+
+def worded(record: Record, process: str, app: App, secrets: Collection[str]) -> LogRecord:
+    """`secrets` are those of all apps: a client of no app may have sent one as its key."""
+    details = record.details
+    if "request" in details:
+        details["request"] = "/".join(["***" if it in secrets else it for it in details["request"].split("/")])
+    for name in details.keys() & {"request", "origin", "reason"}:
+        details[name] = redacted(details[name], app)
+    text, advice = _WORDS[record.kind](record, app)
+    kept = {name: value for name, value in details.items() if value or name in ("subscribers", "data", "duration_ms")}
+    subject = msgspec.structs.asdict(record.subject)
+    return LogRecord(record.at_ms, process, record.kind, record.what, text, kept, advice, **subject)
+
+
+def _connection(record: Record, _: App) -> Words:
+    details = record.details
+    if record.what == "opened":
+        origin = f", origin {details['origin']}" if details["origin"] else ""
+        return f"connected by {details['transport']} from {details['address']}{origin}", ""
+    if not details["reason"]:
+        details["reason"] = "the client closed it" if details["code"] else "the client or a proxy ended it"
+    code = f" ({details['code']})" if details["code"] else ""
+    return f"disconnected after {details['age_s']:g} s: {details['reason']}{code}", ""
+
+
+def _subscription(record: Record, _: App) -> Words:
+    return f"{'subscribed to' if record.what == 'subscribed' else 'unsubscribed from'} {record.subject.channel}", ""
+
+
+def _signin(record: Record, app: App) -> Words:
+    record.details["user_info"] = user_info_of(record.payload, app)
+    return f"signed in as user {record.subject.user}", ""
+
+
+def _member(record: Record, app: App) -> Words:
+    record.details["user_info"] = user_info_of(record.payload, app)
+    subject = record.subject
+    return f"member {subject.member} {'joined' if record.what == 'added' else 'left'} {subject.channel}", ""
+
+
+def _refusal(record: Record, _: App) -> Words:
+    details, channel = record.details, record.subject.channel
+    what = _REFUSED.get(record.what, record.what) + (f" to {channel}" if channel else "")
+    request = f" ({details['request']})" if details["request"] else ""
+    times = f", {details['count']} times" if details["count"] > 1 else ""
+    advice = next((advice for words, advice in ADVICE if words in details["reason"]), "")
+    return f"{what}{request} refused with {details['code']}{times}: {details['reason']}", advice
+
+
+def _event(record: Record, app: App) -> Words:
+    details, channel = record.details, record.subject.channel
+    if details["bytes"] > len(record.payload):
+        name = found[1].decode(errors="replace") if (found := _NAME.match(record.payload)) else "?"
+        start = redacted(record.payload.decode(errors="replace"), app)[:_CUT_BYTES]
+        details |= {"event": name, "data": start, "is_cut": True}
+    else:
+        event, data = read_event(record.payload)
+        details |= {"event": event.event[:_CUT_BYTES], "data": _readable(redacted(data, app))}
+        if record.what == "client_event":
+            return f"client event {details['event']} to {channel}", ""
+        details["except_socket_id"] = event.socket
+        if data.encode() in (record.payload, b64encode(record.payload)):  # an event's data is only a part of it
+            record.what = "invalid"
+    if record.what == "invalid":
+        return f"a message to {channel} is no event: browsers get it as the event {details['event']}", _NO_EVENT
+    text, count = f"event {details['event']} to {channel}", details.get("subscribers")
+    if count is None:
+        return text, ""
+    text += f", for {count} subscriber{'s' * (count != 1)}"
+    if details.get("except_socket_id"):
+        text += f", except socket {details['except_socket_id']}"
+    return text, "" if count else _NO_SUBSCRIBER if is_target(channel) else _NO_CHANNEL
+
+
+def _webhook(record: Record, app: App) -> Words:
+    details = record.details
+    details["events"] = _readable(redacted(record.payload.decode(errors="replace"), app))
+    names = ", ".join(details.pop("names"))
+    outcome = f"answered {details['status']}" if details["status"] else f"failed: {details['error']},"
+    text = f"{names} to {details['url']} {outcome} in {details['duration_ms']} ms"
+    text += f", attempt {details['attempt']}" if details["attempt"] > 1 else ""
+    if record.what == "taken":
+        return text, ""
+    advice = _HOOK_ADVICE.get(details["status"], "The backend must answer with 2xx: see its log.")
+    return f"{text}; {'it is given up' if record.what == 'given_up' else 'it will be sent again'}", advice
+
+
+_WORDS: dict[str, Callable[[Record, App], Words]] = {
+    watches.CONNECTION: _connection,
+    watches.SUBSCRIPTION: _subscription,
+    watches.SIGNIN: _signin,
+    watches.MEMBER: _member,
+    watches.REFUSAL: _refusal,
+    watches.EVENT: _event,
+    watches.WEBHOOK: _webhook,
+}
+
+
+def user_info_of(info: bytes, app: App) -> object:
+    """`info` is a member's, as the log has it."""
+    signed = _readable(redacted(info.decode(errors="replace"), app))
+    return signed.get("user_info") if isinstance(signed, dict) else signed
+
+
+def _readable(text: str) -> object:
+    """The value of a text that is a JSON object or array, or else the text."""
+    if not text.lstrip().startswith(("{", "[")):
+        return text
+    try:
+        value = msgspec.json.decode(text)
+    except (msgspec.DecodeError, RecursionError):
+        return text
+    return text if text.count("[") + text.count("{") > _DEPTH_MAX and _is_deep(text) else value
+
+
+def _is_deep(json: str) -> bool:
+    depth = 0
+    for opens, closes in _BRACKETS.findall(json):
+        if (depth := depth + len(opens) - len(closes)) > _DEPTH_MAX:
+            return True
+    return False
