@@ -426,17 +426,25 @@ TOKEN_SECRET_BYTES_MIN = 32  # RFC 7518, section 3.2: whoever has one token can 
 TOKEN_CACHE_BYTES = 16 * MIB  # the tokens that a process has read: about 10,000 usual ones
 REVOCATIONS_MAX = 10_000  # users of all apps; a gateway gets them in one record
 
+# Apps that operators add (core/access/apps.py). A change of the first three needs a level.
+APPS_MAX = 1000  # a gateway gets all of them with each change
+APP_BYTES_MAX = 8 * KIB  # the settings of one
+APP_IDS_MAX = 50_000  # with those of removed apps, which are never forgotten: up to 20 MiB
+APP_SPREAD_S = 2.0  # a change waits so long for nodes and gateways that are behind
+
 # Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
 WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it
 WEB_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own
 WEB_EVENT_LENGTH_MAX = 200
 WEB_EVENT_BYTES_MAX = 10 * KIB  # an app may set another limit
 WEB_EVENTS_PER_SECOND = 10  # client events of one client; an app may set another limit
-WEB_CHANNELS_MAX = 256  # the channels of one client
+WEB_CHANNELS_MAX = 256  # the channels of one client, unless its app says otherwise
+WEB_CHANNELS_HIGHEST = 4096  # the most that an app may allow: a client's end leaves them all in one turn
 WEB_SOCKETS_MAX = 8  # earlier socket ids that a client may name
 WEB_SOCKET_LENGTH_MAX = 64  # no node gives a longer socket id
 WEB_USER_LENGTH_MAX = 128  # a member's id, as Pusher has it
 WEB_USER_BYTES_MAX = 2 * KIB  # all that an app says about a member: each member gets the whole list
+WEB_USER_BYTES_HIGHEST = 16 * KIB  # the most that an app may allow: with its escapes it fits WEB_MESSAGE_BYTES_MAX
 WEB_MEMBERS_MAX = 1000  # in one channel, unless the app says otherwise: joining costs the square of it
 WEB_WATCHED_MAX = 100  # users of whom a client learns whether they are online, as Pusher has it
 DEMO_ANSWERS_MAX = 100  # that a node's demo writes at once: each costs ten commits a second
@@ -550,6 +558,7 @@ assert 6 * OPERATION_BYTES_MAX < PEER_OUTBOX_BYTES_MAX, "a follower that is far 
 assert OUTBOX_LOW_BYTES < OUTBOX_HIGH_BYTES < OUTBOX_REPLIES_BYTES_MAX
 assert 2 * OUTBOX_REPLIES_BYTES_MAX < FEED_RECORD_BYTES_MAX < FEED_FRAME_BYTES_MAX - 2 * FEED_BACKLOG_BYTES
 assert BEHIND_READ_BYTES <= OUTBOX_HIGH_BYTES
+assert APPS_MAX * APP_BYTES_MAX < FEED_BACKLOG_BYTES
 assert ANSWER_BYTES_MAX < PEER_FRAME_BYTES_MAX
 assert len(b"durable:") + DURABLE_NAME_BYTES_MAX <= CLIENT_NAME_BYTES_MAX
 assert DURABLE_TARGETS_MAX <= DURABLE_CURSORS_PER_NAME_MAX

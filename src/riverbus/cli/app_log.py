@@ -6,13 +6,14 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Annotated
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import msgspec
 import typer
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import POLL_S, Cluster, with_cluster
+from riverbus.cli.apps import AppId, path_of
 from riverbus.core.pusher.watches import KINDS
 from riverbus.runtime.admin.answers import LogPage, LogRecord
 
@@ -22,7 +23,7 @@ _SHOWN = ("data", "user_info", "events", "body")  # these details get a line of 
 @with_cluster
 def log(
     cluster: Cluster,
-    id_: Annotated[str, typer.Argument(metavar="ID", help="The app's id.")],
+    app_id: AppId,
     kind: Annotated[list[str] | None, typer.Option(help=f"Only these kinds: {', '.join(KINDS)}.")] = None,
     channel: Annotated[str, typer.Option(help="Only this channel, without the app's prefix.")] = "",
     user: Annotated[str, typer.Option(help="Only this user: signed in, of a token, or a member.")] = "",
@@ -37,12 +38,12 @@ def log(
     """
     wanted = {"kind": ",".join(kind or ()), "channel": channel, "user": user, "member": member, "socket_id": socket_id}
     query = urlencode({name: value for name, value in wanted.items() if value}, errors="replace")
-    path = f"/api/apps/{quote(id_, safe='', errors='replace')}/log?{query}"
+    path = f"{path_of(app_id)}/log?{query}"
     page = cluster.ask("GET", path, LogPage)
     _print_page(page, json)
     troubles, after = _report(_silences(page), ()), page.next
     if follow:
-        output.errors.print(f"following app {id_}")
+        output.errors.print(f"following app {app_id}")
     with suppress(KeyboardInterrupt):
         while follow:
             time.sleep(POLL_S)

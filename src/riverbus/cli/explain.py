@@ -28,7 +28,9 @@ def explain(
     ] = None,
     missing: Annotated[
         str | None,
-        typer.Option(metavar="SUBSCRIBER", help="A client's name, id, socket id or address: what did it get, and why not all?"),
+        typer.Option(
+            metavar="SUBSCRIBER", help="A client's name, id, socket id or address: what did it get, and why not all?"
+        ),
     ] = None,
     json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
 ) -> None:

@@ -38,6 +38,7 @@ from riverbus.runtime.driver import Driver
 from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.process import Service
+from riverbus.runtime.pusher.server import PusherServer
 from riverbus.runtime.reload import Reloaded
 from riverbus.runtime.tracing.recorder import Recorder, Tracing
 from riverbus.runtime.workers.workers import Workers
@@ -50,6 +51,7 @@ class OperatedNode(Driver, Service):
         self.links: PeerLinks | None = None
         self.member: LocalMember | None = None
         self.workers: Workers | None = None
+        self.pusher: PusherServer | None = None
         self._sentinel: SentinelPort | None = None
         self._noted_guards: tuple[str, ...] | None = None
         self._backup_at = 0  # in Unix seconds
@@ -99,7 +101,9 @@ class OperatedNode(Driver, Service):
 
     def status(self) -> BasicStatus:
         if self.engine is not None and self._takes_clients:
-            return self._engine_status(self.engine)
+            status = self._engine_status(self.engine)
+            status.apps = self.engine.registry.gateways.with_apps(self.engine.pusher.status())
+            return status
         config, links = self.config, self.links
         return BasicStatus(
             state="stopping" if self.stopped.done() else "starting",

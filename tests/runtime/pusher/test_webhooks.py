@@ -13,6 +13,7 @@ import pytest
 from pydantic import ValidationError
 from structlog.testing import capture_logs
 
+from riverbus import limits
 from riverbus.messages.pusher import Webhook
 from riverbus.runtime.config.apps import AppSection
 from riverbus.runtime.pusher import webhooks
@@ -73,7 +74,9 @@ async def test_only_an_answer_of_success_counts(answer: bytes, is_taken: bool, m
     async with answering(answer, requests) as url:
         done = asyncio.get_running_loop().create_future()
         poster.post(url, {"X-Pusher-Key": "key"}, b"body", done.set_result)
-        assert (await done).is_taken is is_taken
+        outcome = await done
+        assert (outcome.is_taken, bool(outcome.error)) == (is_taken, not answer.startswith(b"HTTP"))
+        assert outcome.body == (answer.partition(b"\r\n\r\n")[2][: 2 * limits.DEBUG_HOOK_BODY_BYTES])
         await poster.close()
     [request] = requests
     assert request.startswith(b"POST /hook HTTP/1.1\r\n")

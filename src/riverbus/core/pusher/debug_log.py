@@ -51,11 +51,10 @@ class DebugLog:
         self._origin = origin
         self._app_of = app_of
         self._begun = 0  # watches so far
-        registry.reports.add(REPORT, self._report)
 
     # --- watchers -----------------------------------------------------------------------------------------------------
 
-    def _report(self, given: Given) -> Task[list[Part]]:
+    def report(self, given: Given) -> Task[list[Part]]:
         """The parts of this process and of its gateways. Raises ValueError."""
         asked, linked = from_given(given, Asked), self._registry.gateways.linked
         asked.bytes_max //= 1 + len(linked)
@@ -157,8 +156,11 @@ class DebugLog:
         """The session still has its channels."""
         if not self.is_watched(session.app):
             return
-        for name in channels_of(session):
-            self.note(session, watches.SUBSCRIPTION, "unsubscribed", name)
+        who = subject_of(session)
+        for channel in session.subscribed["bus"]:
+            member = session.member_of.get(channel, b"").decode() or who.member
+            subject = replace(who, channel=_name_in(session.app, channel), member=member)
+            self.offer(session.app.id, watches.SUBSCRIPTION, "unsubscribed", [subject], {})
         failure, why = session.ended_by, session.party.why
         code, reason = (0, REASONS.get(why) or why) if failure is None else (failure.code, failure.message)
         age_s = round(self._backend.time() - session.began_at, 1)
@@ -236,7 +238,8 @@ class DebugLog:
 
 def subject_of(session: WebSession, channel: str = "") -> Subject:
     """Outside of a presence channel, the member is the one that the client is in another."""
-    member = session.member_of.get(session.app.prefix + channel.encode()) or max(session.member_of.values(), default=b"")
+    members = session.member_of
+    member = members.get(session.app.prefix + channel.encode()) or next(filter(None, members.values()), b"")
     return Subject(channel, session.socket_id, user_of(session), member.decode())
 
 
@@ -245,10 +248,6 @@ def user_of(session: WebSession) -> str:
     if session.signed_in is not None:
         return session.signed_in[0].decode()
     return next((grant.user for grant in session.grants.values() if grant.user), "")
-
-
-def channels_of(session: WebSession) -> list[str]:
-    return [_name_in(session.app, channel) for channel in session.subscribed["bus"]]
 
 
 def _name_in(app: App, channel: bytes) -> str:

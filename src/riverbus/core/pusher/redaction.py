@@ -27,6 +27,14 @@ def redacted(text: str, app: App | None) -> str:
     return _SHARED_SECRET.sub(lambda found: found[1] + "*" * len(found[2]), _TOKEN.sub(_stars, text))
 
 
+def redacted_path(path: str, secrets: Iterable[str]) -> str:
+    """A client of no app may have sent some app's secret in place of its key."""
+    for secret in secrets:
+        if secret in path and (len(secret) >= _SECRET_LENGTH_MIN or f"/{secret}/" in f"{path}/"):
+            path = path.replace(secret, "*" * len(secret))
+    return path
+
+
 def redacted_answer(text: str, app: App, url: str) -> str:
     """What a webhook has answered. An error page may quote the request, and the signature that it expected."""
     for secret in sorted(filter(None, _secrets_in(url)), key=len, reverse=True):

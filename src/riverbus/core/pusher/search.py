@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from riverbus.core.delivery.reports import Given, ask_gateways, limit_of
 from riverbus.core.loop.steps import Task
-from riverbus.core.pusher.debug_log import channels_of, user_of
+from riverbus.core.pusher.debug_log import user_of
 from riverbus.core.pusher.session import WebSession
 from riverbus.limits import DEBUG_CHANNELS_SHOWN_MAX
 
@@ -46,10 +46,12 @@ def report(sessions: Mapping[str, WebSession], given: Given) -> Task[Connections
             found.count += 1
             if len(found.connections) < limit:
                 found.connections.append(_row(session))
-                yield 10 + len(session.subscribed["bus"])
+                yield 10 + len(found.connections[-1].channels)
     for _, name, theirs in (yield from ask_gateways(REPORT, given, Connections)):
         found.count += theirs.count
-        found.connections = newest([*found.connections, *[replace(it, process=name) for it in theirs.connections]], limit)
+        found.connections = newest(
+            [*found.connections, *[replace(it, process=name) for it in theirs.connections]], limit
+        )
         yield limit
     return found
 
@@ -67,7 +69,8 @@ def _matches(session: WebSession, match: str, channel: str) -> bool:
 def _row(session: WebSession) -> Found:
     skipped, age_s = len(session.app.prefix), round(session.backend.time() - session.began_at, 1)
     members = ((channel[skipped:].decode(), member.decode()) for channel, member in session.member_of.items() if member)
-    channels, shown = channels_of(session)[:DEBUG_CHANNELS_SHOWN_MAX], dict(islice(members, DEBUG_CHANNELS_SHOWN_MAX))
+    channels = [channel[skipped:].decode() for channel in islice(session.subscribed["bus"], DEBUG_CHANNELS_SHOWN_MAX)]
+    shown = dict(islice(members, DEBUG_CHANNELS_SHOWN_MAX))
     return Found(
         session.socket_id, "", session.address, session.transport, age_s, user_of(session) or None, channels, shown
     )

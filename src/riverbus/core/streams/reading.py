@@ -307,7 +307,9 @@ class EventReader(LiveReader):
             self.leave()
             return None
         output, encoder = opened
-        session = pusher.open(output, (encoder, encoder), read.app, read.address, origin=read.origin, is_mute=True, kind=EventSession)
+        session = pusher.open(
+            output, (encoder, encoder), read.app, read.address, origin=read.origin, is_mute=True, kind=EventSession
+        )
         assert isinstance(session, EventSession)
         self.session, session.reader = session, self
         client.on_session(session)

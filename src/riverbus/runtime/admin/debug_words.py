@@ -8,11 +8,12 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from collections.abc import Callable, Collection
+from itertools import accumulate
 
 import msgspec
 
 from riverbus.core.pusher import watches
-from riverbus.core.pusher.redaction import redacted
+from riverbus.core.pusher.redaction import redacted, redacted_path
 from riverbus.core.pusher.watches import Record
 from riverbus.messages.pusher import App, is_target
 from riverbus.runtime.admin.answers import LogRecord
@@ -25,9 +26,12 @@ _DEPTH_MAX = 64  # deeper data stays text: not every reader of JSON could take i
 _BRACKETS = re.compile(r'"(?:[^"\\]|\\.)*"|([\[{])|([\]}])')
 _REFUSED = {"signin": "sign-in", "client_event": "client event", "stream": "request for a stream"}
 
-# The first row whose words are in a refusal's reason has the advice. Words that a client may choose come last in it.
+# The first row whose words are in a refusal's reason has the advice. Reasons that quote a client's text are first.
 ADVICE = (
-    ("auth is missing", "Give the client the backend's auth endpoint, and see that it answers with JSON that has auth."),
+    (
+        "auth is missing",
+        "Give the client the backend's auth endpoint, and see that it answers with JSON that has auth.",
+    ),
     ("auth begins with another key", "The backend signs for another app: give it this app's key and secret."),
     (
         "auth is not the signature",
@@ -35,10 +39,10 @@ ADVICE = (
         "for one socket id, so it must not be cached.",
     ),
     ("auth_signature is not", "Give the backend this app's secret. A proxy must not change the path or the query."),
+    ("the query has no", "Sign the request, as Pusher's server libraries do."),
     ("auth_timestamp", "Set the backend's clock, or this node's, by NTP. The timestamp is in seconds."),
     ("auth_key is not", "The backend has the id of this app and the key of another: correct one of them."),
     ("body_md5", "The body was changed after it was signed, or its digest is missing: check the library and proxies."),
-    ("the query has no", "Sign the request, as Pusher's server libraries do."),
     ("no app with this key", "Give the client the key of an app: `riverbus app list` has them. Is it the id instead?"),
     ("no such app", "Give the backend the id of an app: `riverbus app list` has them."),
     ("no such path", "Check the host, port and path in the settings of the client or the backend."),
@@ -62,7 +66,10 @@ ADVICE = (
     ("body has at most", "Send fewer or smaller events in one request."),
     ("this app is at its connection limit", "Raise the app's setting connections."),
     ("this node is at its connection limit", "Add nodes or edges, or raise the limit of open files."),
-    ("too many new connections", "Behind a proxy, set http.proxies. Or raise the app's setting connections_per_second."),
+    (
+        "too many new connections",
+        "Behind a proxy, set http.proxies. Or raise the app's setting connections_per_second.",
+    ),
     ("setting is channels_per_connection", "Leave channels that the page no longer needs, or raise this setting."),
     ("setting is member_bytes", "Sign a smaller user_info, or raise this setting."),
     ("channel has as many members", "Raise the app's setting members."),
@@ -86,8 +93,8 @@ _HOOK_ADVICE = {
 def worded(record: Record, process: str, app: App, secrets: Collection[str]) -> LogRecord:
     """`secrets` are those of all apps: a client of no app may have sent one as its key."""
     details = record.details
-    if "request" in details:
-        details["request"] = "/".join(["***" if it in secrets else it for it in details["request"].split("/")])
+    if details.get("has_no_app"):
+        details["request"] = redacted_path(details["request"], secrets)
     for name in details.keys() & {"request", "origin", "reason"}:
         details[name] = redacted(details[name], app)
     text, advice = _WORDS[record.kind](record, app)
@@ -198,8 +205,4 @@ def _readable(text: str) -> object:
 
 
 def _is_deep(json: str) -> bool:
-    depth = 0
-    for opens, closes in _BRACKETS.findall(json):
-        if (depth := depth + len(opens) - len(closes)) > _DEPTH_MAX:
-            return True
-    return False
+    return max(accumulate(len(opens) - len(closes) for opens, closes in _BRACKETS.findall(json))) > _DEPTH_MAX

@@ -47,7 +47,9 @@ class WebConnection(ClientSocket):
         if (client_socket := transport.get_extra_info("socket")) is not None:
             client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.WEB_HIGH_BYTES)
 
-    def open(self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, web_client: str, origin: str) -> None:
+    def open(
+        self, app: App, encoders: tuple[PusherEncoder, PusherEncoder], address: str, web_client: str, origin: str
+    ) -> None:
         """`web_client` is the name by which the client wants to resume, or empty."""
         self._reader = WebSocketReader(limits.WEB_MESSAGE_BYTES_MAX, limits.WEB_PIECE_BYTES)
         if self.socket is not None:
@@ -59,7 +61,9 @@ class WebConnection(ClientSocket):
         if name != web_client:
             self.session.fail(_NO_RESUME)
 
-    def listen(self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join, grant: Grant | None, origin: str) -> None:
+    def listen(
+        self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join, grant: Grant | None, origin: str
+    ) -> None:
         self._server.turn.enter()
         self.session = self._server.pusher.open(self, (encoder, encoder), app, address, origin=origin, is_mute=True)
         if grant is not None:

@@ -1,6 +1,6 @@
 """Gives the debug log (core/pusher/debug_log.py) the requests that the Pusher port refuses.
 
-The path says whose request it was, also if it has no route. Its query is never kept: it may have a signature or a token.
+The path says whose request it was, also if it has no route. The query may have secrets, and is never kept.
 """
 
 from __future__ import annotations

@@ -63,7 +63,9 @@ class HttpPoster:
         self._requests.add(request)
         request.add_done_callback(self._requests.discard)
 
-    async def _post(self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]) -> None:
+    async def _post(
+        self, url: str, headers: Mapping[str, str], body: bytes, done: Callable[[HookAnswer], None]
+    ) -> None:
         status, start, reason = 0, b"", ""
         try:
             idle = self._idle.get(url)

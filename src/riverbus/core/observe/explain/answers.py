@@ -49,9 +49,7 @@ def described(who: Who) -> str:
     kind = "browser" if who.is_web_client else "client"
     name = f"{kind} {who.name or who.id}" if who.id else "a browser"  # a refused event stream has no session
     user = who.user and f"{'app' if who.is_web_client else 'user'} {who.user}"
-    about = ", ".join(
-        part for part in (who.address, user, who.gateway and f"at {who.gateway}") if part
-    )
+    about = ", ".join(part for part in (who.address, user, who.gateway and f"at {who.gateway}") if part)
     return f"{name} ({about})" if about else name
 
 
