@@ -344,7 +344,7 @@ def test_whatever_a_webhook_answers_it_gets_each_hook_in_order(shape, steps: lis
                 node.is_leader = number > 0
                 node.advance(1.0)
             elif number < len(poster.waiting):
-                poster.waiting.pop(number)(what == "take")
+                poster.waiting.pop(number)(TAKEN if what == "take" else REFUSED)
         node.is_leader = True
         for _ in range(40):
             node.advance(2.0)

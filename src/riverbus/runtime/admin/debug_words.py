@@ -20,7 +20,7 @@ from riverbus.runtime.admin.answers import LogRecord
 from riverbus.wire.pusher.encoder import read_event
 
 Words = tuple[str, str]  # what happened, and what to do
-_NAME = re.compile(rb'\{"event":"([^"\\]{1,200})"')
+_NAME = re.compile(rb'\{\s*"event"\s*:\s*"([^"\\]{1,200})"')
 _CUT_BYTES = 1024  # of an event that is too long to be decoded
 _DEPTH_MAX = 64  # deeper data stays text: not every reader of JSON could take it
 _BRACKETS = re.compile(r'"(?:[^"\\]|\\.)*"|([\[{])|([\]}])')
