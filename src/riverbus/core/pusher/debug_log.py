@@ -203,7 +203,7 @@ class DebugLog:
 
     def on_ephemeral(self, channel: bytes, kind: int, payloads: Sequence[bytes]) -> None:
         """A client event is recorded by the process that has its sender."""
-        if not (payloads[0].startswith(_CLIENT_EVENT) and _SENDER in payloads[0]):
+        if payloads and not (payloads[0].startswith(_CLIENT_EVENT) and _SENDER in payloads[0]):
             self._on_runs([(channel, kind, ID_MIN, payloads)], "")
 
     def _on_changes(self, changes: Sequence[MemberChange], gateway: str) -> None:
