@@ -15,7 +15,7 @@ from riverbus.cli import output
 from riverbus.cli.admin_client import POLL_S, Cluster, with_cluster
 from riverbus.cli.apps import AppId, path_of
 from riverbus.core.pusher.watches import KINDS
-from riverbus.runtime.admin.answers import LogPage, LogRecord
+from riverbus.runtime.admin.answers import LogAnswer, LogRecord
 
 _SHOWN = ("data", "user_info", "events", "body")  # these details get a line of their own
 
@@ -39,23 +39,23 @@ def log(
     wanted = {"kind": ",".join(kind or ()), "channel": channel, "user": user, "member": member, "socket_id": socket_id}
     query = urlencode({name: value for name, value in wanted.items() if value}, errors="replace")
     path = f"{path_of(app_id)}/log?{query}"
-    page = cluster.ask("GET", path, LogPage)
-    _print_page(page, json)
-    troubles, after = _report(_silences(page), ()), page.next
+    answer = cluster.ask("GET", path, LogAnswer)
+    _print_answer(answer, json)
+    troubles, after = _report(_silences(answer), ()), answer.next
     if follow:
         output.errors.print(f"following app {app_id}")
     with suppress(KeyboardInterrupt):
         while follow:
             time.sleep(POLL_S)
-            found, problems = cluster.first_answer("GET", f"{path}&after={after}", LogPage)
+            found, problems = cluster.first_answer("GET", f"{path}&after={after}", LogAnswer)
             if found is not None:
-                _print_page(found, json)
+                _print_answer(found, json)
                 problems, after = _silences(found), found.next
             troubles = _report(problems, troubles)
 
 
-def _silences(page: LogPage) -> list[str]:
-    return [f"{process} is missing in this log: {reason}" for process, reason in page.silent.items()]
+def _silences(answer: LogAnswer) -> list[str]:
+    return [f"{process} is missing in this log: {reason}" for process, reason in answer.silent.items()]
 
 
 def _report(troubles: Sequence[str], known: Sequence[str]) -> Sequence[str]:
@@ -68,17 +68,17 @@ def _report(troubles: Sequence[str], known: Sequence[str]) -> Sequence[str]:
     return troubles
 
 
-def _print_page(page: LogPage, json: bool) -> None:
-    for record in page.records:
+def _print_answer(answer: LogAnswer, json: bool) -> None:
+    for record in answer.records:
         if json:
             output.print_json(record)
         else:
             for line in lines_of(record):
                 output.write_line(output.printable(line.encode()).encode())
-    if page.left_out:
-        output.complain(f"{page.left_out} records were left out: narrow the log by --kind, --channel or --user")
-    if page.lapsed:
-        output.complain(f"records may be missing: {', '.join(page.lapsed)} had stopped recording")
+    if answer.left_out:
+        output.complain(f"{answer.left_out} records were left out: narrow the log by --kind, --channel or --user")
+    if answer.lapsed:
+        output.complain(f"records may be missing: {', '.join(answer.lapsed)} had stopped recording")
 
 
 def lines_of(record: LogRecord) -> list[str]:

@@ -17,7 +17,7 @@ from riverbus.core.pusher.ports import HookAnswer
 from riverbus.core.pusher.signatures import sign
 from riverbus.messages.pusher import ClientEvent, Join, Malformed, Quit, Renew, SignIn, Webhook
 from riverbus.messages.tokens import Rights, issue
-from riverbus.runtime.admin.debug import page_of, question_of
+from riverbus.runtime.admin.debug import answer_of, question_of
 from tests.core.gateway.one_server import Server, named
 from tests.core.pusher import browser
 from tests.core.pusher.browser import Browser
@@ -38,14 +38,14 @@ class Watcher:
     def poll(self):
         self.server.settle()
         asked = question_of({"app": self.app.id, "after": self.after, **self.wanted})
-        steps = page_of(asked, self.server.about(debug_log.REPORT, **as_given(asked)), self.app, APP.secrets)
+        steps = answer_of(asked, self.server.about(debug_log.REPORT, **as_given(asked)), self.app, APP.secrets)
         try:
             while True:
                 next(steps)
         except StopIteration as end:
-            self.page = end.value
-        self.after = self.page.next
-        return self.page.records
+            self.answer = end.value
+        self.after = self.answer.next
+        return self.answer.records
 
     def whats(self):
         return [each.what for each in self.poll()]
@@ -191,7 +191,7 @@ def test_a_flood_of_refusals_is_bounded_and_lets_no_other_app_forget(server):
     assert max(len(each.reason) for each in kept) <= limits.REFUSAL_REASON_BYTES + 3
     watcher = Watcher(server)
     assert watcher.first[-1].details["count"] == 500
-    assert len(watcher.first) + watcher.page.left_out == limits.APP_REFUSALS_MAX
+    assert len(watcher.first) + watcher.answer.left_out == limits.APP_REFUSALS_MAX
     assert len(Watcher(server, OTHER).first) == 1
     for number in range(2 * limits.WEB_REFUSALS_MAX):
         kept.add(replace(next(iter(kept)), app=f"app {number}"))
@@ -205,8 +205,8 @@ def test_a_flood_of_events_is_counted_and_hides_neither_other_kinds_nor_a_filter
     whats = all_.whats()
     assert whats[-2:] == ["opened", "subscription"]
     assert whats.count("published") <= 2 * limits.DEBUG_RECORDS_PER_SECOND  # a second may have ended
-    assert whats.count("published") + all_.page.left_out == 1001
-    assert (narrow.whats(), narrow.page.left_out) == (["published"], 0)
+    assert whats.count("published") + all_.answer.left_out == 1001
+    assert (narrow.whats(), narrow.answer.left_out) == (["published"], 0)
 
 
 def test_a_slow_watcher_gets_the_newest_records_in_bounded_answers(server):
@@ -217,7 +217,7 @@ def test_a_slow_watcher_gets_the_newest_records_in_bounded_answers(server):
     counts, left_out = [], 0
     while records := watcher.poll():
         counts.append(len(records))
-        left_out += watcher.page.left_out
+        left_out += watcher.answer.left_out
     assert sum(counts) + left_out == 60
     assert 0 < sum(counts) * 20_000 < limits.DEBUG_WATCH_BYTES
     assert max(counts) * 20_000 < limits.DEBUG_ANSWER_BYTES / 4
@@ -246,7 +246,7 @@ def test_watching_ends_by_itself_and_is_no_subscription(server):
     assert [each.registry.watcher for each in (server, *server.gateways)] == [None] * 4
     page_at(server.edge).say(Join("private-a"))
     assert watcher.whats() == ["subscription"]
-    assert len(watcher.page.lapsed) == 4
+    assert len(watcher.answer.lapsed) == 4
 
 
 def test_too_many_watches_are_refused(server):
@@ -263,7 +263,7 @@ def test_a_silent_gateway_is_named_and_loses_no_record(server):
     server.edge.up.is_stalled = True
     del server.one.registry.reports._makers[debug_log.REPORT]
     assert watcher.poll() == []
-    assert watcher.page.silent == {
+    assert watcher.answer.silent == {
         "1/edge paris": "no answer in time",
         "1/worker-1": "it does not take part, because it runs an earlier release",
     }

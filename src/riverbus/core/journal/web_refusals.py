@@ -1,6 +1,6 @@
 """The last refusals of web clients and their backends, for `riverbus explain` and the debug log of each app.
 
-They are kept whether or not anybody watches, because a developer looks only afterwards. Each app has a line of its own,
+They are kept whether or not anybody watches, because a developer asks only afterwards. Each app has a line of its own,
 so a flood at one app makes no other forget. If all lines together are too long, the longest quiet app forgets first.
 """
 

@@ -27,7 +27,7 @@ from riverbus.core.model.presence import MemberChange
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.pusher import watches
 from riverbus.core.pusher.redaction import redacted
-from riverbus.core.pusher.watches import Asked, Filter, Part, Position, Record, Run, Subject, Watch
+from riverbus.core.pusher.watches import AppWatch, Filter, LogQuery, Part, Position, Record, Run, Subject
 from riverbus.core.sessions.gateways import title_of
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import ID_MIN
@@ -44,7 +44,7 @@ _NAME_BYTES = limits.WEB_CHANNEL_LENGTH_MAX + 100  # of a channel, an origin or 
 class DebugLog:
     def __init__(self, registry: Registry, origin: int, app_of: Callable[[str], App | None]) -> None:
         """`origin` is this process's boot id. `app_of` takes an app's id."""
-        self.watches: dict[tuple[str, Filter], Watch] = {}
+        self.watches: dict[tuple[str, Filter], AppWatch] = {}
         self._registry = registry
         self._backend = registry.backend
         self._refusals = registry.journal.web_refusals
@@ -56,7 +56,7 @@ class DebugLog:
 
     def report(self, given: Given) -> Task[list[Part]]:
         """The parts of this process and of its gateways. Raises ValueError."""
-        asked, linked = from_given(given, Asked), self._registry.gateways.linked
+        asked, linked = from_given(given, LogQuery), self._registry.gateways.linked
         asked.bytes_max //= 1 + len(linked)
         parts = [self._read(asked)]
         yield 50 + len(parts[0].records)
@@ -65,7 +65,7 @@ class DebugLog:
             parts += [replace(part, gateway=name) for part in theirs]
         return parts
 
-    def _read(self, asked: Asked) -> Part:
+    def _read(self, asked: LogQuery) -> Part:
         watch, process = self._renew(asked), f"{self._origin:x}"
         after = asked.after.get(process)
         if after is not None and after.watch == watch.number and after.record <= watch.count:
@@ -85,7 +85,7 @@ class DebugLog:
         position = Position(watch.number, watch.count, self._refusals.number)
         return Part(process, position, records[::-1], left_out, after is not None)
 
-    def _renew(self, asked: Asked) -> Watch:
+    def _renew(self, asked: LogQuery) -> AppWatch:
         if (app := self._app_of(asked.app)) is None:
             raise ValueError("it does not have this app")
         key, until = (app.id, asked.filter), self._backend.time() + limits.DEBUG_LEASE_S
@@ -99,7 +99,7 @@ class DebugLog:
                 self._registry.watcher = self
                 self._backend.schedule(until, self._end_lapsed)
             self._begun += 1
-            watch = self.watches[key] = Watch(self._begun, app, asked.filter)
+            watch = self.watches[key] = AppWatch(self._begun, app, asked.filter)
         watch.app, watch.until = app, until
         return watch
 
@@ -121,7 +121,7 @@ class DebugLog:
 
     def _offer(
         self,
-        watch: Watch,
+        watch: AppWatch,
         kind: str,
         what: str,
         subjects: Sequence[Subject],
@@ -161,8 +161,7 @@ class DebugLog:
             member = session.member_of.get(channel, b"").decode() or who.member
             subject = replace(who, channel=_name_in(session.app, channel), member=member)
             self.offer(session.app.id, watches.SUBSCRIPTION, "unsubscribed", [subject], {})
-        failure, why = session.ended_by, session.party.why
-        code, reason = (0, REASONS.get(why) or why) if failure is None else (failure.code, failure.message)
+        code, reason = session.ended_by or (0, REASONS.get(session.party.why) or session.party.why)
         age_s = round(self._backend.time() - session.began_at, 1)
         self.note(session, watches.CONNECTION, "closed", address=session.address, code=code, reason=reason, age_s=age_s)
 
@@ -221,7 +220,7 @@ class DebugLog:
             self._add_events(watch, wanted, gateway)
             watch.count = end
 
-    def _add_events(self, watch: Watch, runs: Sequence[Run], gateway: str) -> None:
+    def _add_events(self, watch: AppWatch, runs: Sequence[Run], gateway: str) -> None:
         """Adds as many as there is room for."""
         for channel, kind, first, payloads in runs:
             for at, payload in enumerate(payloads):

@@ -36,7 +36,7 @@ def redacted_path(path: str, secrets: Iterable[str]) -> str:
 
 
 def redacted_answer(text: str, app: App, url: str) -> str:
-    """What a webhook has answered. An error page may quote the request, and the signature that it expected."""
+    """What a webhook has answered. A report of an error may quote the request, and the signature that it expected."""
     for secret in sorted(filter(None, _secrets_in(url)), key=len, reverse=True):
         pattern = re.escape(secret) if len(secret) >= _SECRET_LENGTH_MIN else rf"(?<!\w){re.escape(secret)}(?!\w)"
         text = re.sub(pattern, _stars, text)

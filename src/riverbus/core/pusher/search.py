@@ -20,7 +20,7 @@ from riverbus.limits import DEBUG_CHANNELS_SHOWN_MAX
 REPORT = "app connections"
 
 
-class Found(msgspec.Struct):
+class FoundConnection(msgspec.Struct):
     socket_id: str
     process: str  # a node names only its gateway here
     address: str
@@ -33,7 +33,7 @@ class Found(msgspec.Struct):
 
 class Connections(msgspec.Struct):
     count: int
-    connections: list[Found]  # the newest first
+    connections: list[FoundConnection]  # the newest first
 
 
 def report(sessions: Mapping[str, WebSession], given: Given) -> Task[Connections]:
@@ -56,7 +56,7 @@ def report(sessions: Mapping[str, WebSession], given: Given) -> Task[Connections
     return found
 
 
-def newest(connections: list[Found], limit: int) -> list[Found]:
+def newest(connections: list[FoundConnection], limit: int) -> list[FoundConnection]:
     return sorted(connections, key=lambda each: each.age_s)[:limit]
 
 
@@ -66,11 +66,11 @@ def _matches(session: WebSession, match: str, channel: str) -> bool:
     return match in ("", session.socket_id, user_of(session)) or match.encode() in session.member_of.values()
 
 
-def _row(session: WebSession) -> Found:
+def _row(session: WebSession) -> FoundConnection:
     skipped, age_s = len(session.app.prefix), round(session.backend.time() - session.began_at, 1)
     members = ((channel[skipped:].decode(), member.decode()) for channel, member in session.member_of.items() if member)
     channels = [channel[skipped:].decode() for channel in islice(session.subscribed["bus"], DEBUG_CHANNELS_SHOWN_MAX)]
     shown = dict(islice(members, DEBUG_CHANNELS_SHOWN_MAX))
-    return Found(
+    return FoundConnection(
         session.socket_id, "", session.address, session.transport, age_s, user_of(session) or None, channels, shown
     )

@@ -226,7 +226,7 @@ class PusherService:
     ) -> WebSession:
         """A client has connected. See `WebSession` for the arguments. One that has a name resumes by it.
 
-        `origin` is that of a browser's page.
+        `origin` is a browser's header Origin.
         """
         self._opened += 1
         socket_id = f"{self._origin}.{self._opened}"

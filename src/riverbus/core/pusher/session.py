@@ -72,7 +72,7 @@ class WebSession(Subscriber):
         self.socket_id = socket_id
         self.sockets = {socket_id}  # also the client's earlier sockets: an event may be for all but one socket
         self.began_at = self.heard_at = self.backend.time()
-        self.ended_by: Failure | None = None  # why its connection ends, if either side has said so
+        self.ended_by: tuple[int, str] | None = None  # the code and reason of its end, if either side has given one
         self.is_let_in = False  # it was let into a channel for which its app's backend has signed
         self.grants: dict[str, Grant] = {}  # by the names of the channels that it has by a token (grants.py)
         # Subscriptions that wait for the disk, in order.
@@ -183,19 +183,19 @@ class WebSession(Subscriber):
             if refused := refused or _REFUSED.get(failure.code, ""):
                 self.pusher.debug.refuse_session(self, refused, failure.code, failure.message, failure.channel or "")
             if failure.is_final:
-                self.ended_by = failure
+                self.ended_by = failure.code, failure.message
         self.send(self.encoder.fail(failure))
         self.is_closing = self.is_closing or failure.is_final
 
     def on_close_frame(self, code: int, reason: str) -> None:
         """The WebSocket is closed with this frame: the client's own, or one that refuses what it has sent."""
-        self.ended_by = self.ended_by or Failure(code, reason)
+        self.ended_by = self.ended_by or (code, reason)
         if code in _BAD_FRAMES:
             self.pusher.debug.refuse_session(self, "message", code, reason)
 
     def disconnect(self, reason: str | None) -> None:
         if reason is None:
-            self.ended_by = self.ended_by or Failure(0, "an operator disconnected it")
+            self.ended_by = self.ended_by or (0, "an operator disconnected it")
         super().disconnect(reason)
 
     def send(self, frame: bytes) -> None:

@@ -67,7 +67,7 @@ class Position(NamedTuple):
     refusal: int  # the process' newest one at that time
 
 
-class Asked(msgspec.Struct):
+class LogQuery(msgspec.Struct):
     app: str
     filter: Filter
     after: dict[str, Position]  # by process: its origin in hex
@@ -85,7 +85,7 @@ class Part(msgspec.Struct):
     gateway: str = ""
 
 
-class Watch:
+class AppWatch:
     def __init__(self, number: int, app: App, filter_: Filter) -> None:
         self.number = number
         self.app = app

@@ -37,7 +37,7 @@ class LogRecord(msgspec.Struct, omit_defaults=True):
     channel: str = ""
 
 
-class LogPage(msgspec.Struct):
+class LogAnswer(msgspec.Struct):
     """GET /api/apps/ID/log."""
 
     records: list[LogRecord]

@@ -1,4 +1,4 @@
-"""The operations by which a developer looks into one app: its log, channels, members and connections, and an event.
+"""The operations by which a developer examines one app: its log, channels, members and connections, and an event.
 
 operating.py lists them. A log's cursor has a position for each process, and no node keeps it, so the next poll may go
 to any node.
@@ -19,11 +19,11 @@ from riverbus.core.delivery.reports import UNKNOWN_REPORT, as_given, limit_of
 from riverbus.core.loop.steps import Task
 from riverbus.core.pusher import debug_log, search
 from riverbus.core.pusher.publishing import BadRequest, NewEvent
-from riverbus.core.pusher.watches import KINDS, Asked, Filter, Part, Position, Record, Subject
+from riverbus.core.pusher.watches import KINDS, Filter, LogQuery, Part, Position, Record, Subject
 from riverbus.limits import DEBUG_ABSENT_MAX, WEB_CHANNEL_LENGTH_MAX
 from riverbus.messages import NotAccepted
 from riverbus.messages.pusher import App
-from riverbus.runtime.admin.answers import LogPage
+from riverbus.runtime.admin.answers import LogAnswer
 from riverbus.runtime.admin.debug_words import user_info_of, worded
 from riverbus.runtime.admin.refusal import Refusal
 from riverbus.runtime.pusher.channel_info import PRESENCE, in_turns
@@ -41,14 +41,14 @@ _parts, _records = msgspec.json.Decoder(list[Part]), msgspec.json.Decoder(Record
 _connections = msgspec.json.Decoder(search.Connections)
 
 
-async def read_log(node: OperatedNode, given: Given) -> LogPage:
+async def read_log(node: OperatedNode, given: Given) -> LogAnswer:
     server, app = await _app_of(node, given)
     with _refusing():
         asked = question_of(given)
     with _refusing(409):
         found = await node.about(debug_log.REPORT, as_given(asked))
     secrets = {secret for each in server.pusher.apps.values() for secret in each.secrets}
-    return await in_turns(page_of(asked, found, app, secrets))
+    return await in_turns(answer_of(asked, found, app, secrets))
 
 
 async def list_channels(node: OperatedNode, given: Given) -> object:
@@ -104,7 +104,7 @@ async def send_event(node: OperatedNode, given: Given) -> object:
 # --- the log ----------------------------------------------------------------------------------------------------------
 
 
-def question_of(given: Given) -> Asked:
+def question_of(given: Given) -> LogQuery:
     """Raises ValueError."""
     if unknown := sorted(given.keys() - _LOG_FIELDS):
         raise ValueError(f"there is no parameter {unknown[0]!r} here; they are: {', '.join(_LOG_FIELDS[1:])}")
@@ -117,26 +117,26 @@ def question_of(given: Given) -> Asked:
         if (found := _POSITION.fullmatch(text)) is None:
             raise ValueError("after is the field next of an earlier answer")
         positions[found[1]] = Position(*map(int, found.groups()[1:]))
-    return Asked(texts["app"], Filter(kinds, msgspec.convert(texts, Subject)), positions)
+    return LogQuery(texts["app"], Filter(kinds, msgspec.convert(texts, Subject)), positions)
 
 
-def page_of(asked: Asked, found: Mapping[str, Any], app: App, secrets: Collection[str]) -> Task[LogPage]:
+def answer_of(asked: LogQuery, found: Mapping[str, Any], app: App, secrets: Collection[str]) -> Task[LogAnswer]:
     """Joins the nodes' answers. The cursor keeps the positions of absent processes: an edge may be between homes."""
-    page = LogPage([], "", 0, [], _silent(found))
+    answer = LogAnswer([], "", 0, [], _silent(found))
     positions: dict[str, Position] = {}
     for node, part in [(node, part) for node, raw in found["nodes"].items() for part in _parts.decode(raw)]:
         if part.process in positions:  # an edge that has moved while it was asked
             continue
         positions[part.process] = part.position
-        page.left_out += part.left_out
-        page.lapsed += [_process(node, part.gateway)] * part.has_lapsed
+        answer.left_out += part.left_out
+        answer.lapsed += [_process(node, part.gateway)] * part.has_lapsed
         for record in map(_records.decode, part.records):
-            page.records.append(worded(record, _process(node, record.gateway or part.gateway), app, secrets))
+            answer.records.append(worded(record, _process(node, record.gateway or part.gateway), app, secrets))
             yield 20
-    page.records.sort(key=lambda record: record.at_ms)
+    answer.records.sort(key=lambda record: record.at_ms)
     absent = [each for each in asked.after.items() if each[0] not in positions][:DEBUG_ABSENT_MAX]
-    page.next = "-".join([".".join([name, *map(str, position)]) for name, position in (*positions.items(), *absent)])
-    return page
+    answer.next = "-".join([".".join([name, *map(str, position)]) for name, position in (*positions.items(), *absent)])
+    return answer
 
 
 # --- helpers ----------------------------------------------------------------------------------------------------------

@@ -70,7 +70,7 @@ ADVICE = (
         "too many new connections",
         "Behind a proxy, set http.proxies. Or raise the app's setting connections_per_second.",
     ),
-    ("setting is channels_per_connection", "Leave channels that the page no longer needs, or raise this setting."),
+    ("setting is channels_per_connection", "Leave channels that the client no longer needs, or raise this setting."),
     ("setting is member_bytes", "Sign a smaller user_info, or raise this setting."),
     ("channel has as many members", "Raise the app's setting members."),
     ("no majority", "Run `riverbus doctor`: the cluster has lost nodes."),
