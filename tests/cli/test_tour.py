@@ -53,6 +53,11 @@ def requests():
         yield "GET", "/api/key", {"key": text_of(ODD) + kind}, ODD.hex()
     yield "GET", "/api/keys", {"database": 3, "type": "stream"}, "disk.jobs"
     yield "POST", "/api/publish", {"channel": text_of(ODD), "text": "more"}, "id"
+    yield "GET", "/api/apps/1/log", {}, "records"
+    yield "GET", "/api/apps/1/channels", {}, "presence-room"
+    yield "GET", "/api/apps/1/members", {"channel": "presence-room"}, "members"
+    yield "GET", "/api/apps/1/connections", {}, "zoë"
+    yield "POST", "/api/apps/1/events", {"name": "tour", "channel": "news", "data": {}}, "ids"
     yield "POST", "/api/disconnect", {"node": "2", "id": 10**9}, "false"
     yield "POST", "/api/trace", {"name": "tour", "seconds": 1}, '"3":{}'
     yield "GET", "/api/trace", {"name": "tour", "part": 0}, "records"

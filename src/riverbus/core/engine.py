@@ -90,6 +90,7 @@ class Engine(CoreBase):
         self.registry.take_directly(HANDLERS, BATCHED)
         self.registry.reports.add("groups", Groups(self, self.local).report)
         self.pusher = PusherService(self.registry, settings.origin)
+        self.pusher.add_reports()
         self.streams = StreamService(self.pusher, LocalSource(self.registry))
         self.fanout: Fanout = self.registry.fanout
         self._journal = self.registry.journal

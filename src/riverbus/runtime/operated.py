@@ -39,6 +39,7 @@ from riverbus.runtime.driver import Driver
 from riverbus.runtime.membership import LocalMember
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.process import Service
+from riverbus.runtime.pusher.server import PusherServer
 from riverbus.runtime.reload import Reloaded
 from riverbus.runtime.tracing.recorder import Recorder, Tracing
 from riverbus.runtime.workers.workers import Workers
@@ -51,6 +52,7 @@ class OperatedNode(Driver, Service):
         self.links: PeerLinks | None = None
         self.member: LocalMember | None = None
         self.workers: Workers | None = None
+        self.pusher: PusherServer | None = None
         self._sentinel: SentinelPort | None = None
         self._noted_guards: tuple[str, ...] | None = None
         self._backup_at = 0  # in Unix seconds

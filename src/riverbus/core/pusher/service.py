@@ -23,10 +23,11 @@ from riverbus.core.model.counters import WEB_FULL, WEB_TOO_FAST
 from riverbus.core.model.glob import literal
 from riverbus.core.model.presence import MemberChange
 from riverbus.core.ports.interfaces import Done, Output
-from riverbus.core.pusher import client_events, grants, subscribing
+from riverbus.core.pusher import client_events, debug_log, grants, search, subscribing
 from riverbus.core.pusher.added import AddedApps
 from riverbus.core.pusher.client_events import Sightings
 from riverbus.core.pusher.counts import SubscriberCounts
+from riverbus.core.pusher.debug_log import DebugLog
 from riverbus.core.pusher.hooks import Hooks, hooks_wanted
 from riverbus.core.pusher.members import Presence
 from riverbus.core.pusher.ports import AppTraffic, Handlers, WebEncoder
@@ -60,7 +61,8 @@ class PusherService:
         """`origin` is this process's boot id, a random number of 64 bits."""
         self.registry = registry
         self.tokens = Tokens(lambda: registry.backend.view.revocations)
-        self.hooks = Hooks(registry, self.catch_up)
+        self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
+        self.hooks = Hooks(registry, self.catch_up, self.debug)
         self.sightings = Sightings(registry.backend, origin)
         self.presence = Presence(registry, origin)
         self.users = SignedIn(self.presence, registry.backend)
@@ -97,6 +99,10 @@ class PusherService:
         self._line: deque[WebSession] = deque()  # the clients, in the order in which they are polled
         self._is_polling = False
         self._failed_reads = 0  # consecutive. Counted and not timed, because a paused process has asked nobody.
+
+    def add_reports(self) -> None:
+        self.registry.reports.add(debug_log.REPORT, self.debug.report)
+        self.registry.reports.add(search.REPORT, partial(search.report, self.sessions))
 
     @property
     def is_alone(self) -> bool:
@@ -213,11 +219,15 @@ class PusherService:
         app: App,
         address: str,
         *,
+        origin: str = "",
         web_client: str = "",
         is_mute: bool = False,
         kind: type[WebSession] = WebSession,
     ) -> WebSession:
-        """A client has connected. See `WebSession` for the arguments. One that has a name resumes by it."""
+        """A client has connected. See `WebSession` for the arguments. One that has a name resumes by it.
+
+        `origin` is a browser's header Origin.
+        """
         self._opened += 1
         socket_id = f"{self._origin}.{self._opened}"
         known = self, self._opened, output, encoders, app, socket_id, address, is_mute
@@ -227,12 +237,16 @@ class PusherService:
         self._count(session, 1)
         session.traffic.opened += 1
         self._line.append(session)
+        if self.debug.watches:
+            self.debug.on_opened(session, origin)
         if not self._is_polling:
             self._poll()
         return session
 
     def forget(self, session: WebSession) -> None:
         """WebSession.on_end calls this."""
+        if self.debug.watches:
+            self.debug.on_closed(session)
         del self.sessions[session.socket_id]
         del (of_app := self._sessions_of[session.app.key])[session]
         if not of_app:

@@ -53,6 +53,7 @@ class WebConnection(ClientSocket):
         encoders: tuple[PusherEncoder, PusherEncoder],
         address: str,
         web_client: str,
+        origin: str,
         deflater: Deflater | None,
     ) -> None:
         """`web_client` is the name by which the client wants to resume, or empty. `deflater`: it takes compression."""
@@ -63,14 +64,16 @@ class WebConnection(ClientSocket):
             self.socket.set_reader(self._reader, self, self._server.intake)
         self._server.turn.enter()
         name = web_client if _RESUME_NAME.fullmatch(web_client) else ""
-        self.session = self._server.pusher.open(self, encoders, app, address, web_client=name)
+        self.session = self._server.pusher.open(self, encoders, app, address, origin=origin, web_client=name)
         self.session.greet(self._server.about if app.is_local else {})
         if name != web_client:
             self.session.fail(_NO_RESUME)
 
-    def listen(self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join, grant: Grant | None) -> None:
+    def listen(
+        self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join, grant: Grant | None, origin: str
+    ) -> None:
         self._server.turn.enter()
-        self.session = self._server.pusher.open(self, (encoder, encoder), app, address, is_mute=True)
+        self.session = self._server.pusher.open(self, (encoder, encoder), app, address, origin=origin, is_mute=True)
         if grant is not None:
             grants.keep(self.session, wanted.channel, grant)
         subscribing.begin(self.session, wanted, app.prefix + wanted.channel.encode())
@@ -111,10 +114,11 @@ class WebConnection(ClientSocket):
             registry.client_memory.weigh(session)
         if reader.allows_deflate:  # inflating counts toward the pace here, and a piece has one compressed message
             items = inflated(items, reader)
-        self.write(b"".join([item.frames for item in items if isinstance(item, Answer)]))
+        self.write(answers := b"".join([item.frames for item in items if isinstance(item, Answer)]))
         session.handle([read(item) for item in items if isinstance(item, (str, bytes))])
         self.update_limit()
         if reader.is_over:
+            session.on_close_frame(*_closing(answers))
             self._reader = None
             self.close()
         elif reader.has_more:
@@ -155,6 +159,14 @@ class WebConnection(ClientSocket):
     def held_bytes(self) -> int:
         held = 0 if self._reader is None else self._reader.held_bytes
         return held + self.transport.get_write_buffer_size()
+
+
+def _closing(frames: bytes) -> tuple[int, str]:
+    """The code and the reason of the last of these control frames, which closes the connection."""
+    at, payload = 0, b""
+    while at < len(frames):
+        payload = frames[at + 2 : (at := at + 2 + frames[at + 1])]
+    return int.from_bytes(payload[:2]), payload[2:].decode(errors="replace")
 
 
 def receive(connections: Sequence[WebConnection], batches: Sequence[Sequence[Item]], _size: int) -> None:
