@@ -6,12 +6,14 @@ import re
 from typing import NamedTuple
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from riverbus.messages import ID_MIN, MessageId
-from riverbus.messages.pusher import Failure, Notice
-from riverbus.wire.event_stream import EventStreamEncoder
+from riverbus.messages import ID_MIN, SEQ_MAX, MessageId
+from riverbus.messages.event_streams import Position
+from riverbus.messages.pusher import BadRequest, Failure, Notice
+from riverbus.wire.event_stream import EventStreamEncoder, read_start
 from riverbus.wire.pusher.encoder import read_event
 
 ENCODER = EventStreamEncoder("1")
@@ -84,3 +86,30 @@ def test_what_is_told_to_one_listener_is_no_event() -> None:
     assert read(ENCODER.notice(Notice("pusher_internal:subscription_succeeded", {}, "c", AT))) == ([], "5-7")
     assert read(ENCODER.notice(Notice("pusher:ping", {}))) == ([], "")
     assert read(ENCODER.fail(Failure(4200, "this node\nstops"))) == ([], "")
+
+
+NUMBERS = st.integers(0, SEQ_MAX) | st.sampled_from([0, 255, 256, 2**48 - 1, 2**48, SEQ_MAX])
+
+
+@given(st.dictionaries(st.sampled_from([b"a", b"b", b"c"]), st.builds(MessageId, NUMBERS, NUMBERS)))
+def test_a_position_is_read_as_it_was_written_and_needs_no_escapes_in_a_url(pins: dict[bytes, MessageId]) -> None:
+    position = Position({0: 1000, 63: 2000})
+    for channel, after in pins.items():
+        position.pin(channel, 0, after)
+    text = bytes(position).decode()
+    assert re.fullmatch(r"[\w~-]+", text)
+    found = read_start(text)
+    assert {channel: found.after(channel, 0) for channel in pins} == pins
+    assert [found.after(b"d", shard).next() for shard in (0, 5, 63)] == [(1000, 0), (2000, 0), (2000, 0)]
+
+
+def test_the_text_of_a_position_stays_because_browsers_keep_it_across_upgrades() -> None:
+    position = Position({0: 1_700_000_000_000})
+    position.pin(b"1:news", 0, MessageId(1_700_000_000_000, 0))
+    assert bytes(position) == b"~AAGLz-VoAA~rDn1Z9YBi8_laAAB"
+
+
+@pytest.mark.parametrize("text", ["~", "~~", "~AAGLz-VoAA~", "~AAGLz-VoAA~AAAA", "~_wGLz-VoAA", "~é", "~" + "A" * 16])
+def test_a_broken_position_is_refused(text: str) -> None:
+    with pytest.raises(BadRequest, match="is no id"):
+        read_start(text)

@@ -32,6 +32,7 @@ _EXPECTED = {
     "rights": "an object with only read, write and subscribe",
 }
 _NOT_SIGNED = f"the token is not signed with this app's secret by {ALGORITHM}"
+_EXPOSED = "a token with rights.write must not be in a URL: send it as Authorization: Bearer"
 _GRANT_BYTES, _RIGHT_BYTES = 800, 64  # the memory of a cached grant, beside its text
 _claims = msgspec.json.Decoder(Claims)
 
@@ -73,8 +74,8 @@ class Tokens:
         self._known = OrderedDict[tuple[str, str, str], Grant | str]()  # by app, secret and token; the oldest first
         self.held_bytes = 0
 
-    def check(self, app: App, token: str, now_s: float) -> Grant | str:
-        """The grant, or why the token is refused."""
+    def check(self, app: App, token: str, now_s: float, is_in_url: bool = False) -> Grant | str:
+        """The grant, or why the token is refused. Proxies log URLs, so a token in one may only read."""
         if len(token) > limits.TOKEN_BYTES_MAX:
             return f"a token may have {limits.TOKEN_BYTES_MAX} bytes"
         if _SHAPE.fullmatch(token) is None:
@@ -90,7 +91,8 @@ class Tokens:
         for claim, time_s in (("iat", found.claims.iat), ("nbf", found.claims.nbf)):
             if time_s > now_s + limits.TOKEN_AHEAD_S:
                 return f"the token's {claim} is more than {limits.TOKEN_AHEAD_S} s ahead of this node's clock"
-        return self.lapse(app, found, now_s) or found
+        is_exposed = is_in_url and found.can_write
+        return self.lapse(app, found, now_s) or (_EXPOSED if is_exposed else found)
 
     def lapse(self, app: App | None, grant: Grant, now_s: float) -> str | None:
         """Why a grant no longer holds, or None. `app` is as it is configured now, or None if it is gone."""
@@ -113,6 +115,11 @@ class Tokens:
 def is_token(auth: str) -> bool:
     """Is this `auth` meant as a token? A signature is `KEY:HEX`."""
     return "." in auth and ":" not in auth
+
+
+def bearer_of(authorization: bytes) -> bytes | None:
+    """The credential in the value of the header Authorization. None if it has another scheme."""
+    return authorization[7:].strip() if authorization[:7].lower() == b"bearer " else None
 
 
 def _signer(app: App, token: str) -> str | None:

@@ -126,6 +126,9 @@ class WebSession(Subscriber):
             if not self.is_closed and not self.is_closing:
                 self.pusher.handlers[ClientEvent](self, event)
 
+    def on_cache_miss(self, channel: bytes) -> None:
+        self.pusher.on_cache_miss(self, channel)
+
     def give_ids(self) -> None:
         """From now on events carry their ids."""
         if self.encoder is not self.encoders[1]:

@@ -35,17 +35,18 @@ SUCCEEDED, FAILED, CACHE_MISS = (
     "pusher:cache_miss",
 )
 NO_NAME = f"a channel's name has 1 to {limits.WEB_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
+TOO_MANY = "a connection may have {} channels: the app's setting is channels_per_connection"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _NO_RIGHT = "the token's rights.subscribe does not have {}"
 _PRESENCE = "presence-"
-_PRIVATE = ("private-", _PRESENCE)
+PRIVATE = ("private-", _PRESENCE)
 _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
 
 
 def join(presence: Presence, session: WebSession, wanted: Join) -> None:
     name = wanted.channel
     channel = session.app.prefix + name.encode()
-    grant = grants.grant_of(session, wanted.auth) if name.startswith(_PRIVATE) and is_token(wanted.auth) else None
+    grant = grants.grant_of(session, wanted.auth) if name.startswith(PRIVATE) and is_token(wanted.auth) else None
     if (refusal := _refusal(session, wanted, channel, grant)) is not None:
         refuse(session, name, *refusal)
         return
@@ -163,7 +164,7 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
     if len(recent) > HISTORY_EVENTS_MAX:
         session.send(session.encoder.gap("bus", channel, None, ID_MIN, start))
     session.subscribe("bus", channel)
-    session.is_let_in = session.is_let_in or name.startswith(_PRIVATE)
+    session.is_let_in = session.is_let_in or name.startswith(PRIVATE)
     if cached is not None and start == cached.id.previous() and _may_spare(session, cached):
         # The client was excluded from this event as its sender. It has left the channel since, and may have lost it.
         session.send(bytes(session.encoder.deliver("bus", channel, None, cached.id, [cached.body])))
@@ -171,13 +172,13 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
         session.need_catch_up().restart(("bus", channel, None), start)
         session.want_turn()
     elif not isinstance(since, MessageId) and _CACHE.match(name):
-        session.pusher.on_cache_miss(session, channel)
+        session.on_cache_miss(channel)
 
 
 def _may_spare(session: WebSession, message: Message) -> bool:
     """Might the event exclude this client? If not, the client gets it by reading the history."""
     is_event = message.kind in (Kind.PUBLISH, Kind.SPUBLISH)
-    return is_event and any(socket.encode() in message.body for socket in session.sockets)
+    return is_event and not session.is_mute and any(socket.encode() in message.body for socket in session.sockets)
 
 
 def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | str | None) -> tuple[str, int] | None:
@@ -195,12 +196,12 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
             return _NO_RIGHT.format(name), 403
         if grant.user is None and name.startswith(_PRESENCE):
             return "the token has no sub, which a presence channel needs", 403
-    elif name.startswith(_PRIVATE):
+    elif name.startswith(PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
             return f"auth is not the signature of {texts[0]} by this app's secret", 401
     if _is_one_too_many(session, channel):
-        return f"a connection may have {app.channels_max} channels: the app's setting is channels_per_connection", 413
+        return TOO_MANY.format(app.channels_max), 413
     held = session.subscribed["bus"]
     if len(held) + len(session.joining) > limits.WEB_CHANNELS_MAX and not session.registry.has_room_for_subscriptions:
         return None if channel in held else ("subscriptions take all of this node's limits.client_memory", 413)
@@ -229,20 +230,18 @@ def _signed_texts(socket_id: str, wanted: Join) -> list[str]:
 def stream_access(
     tokens: Tokens, app: App, name: str, query: Mapping[str, str], bearer: str, now_s: float
 ) -> Grant | tuple[str, int] | None:
-    """Why an event stream can't begin, and the HTTP status; or else its grant, if it needs one.
+    """Why an event stream can't have this channel, and the HTTP status; or else its grant, if it needs one.
 
     A private channel needs a signature or a token in the URL, or else the token `bearer` from a header.
     """
     if CHANNEL_NAME.fullmatch(name) is None:
         return NO_NAME, 400
     in_url, has_signature = grants.url_token(query), ":" in query.get("auth", "")
-    if name.startswith(_PRIVATE) and not has_signature and (token := in_url or bearer):
-        if isinstance(grant := tokens.check(app, token, now_s), str):
+    if name.startswith(PRIVATE) and not has_signature and (token := in_url or bearer):
+        if isinstance(grant := tokens.check(app, token, now_s, bool(in_url)), str):
             return grant, 401
-        if in_url and grant.can_write:
-            return "a token with rights.write must not be in a URL", 401
         return grant if grant.may_subscribe(name) else (_NO_RIGHT.format(name), 403)
-    if name.startswith(_PRIVATE):
+    if name.startswith(PRIVATE):
         expires = query.get("expires", "")
         if not is_authorized(app, query.get("auth", ""), f"sse:{expires}:{name}"):
             return f"auth is not the signature of sse:{expires}:{name} by this app's secret", 401

@@ -45,11 +45,9 @@ class StreamService:
                 if bearer is None:
                     raise BadRequest(401, "the app's secret must not be in a URL: send it as Authorization: Bearer")
                 return None
-        grant = self.pusher.tokens.check(app, given.decode("latin-1"), self._backend.wall_ms() / 1000)
+        grant = self.pusher.tokens.check(app, given.decode("latin-1"), self._backend.wall_ms() / 1000, bearer is None)
         if isinstance(grant, str):
             raise BadRequest(401, grant if b"." in given else "this is neither the app's secret nor a token")
-        if bearer is None and grant.can_write:
-            raise BadRequest(401, "a token that may write must not be in a URL: send it as Authorization: Bearer")
         if not (grant.may_write(name) if writes else grant.may_read(name)):
             raise BadRequest(403, f"the token's rights.{'write' if writes else 'read'} do not have this stream")
         return grant

@@ -13,10 +13,9 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from riverbus import limits
 from riverbus._native import Answer, WebSocketReader
-from riverbus.core.access.tokens import Grant
-from riverbus.core.pusher import grants, subscribing
+from riverbus.core.pusher.listeners import Channels, Listener, Start
 from riverbus.core.pusher.session import WebSession
-from riverbus.messages.pusher import App, Failure, Join
+from riverbus.messages.pusher import App, Failure
 from riverbus.runtime.clients.output import ClientSocket
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.pusher.encoder import PusherEncoder
@@ -59,12 +58,11 @@ class WebConnection(ClientSocket):
         if name != web_client:
             self.session.fail(_NO_RESUME)
 
-    def listen(self, app: App, encoder: EventStreamEncoder, address: str, wanted: Join, grant: Grant | None) -> None:
+    def listen(self, app: App, encoder: EventStreamEncoder, address: str, channels: Channels, start: Start) -> None:
         self._server.turn.enter()
-        self.session = self._server.pusher.open(self, (encoder, encoder), app, address, is_mute=True)
-        if grant is not None:
-            grants.keep(self.session, wanted.channel, grant)
-        subscribing.begin(self.session, wanted, app.prefix + wanted.channel.encode())
+        self.session = self._server.pusher.open(self, (encoder, encoder), app, address, is_mute=True, kind=Listener)
+        assert isinstance(self.session, Listener)
+        self.session.listen(channels, start)
 
     def refuse(self, failure: Failure) -> None:
         """Refuses with a code that says whether to reconnect. A browser could not read an HTTP error."""

@@ -22,11 +22,14 @@ from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus._native import Intake, Request
+from riverbus.core.access.tokens import bearer_of
 from riverbus.core.model.counters import API_CROWDED, CLIENTS_MEMORY, WEB_FULL, WEB_REFUSED
 from riverbus.core.model.membership import name_of
-from riverbus.core.pusher import grants, subscribing
+from riverbus.core.pusher import grants, listeners
+from riverbus.core.pusher.listeners import Credentials
 from riverbus.core.pusher.session import WebSession
-from riverbus.messages.pusher import App, Failure, Join
+from riverbus.messages.event_streams import id_bytes_max
+from riverbus.messages.pusher import App, BadRequest, Failure
 from riverbus.runtime.config.units import Address, Network
 from riverbus.runtime.descriptors import are_short
 from riverbus.runtime.http_server import HttpServer, Settings, connection_of
@@ -41,10 +44,7 @@ from riverbus.runtime.streams.responses import METHODS
 from riverbus.runtime.streams.routes import FOLDER, NO_APP, StreamRoutes
 from riverbus.runtime.turn import Core, Turn
 from riverbus.wire import event_stream
-from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.pusher.encoder import PusherEncoder
-from riverbus.wire.pusher.reading import read_since
-from riverbus.wire.redis.parsing import CommandError
 
 if TYPE_CHECKING:
     from riverbus.runtime.pusher.webhooks import HttpPoster
@@ -221,32 +221,37 @@ class PusherServer:
         return None
 
     def _open_stream(self, exchange: Exchange, address: str) -> Response | None:
-        """At `/sse/KEY/CHANNEL`. A browser reconnects only after a status of 200."""
+        """At `/sse/KEY/CHANNEL,CHANNEL`. A browser reconnects only after a status of 200. Raises BadRequest."""
         request, transport = exchange.request, exchange.request.connection.transport
-        app_key, _, channel = exchange.target.path.removeprefix(f"{exchange.target.prefix}/sse/").partition("/")
-        query = dict(parse_qsl(request.query))
+        app_key, _, rest = exchange.target.path.removeprefix(f"{exchange.target.prefix}/sse/").partition("/")
         app = self._admit(app_key, request, address)
         if isinstance(app, Failure):
             if app.code < 4100:
                 return text(403, app.message)
             _begin_stream(request, is_over=True)
             return None
-        since = request.header(b"last-event-id") or query.get("since")
-        try:
-            start = None if since is None else read_since(since)
-        except CommandError:
-            return text(400, f"{since!r} is no id, `now` or number of events such as -50")
-        scheme, _, credential = request.header(b"authorization").partition(" ")
-        bearer = credential.strip() if scheme.lower() == "bearer" else ""
-        access = subscribing.stream_access(self.pusher.tokens, app, channel, query, bearer, time.time())
-        if isinstance(access, tuple):
-            return text(access[1], access[0])
+        query = dict(pairs := parse_qsl(request.query))
+        start = event_stream.read_start(request.header(b"last-event-id") or query.get("since"))
+        bearer = bearer_of(request.headers.get(b"authorization", b"")) or b""
+        given = Credentials(query, [value for name, value in pairs if name == "auth"], bearer.decode("latin-1"))
+        names = [rest] if "/" in rest or not rest else event_stream.read_names(request.path.rpartition("/")[2])
+        channels = listeners.admit(self.pusher.tokens, app, names, given, time.time())
+        self._check_room(request, len(channels.grants))
         _begin_stream(request, is_over=request.method == "HEAD")
         if not request.is_answered:
-            wanted = Join(channel, since=start)
-            WebConnection(self, transport).listen(app, EventStreamEncoder(app.id), address, wanted, access)
+            encoder = event_stream.encoder_for(app, len(channels.grants))
+            WebConnection(self, transport).listen(app, encoder, address, channels, start)
             request.connection.detach()
         return None
+
+    def _check_room(self, request: Request, channels: int) -> None:
+        """Refuses a stream now that could not come back with its longest id. Raises BadRequest."""
+        id_bytes = id_bytes_max(channels, len(self.pusher.registry.backend.view.shards))
+        most = limits.HTTP_HEAD_BYTES_MAX - limits.SSE_HEADERS_BYTES - id_bytes
+        if channels > 1 and len(request.path) + len(request.query) > most:
+            raise BadRequest(
+                414, f"with so many channels the URL may have {most} bytes, to leave room for Last-Event-ID"
+            )
 
     def take_over(self, request: Request) -> WebConnection:
         """The rest of the connection is an event stream, whose head is written. It still needs its session."""

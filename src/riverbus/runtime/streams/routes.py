@@ -17,6 +17,7 @@ from urllib.parse import quote
 from riverbus import limits
 from riverbus._native import Request
 from riverbus.commands.http_streams import StreamDelete, StreamVerdict, StreamWrite
+from riverbus.core.access.tokens import bearer_of
 from riverbus.core.model.counters import WEB_FULL, WEB_REFUSED, WEB_UNSIGNED
 from riverbus.core.ports.interfaces import Output
 from riverbus.core.pusher.session import WebSession
@@ -109,8 +110,7 @@ class StreamRoutes:
             raise BadRequest(403, "a stream is no script, style, image or frame: read it by fetch or EventSource")
         (name, key), writes = requests.read_name(app, params["name"]), request.method not in GET
         query = requests.read_query(request.query) if request.query else {}
-        header = headers.get(b"authorization", b"")
-        bearer = header[7:].lstrip() if header[:7].lower() == b"bearer " else None
+        bearer = bearer_of(headers.get(b"authorization", b""))
         if not self.server.turn.has_begun:
             self.server.turn.enter()  # a token needs the time
         try:

@@ -1,0 +1,272 @@
+"""The reader of an event stream of channels: which of them it may have, and how far it has come.
+
+It subscribes to each like any web client. With one channel an event's id is that of its message, so all readers get the
+same bytes. With several the id is a `Position` (messages/event_streams.py), which `own_part` adds as the output is
+taken. Invariants:
+- Every id that is written is exact: a reader that comes back with it gets all that follows, and nothing else.
+- No id is written before all channels have begun.
+- A shard's time advances only with what was delivered while no channel lagged. Only that comes in the log's order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple, TypeAlias
+
+from riverbus import limits
+from riverbus.core.access.tokens import Grant, Tokens
+from riverbus.core.delivery.catch_up import CatchUp
+from riverbus.core.journal.journal import Key
+from riverbus.core.ports.interfaces import ReadResult
+from riverbus.core.ports.queries import AppliedTime
+from riverbus.core.pusher import grants, subscribing
+from riverbus.core.pusher.session import WebSession
+from riverbus.messages import SEQ_MAX, MessageId
+from riverbus.messages.event_streams import Events, Position, digest_of
+from riverbus.messages.pusher import CHANNEL_NAME, App, BadRequest, Join
+
+Start: TypeAlias = Position | MessageId | int | None  # as `Join.since`, or where an earlier stream was
+_JOIN_US = 40  # and one more for each event of history that is looked up
+_AHEAD_MS = 1000  # an id that is further ahead of the shard's clock was invented by XADD
+_SHOWN_LENGTH = 50  # of a name that is refused
+_COMMA = "write a comma in a name as %2C"
+
+
+class Credentials(NamedTuple):
+    query: Mapping[str, str]
+    auths: Sequence[str]  # all values of `auth`: a signature for each private channel, in the order of the list
+    bearer: str
+
+
+class Channels(NamedTuple):
+    """The names that a reader gets, each with its grant if it needs one.
+
+    A comma is legal in a name, so `a,b` may also mean one channel. That is `whole`. It is read too, and its events have
+    the format of a stream of one channel.
+    """
+
+    grants: dict[str, Grant | None]
+    whole: str | None = None
+
+
+def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, now_s: float) -> Channels:
+    """All channels or none. Raises BadRequest."""
+    access = partial(subscribing.stream_access, tokens, app, bearer=given.bearer, now_s=now_s)
+    whole = ",".join(names)
+    of_whole = access(whole, given.query)
+    if len(names) > 1:
+        _check_list(app, names)
+    private = [name for name in names if name.startswith(subscribing.PRIVATE)]
+    signatures = dict(zip(private, [auth for auth in given.auths if ":" in auth][-len(private) :], strict=False))
+    allowed: dict[str, Grant | None] = {}
+    for name in names:
+        found = access(name, {**given.query, "auth": signatures.get(name, "")} if signatures else given.query)
+        if not isinstance(found, tuple):
+            allowed[name] = found
+        elif not allowed and not isinstance(of_whole, tuple):  # the backend has meant one channel
+            return Channels({whole: of_whole})
+        else:
+            raise BadRequest(found[1], found[0] if len(names) == 1 else f"{name}: {found[0]}")
+    if len(names) == 1 or isinstance(of_whole, tuple):
+        return Channels(allowed)
+    return Channels({**allowed, whole: of_whole}, whole)
+
+
+def _check_list(app: App, names: Sequence[str]) -> None:
+    if len(names) > app.channels_max:
+        raise BadRequest(400, subscribing.TOO_MANY.format(app.channels_max))
+    if len(names) > limits.SSE_CHANNELS_MAX:
+        raise BadRequest(400, f"an event stream may have {limits.SSE_CHANNELS_MAX} channels: open a second one")
+    seen: dict[bytes, str] = {}
+    for number, name in enumerate(names, 1):
+        if not name:
+            raise BadRequest(400, f"channel {number} of the list has no name: {_COMMA}")
+        if CHANNEL_NAME.fullmatch(name) is None:
+            raise BadRequest(400, f"{name[:_SHOWN_LENGTH]!r}: {subscribing.NO_NAME}")
+        if (earlier := seen.get(digest := digest_of(app.prefix + name.encode()))) == name:
+            raise BadRequest(400, f"{name} is in the list twice: {_COMMA}")
+        if earlier is not None:
+            raise BadRequest(400, f"{earlier} and {name} can't share a stream: its ids would not tell them apart")
+        seen[digest] = name
+
+
+class _Mark(bytes):
+    """A place in the output where the reader gets an id without an event. It has all that is before `times`."""
+
+    times: Mapping[int, int]
+
+
+class Listener(WebSession):
+    """Call `listen` first. Takes of the output are told apart by `taken_bytes`, which changes after each."""
+
+    __slots__ = ("_began", "_cut_at", "_has_ids", "_late_at", "_room", "_waiting", "_whole", "position")
+
+    def __init__(self, *known: Any) -> None:
+        super().__init__(*known)
+        self.position: Position | None = None  # as far as the output is taken. None: there is one channel
+        self._waiting: list[Join] = []  # the next one is last. It leaves when it has begun
+        self._began: dict[int, int] = {}  # by shard: the time of the request, if there are several channels
+        self._whole = b""
+        self._has_ids = False  # the first id is taken
+        self._late_at = -1  # this take has events that came while a channel lagged
+        self._cut_at = -1  # the rest of this take is left to the cursors
+        self._room = -1, 0  # a take, and the bytes that its ids may still have
+
+    # --- the channels begin -------------------------------------------------------------------------------------------
+
+    def listen(self, channels: Channels, start: Start) -> None:
+        for name, grant in reversed(channels.grants.items()):
+            channel = self.app.prefix + name.encode()
+            since = start.after(channel, self.backend.shard_of(channel)) if isinstance(start, Position) else start
+            self._waiting.append(Join(name, since=since or None))
+            if grant is not None:
+                grants.keep(self, name, grant)
+        if len(self._waiting) > 1:
+            shards = sorted({self.backend.shard_of(self.app.prefix + name.encode()) for name in channels.grants})
+            self.position = Position(applied := self._applied_times(shards))
+            self._began = {shard: max(applied[shard], self.backend.time_ms(shard)) for shard in shards}
+        if channels.whole is not None:
+            self._whole = self.app.prefix + channels.whole.encode()
+        self._join_next()
+
+    def _join_next(self) -> None:
+        wanted = self._waiting[-1]
+        channel = self.app.prefix + wanted.channel.encode()
+        subscribing.begin(self, wanted, channel, partial(self._on_joined, channel))
+
+    def _on_joined(self, channel: bytes) -> None:
+        self._waiting.pop()
+        if self.position is None:
+            return
+        shard, history = self.backend.shard_of(channel), self.backend.history
+        last = history.last_id(channel)
+        start = (self.catch_up and self.catch_up.offset_in(("bus", channel, None))) or last
+        if start.ms >= self.position.times[shard] or (start != last and start < history.end(channel)):
+            self.position.pin(channel, shard, start)
+        if not self._waiting:
+            self._mark({})
+        self.want_turn()
+
+    def missed_since(self, channel: bytes) -> MessageId | None:
+        """The response has begun, so a channel that had to wait for the others gets what was published meanwhile."""
+        shard = self.backend.shard_of(channel)
+        if not self._began or self.backend.history.last_id(channel).ms > self.backend.time_ms(shard) + _AHEAD_MS:
+            return None
+        return MessageId(self._began[shard], SEQ_MAX)
+
+    def on_cache_miss(self, channel: bytes) -> None:
+        """Most likely the backend knows no channel of the whole list's name."""
+        if channel != self._whole:
+            super().on_cache_miss(channel)
+
+    def resume(self) -> None:
+        """Cursors are served only when all channels have begun."""
+        queue = self.registry.queue
+        while self._waiting and not self.is_joining and not self.is_closed and not self.is_closing:
+            since = self._waiting[-1].since
+            self._join_next()
+            queue.spend(_JOIN_US + (min(since, subscribing.HISTORY_EVENTS_MAX) if isinstance(since, int) else 0))
+            if queue.left <= 0:
+                return
+        if not self._waiting:
+            super().resume()
+            self._drop_passed_cursors()
+
+    def _drop_passed_cursors(self) -> None:
+        """The cursor of a quiet channel is ahead of it, and would sleep until its next event. That keeps up the lag."""
+        catch_up, backend = self.catch_up, self.backend
+        if self.position is None or catch_up is None or catch_up.is_empty:
+            return
+        self.registry.fanout.spill()
+        if not catch_up.has_work:
+            times = self._applied_times(self._began)
+            if passed := {key[1] for key, after in catch_up.cursors() if after.ms < times[backend.shard_of(key[1])]}:
+                catch_up.forget("bus", passed)
+                self.want_turn()
+
+    def _applied_times(self, shards: Iterable[int]) -> dict[int, int]:
+        return {shard: self.backend.query(shard, AppliedTime()) for shard in shards}
+
+    # --- ids ----------------------------------------------------------------------------------------------------------
+
+    def poll(self, now: float) -> None:
+        """A quiet stream gets a newer id. An old one would bring gaps for channels that their shard has forgotten."""
+        super().poll(now)
+        if self.position is None or self._waiting:
+            return
+        self.registry.fanout.spill()
+        if self.is_lagging:
+            self.want_turn()
+        elif (times := self._applied_times(self._began)) != self.position.times:
+            self._mark(times)
+
+    def _mark(self, times: Mapping[int, int]) -> None:
+        mark = _Mark()
+        mark.times = times
+        self.send(mark)
+
+    def need_catch_up(self) -> CatchUp:
+        if self.catch_up is None:
+            self.catch_up = _CatchUp(self)
+        return super().need_catch_up()
+
+    def deliver(self, data: bytes) -> None:
+        """Only cursors call this, and the fan-out for a session that lags. Other deliveries never leave the crate."""
+        self._late_at = self.taken_bytes
+        super().deliver(data)
+
+    def own_part(self, frames: bytes) -> bytes:
+        position, take = self.position, self.taken_bytes
+        assert position is not None
+        if not isinstance(frames, Events):
+            assert isinstance(frames, _Mark)
+            return self._take_mark(position, frames)
+        events = (frames.channel == self._whole and frames.unnamed) or frames
+        if not events.ids:
+            return bytes(events)
+        if events.shard < 0:
+            self._place(events)
+        if not self._has_ids and events.ids[-1] <= position.after(events.channel, events.shard):
+            return bytes(events)  # the gap before a history that was asked for
+        room = self._room[1] if self._room[0] == take else limits.SSE_IDS_BYTES_MAX
+        if not self._has_ids or self._cut_at == take or room <= 0:
+            self._cut(position, events)
+            return b""
+        if events.time_ms > position.times[events.shard] and self._late_at != take:
+            position.advance(events.shard, events.time_ms)
+        data, count, id_bytes = position.take(events, room)
+        self._room = take, room - id_bytes
+        if count < len(events.ids):
+            self._cut(position, events)
+        return data
+
+    def _take_mark(self, position: Position, mark: _Mark) -> bytes:
+        self._has_ids = True
+        for shard, time_ms in mark.times.items():
+            if time_ms > position.times[shard] and self._cut_at != self.taken_bytes:
+                position.advance(shard, time_ms)
+        return position.without_event()
+
+    def _place(self, events: Events) -> None:
+        """An id tells the log's time, unless XADD has given the channel an id in the future."""
+        events.shard = self.backend.shard_of(events.channel)
+        if events.first.ms <= self.backend.query(events.shard, AppliedTime()):
+            events.time_ms = events.first.ms
+
+    def _cut(self, position: Position, events: Events) -> None:
+        """What the reader lacks of this channel is read from history later."""
+        self._cut_at = self.taken_bytes
+        self.need_catch_up().restart(("bus", events.channel, None), position.after(events.channel, events.shard))
+        self.want_turn()
+
+
+class _CatchUp(CatchUp):
+    """The ids count as read too. Otherwise a round would read far more than a take has room for."""
+
+    __slots__ = ()
+    _session: Listener
+
+    def _serve_one(self, key: Key, result: ReadResult) -> int:
+        id_bytes = len(bytes(self._session.position or b""))
+        return super()._serve_one(key, result) + id_bytes * sum([len(payloads) for _, _, payloads in result.runs])

@@ -1,0 +1,158 @@
+"""Event streams of several channels over real sockets: their URL, who may read them, and a node that is killed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import httpx
+import pytest
+from msgspec.structs import replace
+
+from riverbus import limits
+from riverbus.core.pusher.signatures import sign
+from riverbus.runtime.config.apps import BUILT_IN
+from tests.kit.cluster import Cluster, Node, make_cluster, supervised
+from tests.kit.edges import home_of, new_edge, take_edges
+from tests.runtime.pusher.edges import Front, serving
+from tests.runtime.pusher.test_tokens import APP, BACKEND
+
+EXPIRES = 2**40
+
+
+def signed(*channels: str) -> str:
+    signatures = [f"&auth=key:{sign(APP.secret, f'sse:{EXPIRES}:{channel}')}" for channel in channels]
+    return f"expires={EXPIRES}{''.join(signatures)}"
+
+
+async def heard(front: Front, path: str, count: int, **headers: str) -> list[str]:
+    """The names and data of the first events of a stream that begins with its history."""
+    found = []
+    async with front.stream(f"/sse/key/{path}&since=-9", **headers) as lines:
+        while sum(line.startswith("data") for line in found) < count:
+            found.append(await anext(lines))
+    return [line.partition(": ")[2] for line in found if line.startswith(("event", "data"))]
+
+
+def numbered(count: int, name: str = "c") -> str:
+    return ",".join(f"{name}{number}" for number in range(count))
+
+
+async def test_a_bad_list_is_refused_with_its_cause() -> None:
+    large = replace(APP, id="2", key="large", prefix=b"2:", channels_max=4096)
+    async with asyncio.timeout(30), serving(replace(APP, channels_max=3), large) as front:
+        for path, status, cause in [
+            ("key/a,b,a", 400, "a is in the list twice"),
+            ("key/a,,b", 400, "channel 2 of the list has no name"),
+            ("key/a,", 400, "channel 2 of the list has no name"),
+            ("key/a,b%20c", 400, "'b c': a channel's name has"),
+            ("key/a,b/c", 400, "a channel's name has"),
+            ("key/a,b?since=~no", 400, "is no id"),
+            ("key/a,b,c,d", 400, "3 channels: the app's setting is channels_per_connection"),
+            (f"large/{numbered(limits.SSE_CHANNELS_MAX + 1)}", 400, f"may have {limits.SSE_CHANNELS_MAX} channels"),
+            (f"large/{numbered(300, 'x' * 30)}", 414, "room for Last-Event-ID"),
+        ]:
+            answer = await front.client.get(f"/sse/{path}")
+            assert (answer.status_code, cause in answer.text) == (status, True), answer.text
+        assert not front.server.pusher.sessions
+        for path in ("key/a,b,c", "key/a%2C%2Ca", f"large/{numbered(limits.SSE_CHANNELS_MAX)}"):
+            assert (await front.client.head(f"/sse/{path}")).status_code == 200
+
+
+async def test_private_channels_need_a_token_or_a_signature_each_and_one_refusal_refuses_all() -> None:
+    token, both = BACKEND.token(subscribe=["private-a*", "presence-b"]), "private-a,c,presence-b"
+    events = ["private-a:message", "1", "c:message", "2", "presence-b:message", "3"]
+    async with asyncio.timeout(30), serving(APP) as front:
+        for number, name in enumerate(both.split(","), 1):
+            front.publish(f"1:{name}".encode(), b"%d" % number)
+        for query in (f"token={token}", f"auth={token}", signed("private-a", "presence-b")):
+            assert await heard(front, f"{both}?{query}", 3) == events
+        assert await heard(front, f"{both}?", 3, authorization=f"Bearer {token}") == events
+        for path, status, cause in [
+            ("c,private-a", 401, "private-a: auth is not"),
+            (f"{both}?{signed('private-a')}", 401, "presence-b: auth is not"),
+            (f"{both}?{signed('presence-b', 'private-a')}", 401, "private-a: auth is not"),
+            (f"private-a,private-x?token={token}", 403, "private-x: the token's rights"),
+            (f"c,private-a?token={BACKEND.token(subscribe='*', write='*')}", 401, "must not be in a URL"),
+        ]:
+            answer = await front.client.get(f"/sse/key/{path}")
+            assert (answer.status_code, cause in answer.text) == (status, True), answer.text
+
+
+async def test_the_right_to_a_name_with_a_comma_opens_that_channel_as_before_and_none_of_its_parts() -> None:
+    name = "private-a,private-b"
+    async with asyncio.timeout(30), serving(APP) as front:
+        for channel in ("private-a", "private-b", name):
+            front.publish(f"1:{channel}".encode(), channel.encode())
+        for query in (signed(name), f"token={BACKEND.token(subscribe=name)}"):
+            assert await heard(front, f"{name}?{query}", 1) == [name]
+
+
+async def test_a_revoked_token_ends_a_stream_of_several_channels(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "WEB_POLL_S", 2)
+    path = f"/sse/key/a,private-b?token={BACKEND.token('ann', subscribe='private-b')}"
+    async with asyncio.timeout(30), serving(APP) as front, front.stream(path) as lines:
+        await BACKEND.revoke_tokens(f"http://{front.address}", "ann")
+        assert "revoked" in [line async for line in lines][-1]
+
+
+class Reader:
+    """It has the data of each channel's events, and the id of the last."""
+
+    def __init__(self, names: list[str]) -> None:
+        self.events: dict[str, list[str]] = {name: [] for name in names}
+        self.last_id = ""
+
+    @asynccontextmanager
+    async def at(self, node: Node) -> AsyncIterator[None]:
+        url = f"http://127.0.0.1:{node.http_port}/sse/{BUILT_IN.key}/{','.join(self.events)}"
+        async with (
+            httpx.AsyncClient(trust_env=False, timeout=60) as client,
+            client.stream("GET", url, headers={"last-event-id": self.last_id}) as answer,
+        ):
+            assert answer.status_code == 200
+            self._lines = answer.aiter_lines()
+            await self.read(0)
+            yield
+
+    async def read(self, count: int) -> None:
+        """Until it has an id, and so many events in all."""
+        fields: dict[str, str] = {}
+        while not self.last_id or sum(map(len, self.events.values())) < count:
+            if line := await anext(self._lines):
+                fields.update([line.partition(": ")[::2]])
+                continue
+            self.last_id = fields.get("id", self.last_id)
+            if "data" in fields:
+                self.events[fields["event"].removesuffix(":message")].append(fields["data"])
+            fields = {}
+
+
+@pytest.mark.full
+async def test_a_stream_goes_from_a_killed_node_to_a_worker_and_an_edge_and_has_each_event_once(tmp_path) -> None:
+    cluster, names = make_cluster(tmp_path, shards=4), numbered(8).split(",")
+    killed, with_worker, home = cluster.nodes
+    with_worker.arguments += ["--workers", "1"]
+    take_edges(home)
+    edge, reader = new_edge(tmp_path, 101, [home_of(home)]), Reader([*names, "quiet"])
+    async with supervised(Cluster([*cluster.nodes, edge])), cluster.connect(60) as bus, asyncio.timeout(120):
+
+        async def publish(number: int) -> None:
+            await asyncio.gather(*(bus.publish(name, str(number)) for name in names))
+
+        async with reader.at(killed):
+            await publish(0)
+            await reader.read(5)
+            await killed.kill()
+        await publish(1)
+        async with reader.at(with_worker):
+            await publish(2)
+            await reader.read(19)
+        await publish(3)
+        await edge.wait_ready()
+        async with reader.at(edge):
+            await bus.publish("quiet", "at last")
+            await publish(4)
+            await reader.read(41)
+    assert reader.events == {name: list("01234") for name in names} | {"quiet": ["at last"]}
