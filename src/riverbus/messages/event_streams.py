@@ -4,7 +4,7 @@ An id is a `Position`. It has a time for each shard, and says that the reader ha
 of which this does not say enough is *pinned*: the id also has the id of its last event. Pins name their channels by a
 digest, so an id is valid for any list of channels.
 
-As text, an id is a sequence of items in any order. Each is `~` and bytes in base64url, whose length tells their kind:
+As text, an id is a sequence of items in any order. Each is `~` and bytes in base64url, whose length decides their kind:
 - 7 bytes: a shard and its time;
 - 11 to 19 bytes: a digest, 6 bytes of milliseconds and a sequence number. This is the first id that the reader lacks;
 - 21 bytes: the same with 8 bytes for each number.

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from riverbus import limits
 from riverbus.core.model.rules import NONE, ChannelRule, Rules
 from riverbus.core.pusher import listeners
-from riverbus.core.pusher.listeners import Credentials, Listener
+from riverbus.core.pusher.listeners import Credentials, WebListener
 from riverbus.core.pusher.service import PusherService
 from riverbus.messages import MessageId
 from riverbus.messages.event_streams import Position, id_bytes_max
@@ -36,7 +36,7 @@ class Source:
         names = event_stream.read_names(self.channels)
         channels = listeners.admit(pusher.tokens, self.app, names, Credentials({}, [], ""), 0.0)
         encoder, self.output = event_stream.encoder_for(self.app, len(channels.grants)), FakeOutput()
-        self.session = pusher.open(self.output, (encoder, encoder), self.app, "test", is_mute=True, kind=Listener)
+        self.session = pusher.open(self.output, (encoder, encoder), self.app, "test", is_mute=True, kind=WebListener)
         self.session.listen(channels, event_stream.read_start(self.last_id))
 
     def read(self, share: float = 1.0) -> list[tuple[str, str]]:
@@ -236,6 +236,24 @@ def test_a_quiet_stream_gets_a_newer_id_without_an_event() -> None:
     assert source.read() == [("a:message", "1")]
     assert Position.read(source.last_id).times == {0: bus.home.engine.local.machines[0].time_ms}
     assert len(source.last_id) == 11
+
+
+def test_a_newer_id_does_not_pass_events_that_had_no_room_in_its_write(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "SSE_IDS_BYTES_MAX", 1)
+    bus = Bus()
+    source = bus.listen("a,b")
+    with monkeypatch.context() as unflushed:
+        unflushed.setattr(bus.home, "end_turn", lambda: (bus.home.engine.end_turn(lambda: None), bus.home.sync_log()))
+        unflushed.setattr(bus.home, "settle", lambda: [bus.home.end_turn() for _ in range(20)])
+        for event in ("a 1", "b 1", "other 1"):
+            bus.say(event)
+        source.session.poll(bus.home.now)
+    source.output.write(source.session.take_output())
+    source.leave()
+    source.connect(bus.pusher)
+    bus.home.settle()
+    assert [each.name for each in source.heard] == ["a:message"]
+    assert source.read() == [("b:message", "1")]
 
 
 def test_a_gap_is_reported_once_and_for_its_channel() -> None:

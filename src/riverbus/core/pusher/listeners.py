@@ -39,7 +39,7 @@ class Credentials(NamedTuple):
     bearer: str
 
 
-class Channels(NamedTuple):
+class Admitted(NamedTuple):
     """The names that a reader gets, each with its grant if it needs one.
 
     A comma is legal in a name, so `a,b` may also mean one channel. That is `whole`. It is read too, and its events have
@@ -50,14 +50,14 @@ class Channels(NamedTuple):
     whole: str | None = None
 
 
-def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, now_s: float) -> Channels:
+def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, now_s: float) -> Admitted:
     """All channels or none. Raises BadRequest."""
     access = partial(subscribing.stream_access, tokens, app, bearer=given.bearer, now_s=now_s)
     whole = ",".join(names)
     of_whole = access(whole, given.query)
     if len(names) > 1:
         _check_list(app, names)
-    private = [name for name in names if name.startswith(subscribing.PRIVATE)]
+    private = [name for name in names if subscribing.is_private(name)]
     signatures = dict(zip(private, [auth for auth in given.auths if ":" in auth][-len(private) :], strict=False))
     allowed: dict[str, Grant | None] = {}
     for name in names:
@@ -65,12 +65,12 @@ def admit(tokens: Tokens, app: App, names: Sequence[str], given: Credentials, no
         if not isinstance(found, tuple):
             allowed[name] = found
         elif not allowed and not isinstance(of_whole, tuple):  # the backend has meant one channel
-            return Channels({whole: of_whole})
+            return Admitted({whole: of_whole})
         else:
             raise BadRequest(found[1], found[0] if len(names) == 1 else f"{name}: {found[0]}")
     if len(names) == 1 or isinstance(of_whole, tuple):
-        return Channels(allowed)
-    return Channels({**allowed, whole: of_whole}, whole)
+        return Admitted(allowed)
+    return Admitted({**allowed, whole: of_whole}, whole)
 
 
 def _check_list(app: App, names: Sequence[str]) -> None:
@@ -92,12 +92,12 @@ def _check_list(app: App, names: Sequence[str]) -> None:
 
 
 class _Mark(bytes):
-    """A place in the output where the reader gets an id without an event. It has all that is before `times`."""
+    """A piece of output by which the reader gets an id without an event. It has all that is before `times`."""
 
     times: Mapping[int, int]
 
 
-class Listener(WebSession):
+class WebListener(WebSession):
     """Call `listen` first. Takes of the output are told apart by `taken_bytes`, which changes after each."""
 
     __slots__ = ("_began", "_cut_at", "_has_ids", "_late_at", "_room", "_waiting", "_whole", "position")
@@ -115,7 +115,7 @@ class Listener(WebSession):
 
     # --- the channels begin -------------------------------------------------------------------------------------------
 
-    def listen(self, channels: Channels, start: Start) -> None:
+    def listen(self, channels: Admitted, start: Start) -> None:
         for name, grant in reversed(channels.grants.items()):
             channel = self.app.prefix + name.encode()
             since = start.after(channel, self.backend.shard_of(channel)) if isinstance(start, Position) else start
@@ -226,7 +226,7 @@ class Listener(WebSession):
         if not events.ids:
             return bytes(events)
         if events.shard < 0:
-            self._place(events)
+            self._locate(events)
         if not self._has_ids and events.ids[-1] <= position.after(events.channel, events.shard):
             return bytes(events)  # the gap before a history that was asked for
         room = self._room[1] if self._room[0] == take else limits.SSE_IDS_BYTES_MAX
@@ -248,8 +248,8 @@ class Listener(WebSession):
                 position.advance(shard, time_ms)
         return position.without_event()
 
-    def _place(self, events: Events) -> None:
-        """An id tells the log's time, unless XADD has given the channel an id in the future."""
+    def _locate(self, events: Events) -> None:
+        """An id has the log's time, unless XADD has given the channel an id in the future."""
         events.shard = self.backend.shard_of(events.channel)
         if events.first.ms <= self.backend.query(events.shard, AppliedTime()):
             events.time_ms = events.first.ms
@@ -265,7 +265,7 @@ class _CatchUp(CatchUp):
     """The ids count as read too. Otherwise a round would read far more than a take has room for."""
 
     __slots__ = ()
-    _session: Listener
+    _session: WebListener
 
     def _serve_one(self, key: Key, result: ReadResult) -> int:
         id_bytes = len(bytes(self._session.position or b""))

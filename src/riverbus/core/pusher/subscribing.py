@@ -39,14 +39,14 @@ TOO_MANY = "a connection may have {} channels: the app's setting is channels_per
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _NO_RIGHT = "the token's rights.subscribe does not have {}"
 _PRESENCE = "presence-"
-PRIVATE = ("private-", _PRESENCE)
+_PRIVATE = ("private-", _PRESENCE)
 _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
 
 
 def join(presence: Presence, session: WebSession, wanted: Join) -> None:
     name = wanted.channel
     channel = session.app.prefix + name.encode()
-    grant = grants.grant_of(session, wanted.auth) if name.startswith(PRIVATE) and is_token(wanted.auth) else None
+    grant = grants.grant_of(session, wanted.auth) if name.startswith(_PRIVATE) and is_token(wanted.auth) else None
     if (refusal := _refusal(session, wanted, channel, grant)) is not None:
         refuse(session, name, *refusal)
         return
@@ -164,7 +164,7 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
     if len(recent) > HISTORY_EVENTS_MAX:
         session.send(session.encoder.gap("bus", channel, None, ID_MIN, start))
     session.subscribe("bus", channel)
-    session.is_let_in = session.is_let_in or name.startswith(PRIVATE)
+    session.is_let_in = session.is_let_in or name.startswith(_PRIVATE)
     if cached is not None and start == cached.id.previous() and _may_spare(session, cached):
         # The client was excluded from this event as its sender. It has left the channel since, and may have lost it.
         session.send(bytes(session.encoder.deliver("bus", channel, None, cached.id, [cached.body])))
@@ -196,7 +196,7 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
             return _NO_RIGHT.format(name), 403
         if grant.user is None and name.startswith(_PRESENCE):
             return "the token has no sub, which a presence channel needs", 403
-    elif name.startswith(PRIVATE):
+    elif name.startswith(_PRIVATE):
         texts = _signed_texts(session.socket_id, wanted)
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
             return f"auth is not the signature of {texts[0]} by this app's secret", 401
@@ -227,6 +227,11 @@ def _signed_texts(socket_id: str, wanted: Join) -> list[str]:
     return [bare] if wanted.channel_data is None else [bare, f"{bare}:"]
 
 
+def is_private(name: str) -> bool:
+    """Presence channels are too."""
+    return name.startswith(_PRIVATE)
+
+
 def stream_access(
     tokens: Tokens, app: App, name: str, query: Mapping[str, str], bearer: str, now_s: float
 ) -> Grant | tuple[str, int] | None:
@@ -237,11 +242,11 @@ def stream_access(
     if CHANNEL_NAME.fullmatch(name) is None:
         return NO_NAME, 400
     in_url, has_signature = grants.url_token(query), ":" in query.get("auth", "")
-    if name.startswith(PRIVATE) and not has_signature and (token := in_url or bearer):
+    if name.startswith(_PRIVATE) and not has_signature and (token := in_url or bearer):
         if isinstance(grant := tokens.check(app, token, now_s, bool(in_url)), str):
             return grant, 401
         return grant if grant.may_subscribe(name) else (_NO_RIGHT.format(name), 403)
-    if name.startswith(PRIVATE):
+    if name.startswith(_PRIVATE):
         expires = query.get("expires", "")
         if not is_authorized(app, query.get("auth", ""), f"sse:{expires}:{name}"):
             return f"auth is not the signature of sse:{expires}:{name} by this app's secret", 401

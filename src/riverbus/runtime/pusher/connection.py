@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from riverbus import limits
 from riverbus._native import Answer, WebSocketReader
-from riverbus.core.pusher.listeners import Channels, Listener, Start
+from riverbus.core.pusher.listeners import Admitted, Start, WebListener
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure
 from riverbus.runtime.clients.output import ClientSocket
@@ -58,10 +58,10 @@ class WebConnection(ClientSocket):
         if name != web_client:
             self.session.fail(_NO_RESUME)
 
-    def listen(self, app: App, encoder: EventStreamEncoder, address: str, channels: Channels, start: Start) -> None:
+    def listen(self, app: App, encoder: EventStreamEncoder, address: str, channels: Admitted, start: Start) -> None:
         self._server.turn.enter()
-        self.session = self._server.pusher.open(self, (encoder, encoder), app, address, is_mute=True, kind=Listener)
-        assert isinstance(self.session, Listener)
+        self.session = self._server.pusher.open(self, (encoder, encoder), app, address, is_mute=True, kind=WebListener)
+        assert isinstance(self.session, WebListener)
         self.session.listen(channels, start)
 
     def refuse(self, failure: Failure) -> None:
