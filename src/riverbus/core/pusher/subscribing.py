@@ -36,6 +36,7 @@ SUCCEEDED, FAILED, CACHE_MISS = (
     "pusher:cache_miss",
 )
 NO_NAME = f"a channel's name has 1 to {limits.WEB_CHANNEL_LENGTH_MAX} of the characters A-Z a-z 0-9 _-=@,.;"
+TOO_MANY = "a connection may have {} channels: the app's setting is channels_per_connection"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _NO_RIGHT = "the token's rights.subscribe does not have {}"
 _PRESENCE = "presence-"
@@ -175,13 +176,13 @@ def confirm(session: WebSession, wanted: Join, channel: bytes, recent: list[Mess
         session.need_catch_up().restart(("bus", channel, None), start)
         session.want_turn()
     elif not isinstance(since, MessageId) and _CACHE.match(name):
-        session.pusher.on_cache_miss(session, channel)
+        session.on_cache_miss(channel)
 
 
 def _may_spare(session: WebSession, message: Message) -> bool:
     """Might the event exclude this client? If not, the client gets it by reading the history."""
     is_event = message.kind in (Kind.PUBLISH, Kind.SPUBLISH)
-    return is_event and any(socket.encode() in message.body for socket in session.sockets)
+    return is_event and not session.is_mute and any(socket.encode() in message.body for socket in session.sockets)
 
 
 def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | str | None) -> tuple[str, int] | None:
@@ -204,7 +205,7 @@ def _refusal(session: WebSession, wanted: Join, channel: bytes, grant: Grant | s
         if not any(is_authorized(app, wanted.auth, text) for text in texts):
             return auth_refusal(app, wanted.auth, texts[0]), 401
     if _is_one_too_many(session, channel):
-        return f"a connection may have {app.channels_max} channels: the app's setting is channels_per_connection", 413
+        return TOO_MANY.format(app.channels_max), 413
     held = session.subscribed["bus"]
     is_extra = len(held) + len(session.joining) >= limits.WEB_CHANNELS_MAX and channel not in held
     if is_extra and not session.pusher.registry.has_room_for_subscriptions:
@@ -231,10 +232,15 @@ def _signed_texts(socket_id: str, wanted: Join) -> list[str]:
     return [bare] if wanted.channel_data is None else [bare, f"{bare}:"]
 
 
+def is_private(name: str) -> bool:
+    """Presence channels are too."""
+    return name.startswith(_PRIVATE)
+
+
 def stream_access(
     tokens: Tokens, app: App, name: str, query: Mapping[str, str], bearer: str, now_s: float
 ) -> Grant | tuple[str, int] | None:
-    """Why an event stream can't begin, and the HTTP status; or else its grant, if it needs one.
+    """Why an event stream can't have this channel, and the HTTP status; or else its grant, if it needs one.
 
     A private channel needs a signature or a token in the URL, or else the token `bearer` from a header.
     """
@@ -242,10 +248,8 @@ def stream_access(
         return NO_NAME, 400
     in_url, has_signature = grants.url_token(query), ":" in query.get("auth", "")
     if name.startswith(_PRIVATE) and not has_signature and (token := in_url or bearer):
-        if isinstance(grant := tokens.check(app, token, now_s), str):
+        if isinstance(grant := tokens.check(app, token, now_s, bool(in_url)), str):
             return grant, 401
-        if in_url and grant.can_write:
-            return "a token with rights.write must not be in a URL", 401
         return grant if grant.may_subscribe(name) else (_NO_RIGHT.format(name), 403)
     if name.startswith(_PRIVATE):
         expires = query.get("expires", "")
