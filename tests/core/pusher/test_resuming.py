@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from zlib import crc32
 
 import pytest
 from hypothesis import given, settings
@@ -118,6 +119,18 @@ def test_a_channel_that_the_page_did_not_have_begins_now(node: FakeNode) -> None
     page.subscribe("news")
     let(node, page)
     assert heard(page) == []
+
+
+def test_two_channels_with_one_digest_both_resume(node: FakeNode) -> None:
+    names = ("rnrsgud", "aspjwwk")
+    assert len({crc32(APP.prefix + name.encode()) for name in names}) == 1
+    page = Named(attending.edge_of(node), *names)
+    let(node, page, seconds=8)
+    page.cut()
+    for name in names:
+        say(node, name, name)
+    let(node, page)
+    assert sorted(heard(page)) == sorted(names)
 
 
 def test_the_mark_stays_until_all_channels_are_back(node: FakeNode) -> None:

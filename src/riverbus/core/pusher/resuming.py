@@ -59,8 +59,8 @@ class NamedSession(WebSession):
         self.number = 0  # the number of its offset in the log; 0: it has none yet
         self.mark: Mark = ()  # what the client has confirmed
         self.marked_at = self.began_at  # when everything up to `mark` had been sent
-        self.digests: set[int] | None = set()  # the digests of the channels that it had before. None: unknown
-        self.resumed: set[int] = set()  # the digests of those channels that it has again
+        self.digests: set[int] | None = set()  # of the channels that it had before, and lacks yet. None: unknown
+        self.resumed: set[bytes] = set()  # the channels that it has again
         # For each open ping: the mark that it confirms, and its time.
         self.asked: deque[tuple[Mark, float] | None] = deque()
         self.asked_at = 0.0
@@ -78,12 +78,14 @@ class NamedSession(WebSession):
     @property
     def is_returning(self) -> bool:
         """Some of its channels may still be missing."""
-        is_whole = self.digests is not None and self.digests <= self.resumed
+        is_whole = self.digests is not None and not self.digests
         return bool(self.mark) and not is_whole and self.backend.time() < self.began_at + _AWAY_S
 
     def digests_now(self) -> tuple[int, ...] | None:
-        """The digests of the client's channels, and of those that it may still come back to."""
+        """The digests of the client's channels, and of those that it may still come back to. None: all may resume."""
         digests = {crc32(channel) for channel in self.subscribed["bus"]}
+        if len(digests) < len(self.subscribed["bus"]):  # two channels share one
+            return None
         if self.is_returning:
             if self.digests is None or len(self.digests) > self.app.channels_max:  # or each return would add some
                 return None
@@ -91,12 +93,13 @@ class NamedSession(WebSession):
         return tuple(sorted(digests))
 
     def missed_since(self, channel: bytes) -> MessageId | None:
-        digest = crc32(channel)
-        if not self.is_returning or digest in self.resumed:
+        if not self.is_returning or channel in self.resumed:
             return None
-        if self.digests is not None and digest not in self.digests:
-            return None
-        self.resumed.add(digest)
+        if self.digests is not None:
+            if (digest := crc32(channel)) not in self.digests:
+                return None
+            self.digests.remove(digest)
+        self.resumed.add(channel)
         return MessageId(max(self.mark[self.backend.shard_of(channel)] - 1, 0), SEQ_MAX)
 
     def ping(self) -> None:
