@@ -49,6 +49,7 @@ _TAIL = """\
 # "app-key", its secret "app-secret". RIVERBUS_APP_ID, RIVERBUS_APP_KEY and so on also define an app.
 # [[app]]
 # id = "1"               # a number or a word; Pusher's Python library takes only numbers
+# name = "Shop"          # for people: lists show it
 # key = "..."            # public: clients connect by it
 # secret = "..."         # for the backend only
 # old_secret = "..."     # still taken while you change the secret
@@ -62,6 +63,8 @@ _TAIL = """\
 # connections_per_second = 0  # new ones from one address, at each node; 0: no limit
 # data = "10KiB"         # the largest event
 # members = 1000         # users in a presence channel
+# member_bytes = "2KiB"  # a user's id and info as JSON; at most 16KiB
+# channels_per_connection = 256  # at most 4096
 # grace = "3s"           # a user whose last connection is gone stays so long: it may reload
 # subscription_count = false  # notify clients of how many subscribers a channel has
 # stream_prefix = "1:stream:"  # the stream `runs/7` over HTTP is this key: `1:stream:runs/7`
