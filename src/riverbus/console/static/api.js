@@ -27,13 +27,18 @@ export function takeToken() {
 export class Refused extends Error {
   constructor(status, reasons) {
     super(reasons.join('; '))
-    this.status = status
+    Object.assign(this, { status, reasons })
   }
 }
 
 export const ask = (path, given = {}, signal = null) => send('GET', `${path}?${new URLSearchParams(given)}`, undefined, signal)
 
 export const post = (path, given, signal = null) => send('POST', path, JSON.stringify(given), signal)
+
+/** In users' data, an integer that JavaScript would round keeps its digits for `JSON.stringify`. */
+const exactly = (_, value, { source } = {}) =>
+  (Number.isInteger(value) && !Number.isSafeInteger(value) && source ? JSON.rawJSON(source) : value)
+const USERS_DATA = /\/(log|members)\?/
 
 async function send(method, path, body, signal) {
   const late = AbortSignal.timeout(8000)
@@ -51,11 +56,11 @@ async function send(method, path, body, signal) {
   } catch (error) {
     if (signal?.aborted) throw error
     isAnswering = false
-    throw new Refused(0, ['the node does not answer'])
+    throw new Refused(0, [method === 'GET' ? 'the node does not answer' : 'the node has not answered: this may be done, or not'])
   }
   let said = text.trim()
   try {
-    said = JSON.parse(text)
+    said = JSON.parse(text, USERS_DATA.test(path) ? exactly : undefined)
   } catch { /* refusals of tokens are plain text */ }
   if (!answer.ok) throw new Refused(answer.status, said.reasons ?? [String(said).slice(0, 300)])
   return said

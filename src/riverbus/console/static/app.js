@@ -3,6 +3,7 @@
 // A view is a function that gets a `page` and draws into it. It runs until another one is opened.
 
 import { ask, hasToken, takeToken, useToken } from './api.js'
+import { apps } from './apps.js'
 import { channel } from './channel.js'
 import { channels } from './channels.js'
 import { clients } from './clients.js'
@@ -13,12 +14,13 @@ import { groups } from './groups.js'
 import { key } from './key.js'
 import { keys } from './keys.js'
 import { message } from './message.js'
+import { oneApp } from './one-app.js'
 import { Page, link, lose, say } from './page.js'
 import * as pulse from './pulse.js'
 
-const VIEWS = { cluster, channels, channel, message, keys, key, clients, groups, drops }
-const TABS = { cluster: 'Cluster', channels: 'Channels', keys: 'Keys', clients: 'Clients', groups: 'Groups', drops: 'Drops' }
-const PART_OF = { channel: 'channels', message: 'channels', key: 'keys' }
+const VIEWS = { cluster, apps, app: oneApp, channels, channel, message, keys, key, clients, groups, drops }
+const TABS = { cluster: 'Cluster', apps: 'Apps', channels: 'Channels', keys: 'Keys', clients: 'Clients', groups: 'Groups', drops: 'Drops' }
+const PART_OF = { app: 'apps', channel: 'channels', message: 'channels', key: 'keys' }
 const OPEN = new Set(['cluster', 'drops']) // for those who may read, and are no operators
 const THEMES = ['auto', 'light', 'dark']
 
@@ -69,7 +71,7 @@ document.addEventListener('keydown', (event) => {
 
 /** Up and down, from the search field into the list and through it. */
 function moveAmongRows(event) {
-  const stops = [$('search'), ...document.querySelectorAll('a.row')].filter(Boolean)
+  const stops = [$('search'), ...document.querySelectorAll('a.row, summary.row')].filter(Boolean)
   const at = stops.indexOf(document.activeElement)
   const next = stops[at + { ArrowDown: 1, ArrowUp: -1 }[event.key]]
   if (at < 0 || !next) return
@@ -88,7 +90,7 @@ function locked(needsOperator) {
   return h('section', { class: 'locked' },
     h('h1', {}, needsOperator ? 'This is for operators' : 'This node asks who you are'),
     h('p', {}, needsOperator
-      ? 'Messages, and who reads them, are shown to those who have the operator’s token.'
+      ? 'Apps, messages and clients are shown to those who have the operator’s token.'
       : 'Its figures are shown to those who have its token.'),
     needsOperator && !rights.has_operators
       ? h('p', {}, 'This node has none. On its machine, ', h('code', {}, 'riverbus console --data DIRECTORY'), ' opens this page for you. Or set ',
@@ -115,7 +117,7 @@ async function start(isNew = false) {
 
 function open() {
   const [, name, query] = /^#\/(\w*)\??(.*)$/.exec(location.hash) ?? [null, '', '']
-  const view = name in VIEWS ? name : 'cluster'
+  const view = Object.hasOwn(VIEWS, name) ? name : 'cluster'
   page?.end()
   page = new Page(view, Object.fromEntries(new URLSearchParams(query)), rights, start)
   frame()

@@ -1,10 +1,11 @@
 // One message: what it says, and what became of it.
 
 import { ask } from './api.js'
+import { copyButton } from './copy.js'
 import { h } from './dom.js'
 import { after, bytes, time, timeOf } from './figures.js'
 import { timeline } from './timeline.js'
-import { link, say } from './page.js'
+import { link } from './page.js'
 
 export function message(page) {
   const { channel, id } = page.given
@@ -19,7 +20,7 @@ export function message(page) {
       h('p', { class: 'soft' }, h('code', {}, id), found && `, ${bytes(found.bytes)}, by ${{ publish: 'PUBLISH', spublish: 'SPUBLISH', xadd: 'XADD' }[found.kind]}`),
       found === null && h('p', {}, 'The channel does not keep this message any more, or never had it.'),
       found && h('section', {},
-        h('div', { class: 'head' }, h('h2', {}, 'What it says'), found.fields ? null : h('button', { type: 'button', class: 'plain', onclick: () => copy(found.text) }, 'Copy')),
+        h('div', { class: 'head' }, h('h2', {}, 'What it says'), found.fields ? null : copyButton(found.text, 'the message')),
         found.fields
           ? h('dl', { class: 'fields' }, found.fields.map(([name, value]) => [h('dt', {}, name), h('dd', {}, payload(value))]))
           : payload(found.text),
@@ -39,11 +40,6 @@ export function message(page) {
     draw()
   }, 3)
   draw()
-}
-
-async function copy(text) {
-  await navigator.clipboard.writeText(text)
-  say('Copied.')
 }
 
 const TOKENS = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g

@@ -70,6 +70,20 @@ export class Page {
     }
   }
 
+  /** As `attempt`, but returns the reasons of a refusal, for a view that shows them in their place. None means success. */
+  async reasons(act) {
+    let reasons = []
+    await this.attempt(async () => {
+      try {
+        await act()
+      } catch (error) {
+        if (error instanceof Refused) reasons = error.reasons
+        if (!(error instanceof Refused) || [0, 401, 403].includes(error.status)) throw error
+      }
+    })
+    return reasons
+  }
+
   async #checkRights(error) {
     const rights = await ask('api/rights').catch(() => this.rights)
     if (JSON.stringify(rights) === JSON.stringify(this.rights)) say(error.message)
@@ -78,11 +92,13 @@ export class Page {
 }
 
 const pause = (ms, signal) => new Promise((resolve) => {
-  const timer = setTimeout(resolve, ms)
-  signal.addEventListener('abort', () => {
+  const end = () => {
     clearTimeout(timer)
+    signal.removeEventListener('abort', end)
     resolve()
-  }, { once: true })
+  }
+  const timer = setTimeout(end, ms)
+  signal.addEventListener('abort', end)
 })
 
 let isLost = false

@@ -1,0 +1,108 @@
+// Who is in an app now: its occupied channels, the members of one, and the search for connections.
+
+import { ask } from './api.js'
+import { appLink, appPath, empty, problems, processName, silences, withValues } from './app-parts.js'
+import { asText } from './app-record.js'
+import { h } from './dom.js'
+import { count, duration, many } from './figures.js'
+import { link } from './page.js'
+
+const TYPING_MS = 250
+const CHANNELS_SHOWN = 8 // of one connection
+
+/** Polls a route. `state.found` is its last answer, and `state.search` draws a field for the parameter `name`. */
+function polled(page, { id, draw }, route, fixed, name = '') {
+  const state = { found: null, reasons: [], text: page.given[name] ?? '', asked: '' }
+  let typing
+
+  async function poll() {
+    const asked = state.text.trim()
+    let found = null
+    const reasons = await page.reasons(async () => {
+      found = await ask(appPath(id, route), withValues({ ...fixed, [name]: asked }), page.signal)
+    })
+    if (asked === state.text.trim()) Object.assign(state, { found, reasons, asked })
+    draw()
+  }
+  function type(event) {
+    state.text = event.target.value
+    page.remember(withValues({ ...page.given, [name]: state.text }))
+    clearTimeout(typing)
+    typing = setTimeout(poll, TYPING_MS)
+  }
+
+  state.search = (label) => h('div', { class: 'search' },
+    h('input', { id: 'search', type: 'search', value: state.text, placeholder: label, 'aria-label': label, maxlength: 200, autocomplete: 'off', spellcheck: false, oninput: type }))
+  page.every(2000, poll, 20)
+  return state
+}
+
+const counted = (all, shown, what, first = 'first') => all > 0
+  && h('p', { class: 'soft' }, `${many(all, what)}.${shown.length < all ? ` These are the ${first} ${count(shown.length)}.` : ''}`)
+
+export function channelsPart(page, shown) {
+  if (page.given.channel) return oneChannel(page, shown, page.given.channel)
+  const state = polled(page, shown, '/channels', {}, 'prefix')
+  const row = ({ name, subscribers, members }) => h('a', { class: 'row', key: name, href: appLink(shown.id, { part: 'channels', channel: name }) },
+    h('span', { class: 'name' }, name), h('span', {}, members !== null && many(members, 'member')), h('span', { class: 'when' }, many(subscribers, 'subscriber')))
+  return () => [
+    state.search('The start of a name, such as presence-'),
+    problems(state.reasons),
+    state.found && [
+      counted(state.found.count, state.found.channels, 'occupied channel'),
+      h('div', { class: 'rows occupied' }, state.found.channels.map(row)),
+      !state.found.count && (state.asked
+        ? empty('No occupied channel begins with this', 'Type the name from its start, with private- or presence- if it has that.')
+        : empty('No channel is occupied', 'A channel is listed while a client is subscribed. If one should be, look for a refusal in ', h('a', { href: appLink(shown.id) }, 'the log'), '.')),
+    ],
+  ]
+}
+
+function oneChannel(page, shown, channel) {
+  const { id } = shown
+  const members = channel.startsWith('presence-') && polled(page, shown, '/members', { channel })
+  const connections = polled(page, shown, '/connections', { channel })
+  const row = (member) => h('a', { class: 'row', key: member.id, href: appLink(id, { part: 'connections', match: member.id }) },
+    h('span', { class: 'name' }, member.id), h('code', { class: 'soft' }, member.user_info !== null && asText(member.user_info)))
+  return () => [
+    h('div', { class: 'title' }, h('h2', { class: 'name' }, channel),
+      h('p', { class: 'links' }, h('a', { href: appLink(id, { channel }) }, 'Its log'),
+        shown.app && h('a', { href: link('channel', { channel: shown.app.settings.prefix + channel }) }, 'Its history'))),
+    members && [h('h2', {}, 'Members'), problems(members.reasons), members.found && [
+      counted(members.found.count, members.found.members, 'member') || h('p', { class: 'soft' }, 'Nobody is here.'),
+      h('div', { class: 'rows members' }, members.found.members.map(row)),
+    ]],
+    h('h2', {}, 'Connections'),
+    connectionList(id, connections, h('p', { class: 'soft' }, 'No client is subscribed.')),
+  ]
+}
+
+export function connectionsPart(page, shown) {
+  const state = polled(page, shown, '/connections', {}, 'match')
+  const log = h('a', { href: appLink(shown.id) }, 'the log')
+  return () => [
+    state.search('A user, member or socket id'),
+    connectionList(shown.id, state, state.asked
+      ? empty('Nobody with this id is connected', 'Type the whole id. A connection has a user once it has signed in, shown a token or joined a presence channel.')
+      : empty('Nobody is connected', 'Open your page. If it stays away, ', log, ' says whether it was refused.')),
+  ]
+}
+
+const connectionList = (id, { found, reasons }, nobody) => [
+  problems(reasons),
+  found && [
+    silences(found.silent),
+    counted(found.count, found.connections, 'connection', 'newest') || nobody,
+    h('div', { class: 'rows connections' }, found.connections.map((each) => connection(id, each))),
+  ],
+]
+
+function connection(id, { socket_id: socket, process, address, transport, age_s: age, user, channels, members }) {
+  const who = [user && `user ${user}`, ...new Set(Object.values(members).map((member) => `member ${member}`))].filter(Boolean)
+  return h('div', { class: 'row', key: `${process} ${socket}` },
+    h('span', { class: 'name' }, socket, h('small', {}, who.slice(0, 4).join(', ') || 'anonymous')),
+    h('span', { class: 'links' }, channels.slice(0, CHANNELS_SHOWN).map((channel) => h('a', { href: appLink(id, { part: 'channels', channel }) }, channel)),
+      h('span', { class: 'soft' }, channels.length > CHANNELS_SHOWN ? 'and more' : !channels.length && 'no channels')),
+    h('span', {}, `${transport} for ${duration(Math.max(1, Math.round(age)) * 1000)}`, h('small', {}, `from ${address}`), h('small', {}, `at ${processName(process)}`)),
+    h('a', { href: appLink(id, { socket_id: socket }), 'aria-label': `The log of ${socket}` }, 'Its log'))
+}

@@ -1,0 +1,134 @@
+// An app's live log. Kinds are filtered here, so that choosing one loses nothing. A user, a socket or a channel is
+// filtered by the nodes, before their limits apply: that is how one client is followed in a busy app.
+
+import { ask } from './api.js'
+import { appLink, appPath, empty, problems, processName, silences, withValues } from './app-parts.js'
+import { KINDS, recordRow } from './app-record.js'
+import { eventForm } from './app-send.js'
+import { h } from './dom.js'
+import { count, many, time } from './figures.js'
+
+const KEPT_OF_A_KIND = 200 // so a flood of events pushes out no refusal
+const SHOWN = 200
+const SOCKET_ID = /^\d+\.\d+$/
+const SUBJECTS = { socket_id: 'socket', user: 'user or member', channel: 'channel' }
+
+class Log {
+  rows = [] // { key, record, isOpen }, the oldest first
+  next = ''
+  added = 0
+  leftOut = 0
+  lapse = null // { at, processes }
+
+  add(records) {
+    const all = [...this.rows, ...records.map((record) => ({ key: ++this.added, record, isOpen: false }))]
+    const counts = {}
+    this.rows = all.sort((one, other) => one.record.at_ms - other.record.at_ms).reverse()
+      .filter(({ record: { kind } }) => (counts[kind] = (counts[kind] ?? 0) + 1) <= KEPT_OF_A_KIND).reverse()
+  }
+
+  take({ records, next, left_out: leftOut, lapsed }) {
+    this.add(records)
+    this.next = next
+    this.leftOut += leftOut
+    if (lapsed.length) this.lapse = { at: Date.now(), processes: lapsed }
+  }
+
+  clear() {
+    Object.assign(this, { rows: [], leftOut: 0, lapse: null })
+  }
+
+  /** A log for a filter begins with what this one has of it. The nodes send the refusals again. */
+  narrowed({ socket_id: socket, user, channel }) {
+    const log = new Log()
+    log.add(this.rows.map((row) => row.record).filter((it) => it.kind !== 'refusal'
+      && (!socket || it.socket_id === socket) && (!user || it.user === user || it.member === user) && (!channel || it.channel === channel)))
+    return log
+  }
+}
+
+/** The last app's whole log and the form's draft outlive the view, for those who follow a link and come back. */
+let kept = null
+
+export function logPart(page, { id, draw }) {
+  if (kept?.id !== id || kept.rights !== page.rights) kept = { id, rights: page.rights, log: new Log(), draft: { isOpen: false } }
+  const subject = withValues(Object.fromEntries(Object.keys(SUBJECTS).map((name) => [name, page.given[name]])))
+  const isNarrowed = Object.keys(subject).length > 0
+  const log = isNarrowed ? kept.log.narrowed(subject) : kept.log
+  const { draft } = kept
+  const form = eventForm(page, id, draft, draw)
+  let kind = Object.hasOwn(KINDS, page.given.kind ?? '') ? page.given.kind : ''
+  let paused = null // { rows, added } of that moment; the log goes on behind it
+  let silent = {}
+  let reasons = []
+  let isLive = false
+
+  page.every(1000, async () => {
+    isLive = false
+    reasons = await page.reasons(async () => {
+      const answer = await ask(appPath(id, '/log'), withValues({ ...subject, after: log.next }), page.signal)
+      if (page.signal.aborted) return // the next view has the cursor
+      log.take(answer)
+      silent = answer.silent
+      isLive = true
+    })
+    draw()
+  })
+
+  const doing = (act) => () => { act(); draw() }
+  const pause = doing(() => { paused = paused ? null : { rows: log.rows, added: log.added } })
+  const clear = doing(() => { log.clear(); paused &&= { rows: [], added: log.added } })
+  const choose = (name) => doing(() => { kind = name; page.remember(withValues({ id, ...subject, kind })) })
+
+  /** Only on Enter: each filter is a watch at every process, and their number is limited. */
+  function follow(event) {
+    event.preventDefault()
+    const text = event.target.elements.who.value.trim()
+    location.hash = appLink(id, { channel: subject.channel, kind, [SOCKET_ID.test(text) ? 'socket_id' : 'user']: text })
+  }
+
+  return () => {
+    const rows = paused?.rows ?? log.rows
+    const fitting = rows.filter((row) => !kind || KINDS[kind].includes(row.record.kind))
+    const state = paused ? `Paused, ${count(log.added - paused.added)} new` : isLive ? 'Live' : 'Waiting'
+    return [
+      h('div', { class: 'tools' },
+        h('form', { role: 'search', onsubmit: follow },
+          h('input', { id: 'search', name: 'who', type: 'search', placeholder: 'Follow a user, member or socket id', 'aria-label': 'Follow a user, member or socket id',
+            maxlength: 200, autocomplete: 'off', spellcheck: false, enterkeyhint: 'search' })),
+        h('span', { class: `state ${state === 'Live' ? 'live' : ''}` }, state),
+        h('button', { type: 'button', class: 'plain', onclick: pause }, paused ? 'Resume' : 'Pause'),
+        h('button', { type: 'button', class: 'plain', onclick: clear }, 'Clear'),
+        h('button', { type: 'button', class: 'plain', 'aria-expanded': draft.isOpen, onclick: doing(() => { draft.isOpen = !draft.isOpen }) }, 'Send an event')),
+      draft.isOpen && form(log.rows.map((row) => row.record.channel)),
+      chips(rows, kind, choose),
+      isNarrowed && h('p', { class: 'soft only' }, 'Only ', Object.entries(subject).map(([name, value], at) => [at > 0 && ' and ', `${SUBJECTS[name]} `, h('code', {}, value)]),
+        '. ', h('a', { href: appLink(id, { kind }) }, 'Show all')),
+      problems(reasons),
+      silences(silent),
+      omissions(log),
+      h('div', { class: 'rows log' }, fitting.slice(-SHOWN).reverse().map((row) => recordRow(row, id, draw))),
+      fitting.length >= SHOWN && h('p', { class: 'soft' }, `These are the newest ${SHOWN}.${kind ? '' : ' Choose a kind to see older ones.'}`),
+      !fitting.length && nothing(id, rows.length > 0, paused),
+    ]
+  }
+}
+
+const chips = (rows, chosen, choose) => h('div', { class: 'chips', role: 'group', 'aria-label': 'Kinds of records' }, ['', ...Object.keys(KINDS)].map((name) => {
+  const number = name ? rows.filter((row) => KINDS[name].includes(row.record.kind)).length : 0
+  return h('button', { type: 'button', class: name === 'refusals' && number ? 'bad' : null, 'aria-pressed': name === chosen, onclick: choose(name) },
+    name || 'all', number > 0 && h('b', {}, ` ${number}${number >= KEPT_OF_A_KIND ? '+' : ''}`))
+}))
+
+const omissions = ({ leftOut, lapse }) => [
+  leftOut > 0 && h('p', { class: 'notice' }, `${many(leftOut, 'record was', 'records were')} left out, because too many came at once. Follow one user, socket or channel to see all of theirs.`),
+  lapse && h('p', { class: 'notice' }, `Records before ${time(lapse.at, false)} may be missing from ${lapse.processes.map(processName).join(', ')}. `,
+    'Recording stops soon after this log is hidden, so keep it in a window of its own.'),
+]
+
+function nothing(id, hasOthers, paused) {
+  if (paused) return empty('The log is paused', 'Resume it to see what has come since.')
+  if (hasOthers) return empty('Nothing of this kind yet', 'Choose “all” to see the other records.')
+  return empty('Waiting for something to happen', 'Keep this log in sight, and reload your page or send an event. If nothing appears, your page does not reach Riverbus: check ',
+    h('a', { href: appLink(id, { part: 'setup' }) }, 'its host and port'), '.')
+}

@@ -1,0 +1,43 @@
+// What the views of apps share.
+
+import { h } from './dom.js'
+import { sentence } from './figures.js'
+import { link, say } from './page.js'
+
+export const SOURCES = { command: 'added at run time', configuration: 'in the configuration', 'built-in': 'built in' }
+
+export const titleOf = (app) => app.name || (app.source === 'built-in' ? 'Built-in app' : `App ${app.id}`)
+
+export const withValues = (given) => Object.fromEntries(Object.entries(given).filter(([, value]) => value))
+
+export const appLink = (id, given = {}) => link('app', withValues({ id, ...given }))
+
+export const appPath = (id, rest = '') => `api/apps/${encodeURIComponent(id)}${rest}`
+
+/** The API writes `2` for a node, and `2/worker-1` for a gateway there. */
+export const processName = (name) => name.replace(/^(\d+)\/(.*)/s, '$2 of $1').replace(/(^| of )(\d+)$/, '$1node $2')
+
+const processNames = (names) => names.map(processName).join(', ')
+
+export const uncounted = (answer) => answer.uncounted.length > 0
+  && h('p', { class: 'notice' }, `The connections of ${processNames(answer.uncounted)} are not counted: there was no answer.`)
+
+export const silences = (silent) => Object.entries(silent).map(([name, reason]) =>
+  h('p', { class: 'notice' }, sentence(`${processName(name)} is missing here: ${reason}`)))
+
+/** Reports a change, with the processes that may not know it yet. */
+export const confirmed = (text, { unconfirmed }) =>
+  say(unconfirmed.length ? `${text} It is not confirmed yet by ${processNames(unconfirmed)}.` : text)
+
+/** The node's reasons for a refusal, as it has written them: they may begin with a setting's name. */
+export const problems = (reasons) => reasons.length > 0
+  && h('div', { class: 'notice refused', role: 'alert' }, reasons.map((reason) => h('p', {}, reason)))
+
+export const field = (label, control, hint = null) => h('label', { class: 'field' }, h('span', {}, label), control, hint && h('small', {}, hint))
+
+export const empty = (title, ...text) => h('div', { class: 'empty' }, h('b', {}, title), h('p', {}, text))
+
+/** A note for an app that can't be changed here. */
+export const readOnly = ({ source }) => source !== 'command' && h('p', { class: 'notice' }, source === 'built-in'
+  ? ['The built-in app can’t be changed, and its secret is public. ', h('a', { href: link('apps', { add: 1 }) }, 'Add an app'), ' of your own.']
+  : ['This app is defined in the nodes’ configuration, so it is read-only here. Change it there, and run ', h('code', {}, 'riverbus config reload'), '.'])

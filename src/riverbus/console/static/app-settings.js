@@ -1,0 +1,157 @@
+// An app's settings as a form. Only what was edited is sent, so two operators don't undo each other's changes. The node
+// checks all values. A setting that has no row in `GROUPS` is still shown, under its name.
+
+import { post } from './api.js'
+import { appPath, confirmed, field, problems, readOnly, titleOf } from './app-parts.js'
+import { h } from './dom.js'
+import { link } from './page.js'
+
+const GROUPS = {
+  General: {
+    name: ['Name'],
+    origins: ['Allowed origins', 'such as https://*.example.com, with commas between them; empty allows all'],
+    native_clients: ['Admit clients that are not browsers', 'they send no origin'],
+    client_events: ['Clients may send events to each other'],
+    subscription_count: ['Tell clients how many subscribers a channel has'],
+  },
+  Limits: {
+    connections: ['Connections', 'at each node; 0 is no limit'],
+    connections_per_second: ['New connections a second', 'from one address at each node; 0 is no limit'],
+    channels_per_connection: ['Channels of a connection'],
+    events_per_second: ['Events a second', 'at each node; 0 is no limit'],
+    client_events_per_second: ['Client events a second', 'of each client'],
+    data: ['Size of an event'],
+  },
+  Presence: {
+    members: ['Members of a channel'],
+    member_bytes: ['Size of a member'],
+    grace: ['Grace period', 'a member stays so long after its last connection'],
+  },
+  Streams: {
+    stream_prefix: ['Prefix of their keys'],
+    stream_ttl: ['Lifetime', 'such as 7d; empty keeps them'],
+    stream_bytes: ['Size of a stream'],
+  },
+}
+const WEBHOOK = {
+  url: ['URL', 'its login and parameters are shown as ***, and are kept'],
+  events: ['Events', 'such as member_*, client_event'],
+  channels: ['Channels', 'a pattern'],
+  batch: ['Events in a request'],
+  retry: ['Retry for'],
+}
+const NEW_WEBHOOK = { url: '', events: ['*'], channels: '*', batch: 1, retry: '5m' }
+const PLACED = new Set(['id', 'key', 'prefix', 'enabled', 'webhooks', ...Object.values(GROUPS).flatMap(Object.keys)])
+
+/** What the node gets for a typed value. `like` is a value of that setting. Null asks for the default. */
+function stated(typed, like) {
+  if (typeof typed !== 'string') return typed
+  const text = typed.trim()
+  if (!text) return null
+  if (Array.isArray(like)) return text.split(/[\s,]+/).filter(Boolean)
+  return typeof like === 'number' && /^\d{1,15}$/.test(text) ? Number(text) : text
+}
+
+const statedWebhook = (hook) => Object.fromEntries(Object.entries(hook)
+  .map(([name, typed]) => [name, stated(typed, NEW_WEBHOOK[name])]).filter(([, value]) => value !== null))
+
+export function settingsPart(page, shown) {
+  let edits = {}
+  let reasons = []
+  let isBusy = false
+  const ending = endingOf(page, shown)
+  const edit = (changes) => { edits = { ...edits, ...changes }; shown.draw() }
+
+  async function save(event) {
+    event.preventDefault()
+    const sent = edits
+    if (isBusy || !Object.keys(sent).length) return
+    const changes = Object.entries(sent).map(([name, typed]) => [name, name === 'webhooks' ? typed.map(statedWebhook) : stated(typed, shown.app.settings[name])])
+    isBusy = true
+    reasons = await page.reasons(async () => {
+      const app = await post(appPath(shown.id), Object.fromEntries(changes))
+      shown.update(app)
+      edits = Object.fromEntries(Object.entries(edits).filter(([name, typed]) => typed !== sent[name])) // typed meanwhile
+      confirmed('The settings are saved.', app)
+    })
+    isBusy = false
+    shown.draw()
+  }
+
+  /** `name` is the setting's path, as the node's reasons begin with it. */
+  function control(name, [label, hint], value, change) {
+    const isWrong = reasons.some((reason) => reason.startsWith(`${name}:`) || reason.startsWith(`${name}.`))
+    const help = [h('code', {}, name.split('.').at(-1)), hint && `: ${hint}`]
+    if (typeof value === 'boolean') {
+      return h('label', { class: 'switch' }, h('input', { type: 'checkbox', name, checked: value, onchange: (event) => change(event.target.checked) }),
+        h('span', {}, label, h('small', {}, help)))
+    }
+    return field(label, h('input', { name, value: Array.isArray(value) ? value.join(', ') : String(value ?? ''), 'aria-invalid': isWrong,
+      autocomplete: 'off', autocapitalize: 'off', spellcheck: false, oninput: (event) => change(event.target.value) }), help)
+  }
+
+  const webhooks = (hooks, canChange) => h('fieldset', { disabled: !canChange }, h('legend', {}, 'Webhooks'),
+    h('div', { class: 'stack' },
+      !hooks.length && h('p', { class: 'soft' }, 'There is none. A webhook tells your backend of occupied channels, members and client events.'),
+      hooks.map((hook, at) => h('div', { class: 'panel controls hook' },
+        Object.entries(WEBHOOK).map(([name, words]) =>
+          control(`webhooks.${at}.${name}`, words, hook[name], (typed) => edit({ webhooks: hooks.with(at, { ...hook, [name]: typed }) }))),
+        canChange && h('button', { type: 'button', class: 'danger', 'aria-label': `Delete webhook ${at + 1}`, onclick: () => edit({ webhooks: hooks.toSpliced(at, 1) }) }, 'Delete'))),
+      canChange && h('p', {}, h('button', { type: 'button', class: 'plain', onclick: ({ target: { form } }) => {
+        edit({ webhooks: [...hooks, NEW_WEBHOOK] })
+        form.elements[`webhooks.${hooks.length}.url`].focus()
+      } }, 'Add a webhook'))))
+
+  return () => {
+    const { app } = shown
+    if (!app) return null
+    const values = { ...app.settings, ...edits }
+    const canChange = app.source === 'command'
+    const others = Object.fromEntries(Object.keys(values).filter((name) => !PLACED.has(name)).map((name) => [name, [name]]))
+    const [general, ...rest] = Object.entries({ ...GROUPS, Other: others }).map(([title, rows]) => Object.keys(rows).length > 0
+      && h('fieldset', { disabled: !canChange }, h('legend', {}, title), h('div', { class: `controls ${title.toLowerCase()}` },
+        Object.entries(rows).map(([name, words]) => control(name, words, values[name], (typed) => edit({ [name]: typed }))))))
+    return [
+      readOnly(app),
+      h('form', { class: 'settings', onsubmit: save }, general, webhooks(values.webhooks, canChange), rest,
+        Object.keys(edits).length > 0 && h('div', { class: 'unsaved' }, problems(reasons),
+          h('button', {}, 'Save'), h('button', { type: 'button', class: 'plain', onclick: () => { edits = {}; reasons = []; shown.draw() } }, 'Discard'),
+          h('span', { class: 'soft' }, 'An empty field gets its default.'))),
+      canChange && ending(app),
+    ]
+  }
+}
+
+/** Disabling and removing. The function that it returns draws them. */
+function endingOf(page, shown) {
+  let typed = ''
+  let reasons = []
+
+  async function attempt(act) {
+    reasons = await page.reasons(act)
+    shown.draw()
+  }
+  const toggle = (app) => (!app.enabled || confirm(`Disable ${titleOf(app)}? Its clients are disconnected.`)) && attempt(async () => {
+    const changed = await post(appPath(app.id), { enabled: !app.enabled })
+    shown.update(changed)
+    confirmed(`The app is ${changed.enabled ? 'enabled' : 'disabled'}.`, changed)
+  })
+  function remove(event) {
+    event.preventDefault()
+    attempt(async () => {
+      confirmed('The app is removed.', await post(appPath(shown.id, '/remove'), {}))
+      location.hash = link('apps')
+    })
+  }
+
+  return (app) => h('section', { class: 'ending' },
+    h('div', { class: 'panel stack' }, h('h2', {}, app.enabled ? 'Disable' : 'Enable'),
+      h('p', { class: 'soft' }, 'A disabled app refuses its clients and its backend. It keeps its settings and its data.'),
+      h('p', {}, h('button', { type: 'button', class: app.enabled ? 'danger' : null, onclick: () => toggle(app) }, app.enabled ? 'Disable the app' : 'Enable the app'))),
+    h('form', { class: 'panel stack', onsubmit: remove }, h('h2', {}, 'Remove'),
+      h('p', { class: 'soft' }, 'This disconnects its clients, and can’t be undone. Its data stays, and its id is never used again. Type ', h('code', {}, app.id), ' to confirm.'),
+      h('div', { class: 'search' },
+        h('input', { name: 'confirmation', value: typed, 'aria-label': 'The app’s id, to confirm', autocomplete: 'off', oninput: (event) => { typed = event.target.value; shown.draw() } }),
+        h('button', { class: 'danger', disabled: typed.trim() !== app.id }, 'Remove the app'))),
+    problems(reasons))
+}

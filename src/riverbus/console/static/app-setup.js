@@ -1,0 +1,92 @@
+// What a backend and a page need to use an app, and the rotation of its secret.
+//
+// A node tells a secret once, in its answer to the change. It is kept in a variable until this view is left.
+
+import { post } from './api.js'
+import { appLink, appPath, confirmed, problems, readOnly } from './app-parts.js'
+import { copyButton } from './copy.js'
+import { h } from './dom.js'
+
+const BUILT_IN_SECRET = 'app-secret'
+
+const lines = (prefix, values) => Object.entries(values).map(([name, value]) => `${prefix}${name}=${quoted(value)}`).join('\n')
+const quoted = (value) => (/^[\w.:[\]-]*$/.test(value) ? value : JSON.stringify(value).replaceAll('$', '\\$'))
+const variables = ({ id, key, secret, host, port, scheme }) => ({ APP_ID: id, APP_KEY: key, APP_SECRET: secret, HOST: host, PORT: port, SCHEME: scheme })
+const SNIPPETS = {
+  'Laravel .env': (it) => `BROADCAST_CONNECTION=reverb\n${lines('REVERB_', variables(it))}\n\n${
+    ['APP_KEY', 'HOST', 'PORT', 'SCHEME'].map((name) => `VITE_REVERB_${name}="\${REVERB_${name}}"`).join('\n')}`,
+  'Other backends': (it) => lines('PUSHER_', variables(it)),
+  'pusher-js': ({ key, host, port, scheme }) => `const pusher = new Pusher("${key}", {
+  cluster: "riverbus",
+  wsHost: "${host}",
+  wsPort: ${port},
+  wssPort: ${port},
+  forceTLS: ${scheme === 'https'},
+  enabledTransports: ["ws", "wss"],
+});`,
+}
+
+let revealed = null
+
+/** Opens the setup of an app that was just added or has a new secret. */
+export function reveal(app) {
+  revealed = app
+  location.hash = appLink(app.id, { part: 'setup', fresh: Date.now() }) // another address also if the setup is open
+}
+
+export function setupPart(page, shown) {
+  let secret = null
+  if (revealed?.id === shown.id) {
+    secret = revealed.secret
+    shown.update(revealed)
+    confirmed(revealed.has_old_secret ? 'The app has a new secret.' : 'The app is added.', revealed)
+  }
+  revealed = null
+  page.remember({ id: shown.id, part: 'setup' })
+  let [chosen] = Object.keys(SNIPPETS)
+  let reasons = []
+
+  const change = (question, given, then) => async () => {
+    if (!confirm(question)) return
+    reasons = await page.reasons(async () => then(await post(appPath(shown.id), given)))
+    shown.draw()
+  }
+  const rotate = change('Make a new secret? The present one works until you drop it. Webhooks are signed with the new one at once.', { rotate: true }, reveal)
+  const drop = change('Drop the old secret? Backends that still use it will be refused.', { drop_old_secret: true }, (app) => {
+    shown.update(app)
+    confirmed('The old secret is dropped.', app)
+  })
+
+  return () => {
+    const { app } = shown
+    if (!app) return null
+    const known = secret ?? (app.source === 'built-in' ? BUILT_IN_SECRET : null)
+    const snippet = SNIPPETS[chosen]({ ...app, ...placeOf(app.http), secret: known ?? 'your-secret' })
+    return h('div', { class: 'setup' },
+      h('section', { class: 'stack' },
+        h('h2', {}, 'Credentials'),
+        secret && h('p', { class: 'notice', role: 'status' }, h('b', {}, 'Copy the secret now.'), ' It is not shown again once you leave this page.'),
+        h('dl', { class: 'credentials' }, credential('Id', app.id), credential('Key', app.key), credential('Secret', known)),
+        readOnly(app) || rotation(app, rotate, drop),
+        problems(reasons)),
+      h('section', { class: 'stack' },
+        h('div', { class: 'head' }, h('h2', {}, 'Connect'), copyButton(snippet, chosen)),
+        h('div', { class: 'chips', role: 'group', 'aria-label': 'Settings for' }, Object.keys(SNIPPETS).map((name) =>
+          h('button', { type: 'button', 'aria-pressed': name === chosen, onclick: () => { chosen = name; shown.draw() } }, name))),
+        h('pre', { class: 'payload', tabindex: 0 }, snippet),
+        h('p', { class: 'soft' }, 'Host and port are those of one node. Behind a proxy or a balancer, write its address. Then open ',
+          h('a', { href: appLink(app.id) }, 'the log'), ', and load your page.')))
+  }
+}
+
+function placeOf(http) {
+  const { hostname: host, port, protocol } = new URL(http)
+  return { host, port: port || (protocol === 'https:' ? '443' : '80'), scheme: protocol.slice(0, -1) }
+}
+
+const credential = (name, value) => h('div', {}, h('dt', {}, name),
+  h('dd', {}, value ? [h('code', {}, value), copyButton(value, name)] : h('span', { class: 'soft' }, 'Not shown.')))
+
+const rotation = (app, rotate, drop) => (app.has_old_secret
+  ? [h('p', {}, 'The old secret still works. Drop it once every backend has the new one.'), h('p', {}, h('button', { type: 'button', class: 'danger', onclick: drop }, 'Drop the old secret'))]
+  : [h('p', { class: 'soft' }, 'If the secret is lost or has leaked, rotate it. No client is disconnected.'), h('p', {}, h('button', { type: 'button', class: 'plain', onclick: rotate }, 'Rotate the secret'))])

@@ -1,0 +1,102 @@
+// All apps, and the form that adds one. The node sends the whole list, which is filtered here.
+
+import { ask, post } from './api.js'
+import { reveal } from './app-setup.js'
+import { SOURCES, appLink, field, problems, titleOf, uncounted } from './app-parts.js'
+import { h } from './dom.js'
+import { count, many } from './figures.js'
+import { link } from './page.js'
+
+const SHOWN = 100
+const byName = new Intl.Collator('en', { numeric: true }).compare
+
+export const apps = (page) => (page.given.add ? add(page) : all(page))
+
+function all(page) {
+  let { match = '' } = page.given
+  let found = null
+  let shown = SHOWN
+
+  function filter(event) {
+    match = event.target.value
+    shown = SHOWN
+    draw()
+    page.remember(match ? { match } : {})
+  }
+
+  function draw() {
+    const wanted = match.trim().toLowerCase()
+    const fitting = found?.apps.filter(({ name, id, key }) => `${name}\n${id}\n${key}`.toLowerCase().includes(wanted)) ?? []
+    page.draw(
+      h('div', { class: 'title' }, h('h1', {}, 'Apps'), h('a', { class: 'button', href: link('apps', { add: 1 }) }, 'Add an app')),
+      h('div', { class: 'search' },
+        h('input', { id: 'search', type: 'search', value: match, placeholder: 'Name, id or key', 'aria-label': 'Filter apps', autocomplete: 'off', spellcheck: false, oninput: filter })),
+      found && h('p', { class: 'soft' }, summary(found.apps, fitting, wanted)),
+      found && uncounted(found),
+      h('div', { class: 'rows apps' }, fitting.slice(0, shown).map(row)),
+      fitting.length > shown && h('p', {}, h('button', { type: 'button', class: 'plain', onclick: () => { shown += 2 * SHOWN; draw() } },
+        `Show more (${count(fitting.length - shown)} left)`)))
+  }
+
+  draw()
+  page.every(3000, async () => {
+    found = await ask('api/apps', {}, page.signal)
+    found.apps.sort((one, other) => byName(titleOf(one), titleOf(other)))
+    draw()
+  }, 20)
+}
+
+function summary(every, fitting, wanted) {
+  if (!every.length) return 'There is no app yet. Add one to get a key for browsers and a secret for your backend.'
+  if (wanted) return fitting.length ? `${count(fitting.length)} of ${many(every.length, 'app')}.` : 'No app has this in its name, id or key.'
+  if (every[0].source === 'built-in') return 'There is only the built-in app, for trying things on this machine. Add an app of your own to go further.'
+  return `${many(every.length, 'app')} with ${many(every.reduce((sum, app) => sum + app.connections, 0), 'connection')}.`
+}
+
+const row = (app) => h('a', { class: 'row', key: app.id, href: appLink(app.id) },
+  h('span', { class: 'called' }, h('b', {}, titleOf(app)), h('small', {}, 'id ', h('code', {}, app.id))),
+  h('code', { class: 'minor' }, app.key),
+  h('span', { class: 'soft' }, SOURCES[app.source] ?? app.source),
+  h('span', { class: 'when' }, app.enabled ? many(app.connections, 'connection') : h('b', { class: 'bad' }, 'disabled')))
+
+function add(page) {
+  let reasons = []
+  let isBusy = false
+  let hasBuiltIn = false
+
+  async function submit(event) {
+    event.preventDefault()
+    if (isBusy) return
+    const stated = [...new FormData(event.target)].map(([name, value]) => [name, value.trim()]).filter(([, value]) => value)
+    isBusy = true
+    draw()
+    reasons = await page.reasons(async () => reveal(await post('api/apps', Object.fromEntries(stated)))) // also if the view has ended
+    isBusy = false
+    draw()
+  }
+
+  const input = (name, more) => h('input', { name, autocomplete: 'off', spellcheck: false, ...more })
+  function draw() {
+    page.draw(
+      h('p', { class: 'path' }, h('a', { href: link('apps') }, 'Apps')),
+      h('h1', {}, 'Add an app'),
+      h('p', { class: 'soft' }, 'An app has its own key, secret and channels. It works at once on all nodes, workers and edges.'),
+      h('form', { class: 'stack narrow', onsubmit: submit },
+        field('Name', input('name', { id: 'app-name', maxlength: 100, placeholder: 'Shop' }), 'For people. You can change it later.'),
+        h('details', {}, h('summary', {}, 'Keep the id, key and secret of another server'),
+          h('div', { class: 'stack' },
+            field('Id', input('id'), 'What you leave empty is generated.'),
+            field('Key', input('key')),
+            field('Secret', input('secret', { type: 'password', autocomplete: 'new-password' })))),
+        hasBuiltIn && h('p', { class: 'notice' }, 'The first app ends the built-in one, with its demos, and disconnects its clients.'),
+        problems(reasons),
+        h('p', {}, h('button', { 'aria-disabled': isBusy }, 'Add the app'))))
+  }
+
+  draw()
+  queueMicrotask(() => document.getElementById('app-name')?.focus()) // after the frame has focused the view
+  page.attempt(async () => {
+    hasBuiltIn = (await ask('api/apps', {}, page.signal)).apps[0]?.source === 'built-in'
+    draw()
+  })
+}
