@@ -72,7 +72,6 @@ class Node(OperatedNode):
         super().__init__(config)
         self._reread = reread
         self.loop.set_exception_handler(self.on_loop_exception)
-        self.pusher: PusherServer | None = None
         self._worker_count = workers_of(config)
         self._edges = FeedPort(self)
         self._opening: asyncio.Future[None] | None = None  # done when the engine can serve clients

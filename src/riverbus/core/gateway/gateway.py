@@ -92,6 +92,7 @@ class Gateway(CoreBase):
         self.reporter = Reporter(self.pusher, self._home)
         add_explain(registry, lambda shard: self.follower.positions[shard].index)
         client_list.add_reports(registry)
+        self.pusher.add_reports()
         self.routes, self._dirty, self.mark = [], set(), self._mark
         self._group_commit = GroupCommit(self.timers, touch)
         self._uncounted = Counters()  # the home counts what it relays

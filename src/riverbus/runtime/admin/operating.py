@@ -25,7 +25,7 @@ from riverbus.core.observe.explain.joining import Answers, counts_of, timeline_o
 from riverbus.core.observe.health import alarming
 from riverbus.core.pusher.publishing import BadRequest
 from riverbus.messages import BusError, DiskFull, NotAccepted, OutcomeUnknown
-from riverbus.runtime.admin import apps
+from riverbus.runtime.admin import apps, debug
 from riverbus.runtime.admin.answers import Reload
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
@@ -234,6 +234,11 @@ OPERATIONS = (
     Operation("POST", "/api/publish", _publish, logged=("channel",), takes=("channel", "text", "key")),
     Operation("POST", "/api/claim", _claim, logged=_CLAIM, takes=_CLAIM),
     Operation("GET", "/api/explain", _explain),
+    Operation("GET", "/api/apps/{app}/log", debug.read_log),
+    Operation("GET", "/api/apps/{app}/channels", debug.list_channels),
+    Operation("GET", "/api/apps/{app}/members", debug.list_members),
+    Operation("GET", "/api/apps/{app}/connections", debug.find_connections),
+    Operation("POST", "/api/apps/{app}/events", debug.send_event, logged=("name", "channel"), takes=debug.EVENT_FIELDS),
     query("POST", "/api/trace", "trace begin", takes=("name", "seconds")),
     query("GET", "/api/trace", "trace part"),
     query("DELETE", "/api/trace", "trace end", takes=("name",)),
