@@ -17,7 +17,7 @@ const SNIPPETS = {
     ['APP_KEY', 'HOST', 'PORT', 'SCHEME'].map((name) => `VITE_REVERB_${name}="\${REVERB_${name}}"`).join('\n')}`,
   'Other backends': (it) => lines('PUSHER_', variables(it)),
   'pusher-js': ({ key, host, port, scheme }) => `const pusher = new Pusher("${key}", {
-  cluster: "riverbus",
+  cluster: "none",
   wsHost: "${host}",
   wsPort: ${port},
   wssPort: ${port},
@@ -51,7 +51,7 @@ export function setupPart(page, shown) {
     reasons = await page.reasons(async () => then(await post(appPath(shown.id), given)))
     shown.draw()
   }
-  const rotate = change('Make a new secret? The present one works until you drop it. Webhooks are signed with the new one at once.', { rotate: true }, reveal)
+  const rotate = change('Make a new secret? The present one works until you drop it.', { rotate: true }, reveal)
   const drop = change('Drop the old secret? Backends that still use it will be refused.', { drop_old_secret: true }, (app) => {
     shown.update(app)
     confirmed('The old secret is dropped.', app)
