@@ -44,6 +44,7 @@ key = "intranet"
 secret = "{CONFIGURED_SECRET}"
 """
 ORDER = '{"order":{"id":12345678901234567890,"status":"shipped","items":["tea","cups"]}}'
+RECORDING = f"{shows('Live', '.tools')} && !{shows('Nothing is known of')}"  # at every process
 # A function of the key, the port and the auth endpoint. `join` connects anew, as a reload of the page does.
 OPEN_ECHO = """((key, wsPort, authEndpoint) => {
   const address = { wsHost: '127.0.0.1', wsPort, forceTLS: false, enabledTransports: ['ws'] }
@@ -168,6 +169,16 @@ async def add_app(tab: Tab, name: str) -> dict[str, str]:
     return await read_env(tab)
 
 
+async def copied(tab: Tab, what: str) -> str:
+    """What a button copies on a page that has no `navigator.clipboard`, as one over plain HTTP."""
+    await tab.run("Object.defineProperty(navigator, 'clipboard', { value: undefined }); 0")
+    await tab.run("addEventListener('copy', (event) => { window.taken = event.clipboardData.getData('text') })")
+    await tab.run(f"document.querySelector('[aria-label=\"Copy: {what}\"]').focus()")
+    await enter(tab)
+    await tab.until(shows("Copied.", "#news"))
+    return str(await tab.run("taken"))
+
+
 async def add_webhook(tab: Tab, backend: Backend) -> None:
     await follow(tab, "Settings", ".parts")
     await follow(tab, "Add a webhook")
@@ -230,13 +241,13 @@ async def send_an_event(tab: Tab, echo: Tab) -> None:
     await logs(tab, "event", ORDER)  # with the digits that a JavaScript number lacks
     await look(tab, "app-send")
     await follow(tab, "Send an event")
-    await tab.until("!document.querySelector('#news p')")
     await look(tab, "app-log")
     await unfold(tab, "event", "OrderShipped")
     assert await tab.run(shows('  "order": {\n    "id": 12345678901234567890,', ".opened .payload"))
     await look(tab, "app-event")
     await follow(tab, "message ", ".opened")
     await tab.until(f"{shows('shipped', '.payload')} && {shows('Its timeline')}")
+    await look(tab, "app-message")
     await tab.run("history.back()")
     await logs(tab, "member", "member 7 joined")  # the log has outlived its view
 
@@ -267,6 +278,7 @@ async def find_the_member(tab: Tab, socket_id: str, refused_id: str) -> None:
     await tab.until(shows("Only user or member 7"))
     await logs(tab, "member", "member 7 joined")
     await follow(tab, "Show all")
+    await tab.until("!document.querySelector('.only')")
 
 
 async def see_hostile_text(tab: Tab, echo: Tab, backend: Backend) -> None:
@@ -283,7 +295,8 @@ async def see_hostile_text(tab: Tab, echo: Tab, backend: Backend) -> None:
     await look(tab, "app-hostile")
     assert await tab.run("document.querySelectorAll('main :is(img, script)').length") == 0
     await follow(tab, "refusals", ".chips")
-    assert await tab.run("[...document.querySelectorAll('.record .kind')].map((it) => it.innerText)") == ["refused"]
+    kinds = await tab.run("[...document.querySelectorAll('.record .kind')].map((it) => it.innerText)")
+    assert set(kinds) == {"refused"}
 
 
 async def rotate(tab: Tab, echo: Tab, backend: Backend) -> None:
@@ -308,7 +321,7 @@ async def disable_and_remove(tab: Tab, echo: Tab, app_id: str) -> None:
     await follow(tab, "Disable the app")
     await tab.until(shows("disabled", ".title"))
     await echo.until("echo.connector.pusher.connection.state !== 'connected'")
-    await follow(tab, "Apps", ".path")
+    await follow(tab, "Apps", ".crumbs")
     await follow(tab, HOSTILE, ".apps")
     await follow(tab, "Settings", ".parts")
     await fill(tab, "[name=confirmation]", "yes")
@@ -330,7 +343,7 @@ async def read_the_configured_app(tab: Tab) -> None:
     await tab.until(shows("riverbus config reload"))
     assert await tab.run("document.querySelectorAll('main :is(input, button):enabled').length") == 0
     await look(tab, "app-configured")
-    await tab.run("history.go(-3)")
+    await follow(tab, "Apps", ".crumbs")
 
 
 async def come_without_the_token(browser: Chromium, url: str, app_id: str) -> None:
@@ -354,14 +367,14 @@ async def test_an_app_is_added_and_its_log_shows_why_echo_gets_no_events(tmp_pat
         assert (env["HOST"], env["PORT"]) == ("127.0.0.1", str(cluster.nodes[0].http_port))
         await look(tab, "app-setup")
         backend.key = env["APP_KEY"]
+        assert await copied(tab, "Secret") == env["APP_SECRET"]
         await tab.run(f"{RECORD_REQUESTS}; window.confirm = () => true; 0")
         await add_webhook(tab, backend)
         await come_without_the_token(browser, url, env["APP_ID"])
         await tab.do("Page.bringToFront")
         await read_the_configured_app(tab)
-        await tab.until(shows("Shop", "h1"))
-        await follow(tab, "Log", ".parts")
-        await tab.until(shows("Live", ".tools"))
+        await follow(tab, "Shop", ".apps")
+        await tab.until(RECORDING)
         await look(tab, "app-empty")
         async with echo_page(browser, edge, backend, tab) as echo:
             refused_id = await sign_wrongly_and_then_rightly(tab, echo, backend, env["APP_SECRET"])
@@ -380,7 +393,7 @@ async def stay_small_in_a_crowd(tab: Tab) -> None:
     await send(tab, "news", "pusher:forged", "{}")
     await tab.until(shows("pusher:", ".send [role=alert]"))
     await tab.run(CROWDED)
-    await tab.until(f"{shows('events 200+')} && {shows('records were left out')} && {shows('Worker-1 of node 3 is')}")
+    await tab.until(f"{shows('events 200+')} && {shows('records were left out')} && {shows('of worker-1 of node 3')}")
     assert await tab.run(shows("may be missing from node 2"))
     assert await tab.run("document.querySelectorAll('.record').length") == 200
     await look(tab, "app-crowded")
@@ -421,7 +434,7 @@ async def test_apps_work_through_the_consoles_of_dev_and_of_a_data_directory(tmp
                 async with browser.tab(read_line(console).decode(), 1280) as tab:
                     await follow(tab, "Apps", "nav")
                     await follow(tab, "Shop")
-                    await tab.until(shows("Live", ".tools"))
+                    await tab.until(RECORDING)
                     await send(tab, "news", "hello", "{}")
                     await logs(tab, "event.doubtful", "Nobody is subscribed")
                     await stay_small_in_a_crowd(tab)

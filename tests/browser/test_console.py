@@ -117,6 +117,7 @@ async def keep(tab: Tab, name: str) -> None:
     def save(png: bytes, path: Path) -> None:
         Image.open(BytesIO(png)).quantize(160, dither=Image.Dither.NONE).save(path, optimize=True)  # a third as large
 
+    await tab.run("document.querySelector('#news p')?.style.setProperty('opacity', 0)")  # it would cover the view
     for theme in ("light", "dark"):
         await tab.do("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
         await asyncio.to_thread(save, await tab.picture(), Path(PICTURES) / f"{name}-{theme}.png")

@@ -46,7 +46,7 @@ export function channelsPart(page, shown) {
   const row = ({ name, subscribers, members }) => h('a', { class: 'row', key: name, href: appLink(shown.id, { part: 'channels', channel: name }) },
     h('span', { class: 'name' }, name), h('span', {}, members !== null && many(members, 'member')), h('span', { class: 'when' }, many(subscribers, 'subscriber')))
   return () => [
-    state.search('The start of a name, such as presence-'),
+    state.search('The start of a channel’s name'),
     problems(state.reasons),
     state.found && [
       counted(state.found.count, state.found.channels, 'occupied channel'),
@@ -68,11 +68,10 @@ function oneChannel(page, shown, channel) {
     h('div', { class: 'title' }, h('h2', { class: 'name' }, channel),
       h('p', { class: 'links' }, h('a', { href: appLink(id, { channel }) }, 'Its log'),
         shown.app && h('a', { href: link('channel', { channel: shown.app.settings.prefix + channel }) }, 'Its history'))),
-    members && [h('h2', {}, 'Members'), problems(members.reasons), members.found && [
-      counted(members.found.count, members.found.members, 'member') || h('p', { class: 'soft' }, 'Nobody is here.'),
+    members && [problems(members.reasons), members.found && [
+      counted(members.found.count, members.found.members, 'member') || h('p', { class: 'soft' }, 'It has no members.'),
       h('div', { class: 'rows members' }, members.found.members.map(row)),
     ]],
-    h('h2', {}, 'Connections'),
     connectionList(id, connections, h('p', { class: 'soft' }, 'No client is subscribed.')),
   ]
 }

@@ -2,7 +2,7 @@
 // filtered by the nodes, before their limits apply: that is how one client is followed in a busy app.
 
 import { ask } from './api.js'
-import { appLink, appPath, empty, problems, processName, silences, withValues } from './app-parts.js'
+import { appLink, appPath, empty, problems, processNames, silences, withValues } from './app-parts.js'
 import { KINDS, recordRow } from './app-record.js'
 import { eventForm } from './app-send.js'
 import { h } from './dom.js'
@@ -13,12 +13,29 @@ const SHOWN = 200
 const SOCKET_ID = /^\d+\.\d+$/
 const SUBJECTS = { socket_id: 'socket', user: 'user or member', channel: 'channel' }
 
-class Log {
+export class Log {
   rows = [] // { key, record, isOpen }, the oldest first
   next = ''
   added = 0
   leftOut = 0
   lapse = null // { at, processes }
+  silent = {}
+  reasons = []
+  isLive = false
+
+  /** Polls for as long as this page lasts. */
+  follow(page, id, subject, draw) {
+    page.every(1000, async () => {
+      let answer = null
+      const reasons = await page.reasons(async () => {
+        answer = await ask(appPath(id, '/log'), withValues({ ...subject, after: this.next }), page.signal)
+      })
+      if (page.signal.aborted) return // the next page has the cursor
+      if (answer) this.take(answer)
+      Object.assign(this, { reasons, isLive: answer !== null })
+      draw()
+    })
+  }
 
   add(records) {
     const all = [...this.rows, ...records.map((record) => ({ key: ++this.added, record, isOpen: false }))]
@@ -27,9 +44,9 @@ class Log {
       .filter(({ record: { kind } }) => (counts[kind] = (counts[kind] ?? 0) + 1) <= KEPT_OF_A_KIND).reverse()
   }
 
-  take({ records, next, left_out: leftOut, lapsed }) {
+  take({ records, next, left_out: leftOut, lapsed, silent }) {
     this.add(records)
-    this.next = next
+    Object.assign(this, { next, silent })
     this.leftOut += leftOut
     if (lapsed.length) this.lapse = { at: Date.now(), processes: lapsed }
   }
@@ -47,33 +64,14 @@ class Log {
   }
 }
 
-/** The last app's whole log and the form's draft outlive the view, for those who follow a link and come back. */
-let kept = null
-
-export function logPart(page, { id, draw }) {
-  if (kept?.id !== id || kept.rights !== page.rights) kept = { id, rights: page.rights, log: new Log(), draft: { isOpen: false } }
+export function logPart(page, { id, draw, log: whole, draft }) {
   const subject = withValues(Object.fromEntries(Object.keys(SUBJECTS).map((name) => [name, page.given[name]])))
   const isNarrowed = Object.keys(subject).length > 0
-  const log = isNarrowed ? kept.log.narrowed(subject) : kept.log
-  const { draft } = kept
+  const log = isNarrowed ? whole.narrowed(subject) : whole
+  if (isNarrowed) log.follow(page, id, subject, draw)
   const form = eventForm(page, id, draft, draw)
   let kind = Object.hasOwn(KINDS, page.given.kind ?? '') ? page.given.kind : ''
   let paused = null // { rows, added } of that moment; the log goes on behind it
-  let silent = {}
-  let reasons = []
-  let isLive = false
-
-  page.every(1000, async () => {
-    isLive = false
-    reasons = await page.reasons(async () => {
-      const answer = await ask(appPath(id, '/log'), withValues({ ...subject, after: log.next }), page.signal)
-      if (page.signal.aborted) return // the next view has the cursor
-      log.take(answer)
-      silent = answer.silent
-      isLive = true
-    })
-    draw()
-  })
 
   const doing = (act) => () => { act(); draw() }
   const pause = doing(() => { paused = paused ? null : { rows: log.rows, added: log.added } })
@@ -90,7 +88,7 @@ export function logPart(page, { id, draw }) {
   return () => {
     const rows = paused?.rows ?? log.rows
     const fitting = rows.filter((row) => !kind || KINDS[kind].includes(row.record.kind))
-    const state = paused ? `Paused, ${count(log.added - paused.added)} new` : isLive ? 'Live' : 'Waiting'
+    const state = paused ? `Paused, ${count(log.added - paused.added)} new` : log.isLive ? 'Live' : 'Waiting'
     return [
       h('div', { class: 'tools' },
         h('form', { role: 'search', onsubmit: follow },
@@ -104,8 +102,8 @@ export function logPart(page, { id, draw }) {
       chips(rows, kind, choose),
       isNarrowed && h('p', { class: 'soft only' }, 'Only ', Object.entries(subject).map(([name, value], at) => [at > 0 && ' and ', `${SUBJECTS[name]} `, h('code', {}, value)]),
         '. ', h('a', { href: appLink(id, { kind }) }, 'Show all')),
-      problems(reasons),
-      silences(silent),
+      problems(log.reasons),
+      silences(log.silent),
       omissions(log),
       h('div', { class: 'rows log' }, fitting.slice(-SHOWN).reverse().map((row) => recordRow(row, id, draw))),
       fitting.length >= SHOWN && h('p', { class: 'soft' }, `These are the newest ${SHOWN}.${kind ? '' : ' Choose a kind to see older ones.'}`),
@@ -122,8 +120,8 @@ const chips = (rows, chosen, choose) => h('div', { class: 'chips', role: 'group'
 
 const omissions = ({ leftOut, lapse }) => [
   leftOut > 0 && h('p', { class: 'notice' }, `${many(leftOut, 'record was', 'records were')} left out, because too many came at once. Follow one user, socket or channel to see all of theirs.`),
-  lapse && h('p', { class: 'notice' }, `Records before ${time(lapse.at, false)} may be missing from ${lapse.processes.map(processName).join(', ')}. `,
-    'Recording stops soon after this log is hidden, so keep it in a window of its own.'),
+  lapse && h('p', { class: 'notice' }, `Records before ${time(lapse.at, false)} may be missing from ${processNames(lapse.processes)}. `,
+    'Recording stops soon after this app’s page is left or hidden, so keep it in a window of its own.'),
 ]
 
 function nothing(id, hasOthers, paused) {

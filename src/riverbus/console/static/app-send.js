@@ -15,6 +15,7 @@ export function eventForm(page, id, draft, draw) {
     event.preventDefault()
     if (isBusy) return
     isBusy = true
+    say('')
     reasons = await page.reasons(async () => {
       await post(appPath(id, '/events'), { channel: draft.channel.trim(), name: draft.name.trim(), data: draft.data || '{}' }, page.signal)
       say('The event is sent.')

@@ -12,7 +12,7 @@ const GROUPS = {
     origins: ['Allowed origins', 'such as https://*.example.com, with commas between them; empty allows all'],
     native_clients: ['Admit clients that are not browsers', 'they send no origin'],
     client_events: ['Clients may send events to each other'],
-    subscription_count: ['Tell clients how many subscribers a channel has'],
+    subscription_count: ['Tell clients the number of subscribers'],
   },
   Limits: {
     connections: ['Connections', 'at each node; 0 is no limit'],

@@ -34,15 +34,21 @@ const LABEL_PX = 22 // room above the scale's top line
 /** Messages a second as a stacked area chart, one band a node. It is drawn each second, and scrolls in between. */
 export class River {
   chosen = null
-  #box = { current: null }
+  #box = null
   #water = { current: null }
   #reading = { current: null }
+  #resizes = new ResizeObserver(() => this.draw())
+  #place = (box) => {
+    this.#box = box
+    if (box) this.#resizes.observe(box)
+    else this.#resizes.disconnect()
+  }
 
   /** Its frame. `draw` and `read` fill it at their own pace. */
   get element() {
     return h('div', {
       class: 'river',
-      ref: this.#box,
+      ref: this.#place,
       role: 'img',
       tabindex: 0,
       onpointermove: ({ clientX, currentTarget: box }) => this.read((clientX - box.getBoundingClientRect().left) / box.clientWidth),
@@ -63,7 +69,7 @@ export class River {
   }
 
   draw() {
-    const [box, water] = [this.#box.current, this.#water.current]
+    const [box, water] = [this.#box, this.#water.current]
     const { clientWidth: width, clientHeight: height } = box ?? {}
     if (!width) return
     const span = shown()

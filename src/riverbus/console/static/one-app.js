@@ -1,10 +1,11 @@
 // One app: its heading, and one of its parts. The log needs no majority, so no part waits for the heading.
+// The log is followed in all parts, so that a look at the settings leaves no gap in it.
 //
 // A part is a function that gets the page and a `Shown`, starts its polls, and returns a function that draws it.
 
 import { Refused, ask } from './api.js'
 import { channelsPart, connectionsPart } from './app-clients.js'
-import { logPart } from './app-log.js'
+import { Log, logPart } from './app-log.js'
 import { SOURCES, appLink, appPath, empty, problems, titleOf } from './app-parts.js'
 import { settingsPart } from './app-settings.js'
 import { setupPart } from './app-setup.js'
@@ -20,13 +21,16 @@ const PARTS = new Map([
   ['settings', ['Settings', settingsPart]],
 ])
 
-/** The app as the page knows it: `app` is null until a node has answered. */
+/** What the console knows of an app. `app` is null until a node has answered. */
 class Shown {
   app = null
   changes = 0 // an answer to a question from before the last change is outdated
+  log = new Log()
+  draft = { isOpen: false } // of the form that sends an event
+  draw = null // that of the present page
 
-  constructor(id, draw) {
-    Object.assign(this, { id, draw })
+  constructor(id, rights) {
+    Object.assign(this, { id, rights })
   }
 
   /** Takes the answer to a change, without its secret. */
@@ -36,27 +40,29 @@ class Shown {
   }
 }
 
+let last = null // it outlives its page, for those who follow a link and come back
+
 export function oneApp(page) {
   const { id = '' } = page.given
   const here = PARTS.has(page.given.part) ? page.given.part : ''
-  const path = h('p', { class: 'path' }, h('a', { href: link('apps') }, 'Apps'))
-  const missing = () => page.draw(path, empty('There is no such app', 'It may have been removed. Choose one from ', h('a', { href: link('apps') }, 'the list'), '.'))
+  const missing = () => page.draw(empty('There is no such app', 'It may have been removed. Choose one from ', h('a', { href: link('apps') }, 'the list'), '.'))
   if (!/^\w[\w.-]*$/.test(id)) return missing()
 
-  const shown = new Shown(id, draw)
+  if (last?.id !== id || last.rights !== page.rights) last = new Shown(id, page.rights)
+  const shown = Object.assign(last, { draw })
+  shown.log.isLive = false
   const part = PARTS.get(here)[1](page, shown)
   let reasons = []
 
   function draw() {
     const { app } = shown
     page.draw(
-      path,
-      h('div', { class: 'title' }, h('h1', {}, app ? titleOf(app) : `App ${id}`),
-        app && h('p', { class: 'soft' }, 'id ', h('code', {}, id), ` · ${SOURCES[app.source] ?? app.source} · `,
+      h('div', { class: 'title' }, h('div', { class: 'crumbs' }, h('a', { href: link('apps') }, 'Apps'), h('h1', {}, app ? titleOf(app) : `App ${id}`)),
+        app && h('p', { class: 'soft' }, 'id ', h('code', {}, id), h('span', { class: 'source' }, ` · ${SOURCES[app.source] ?? app.source}`), ' · ',
           app.enabled ? `${app.uncounted?.length ? 'at least ' : ''}${many(app.connections ?? 0, 'connection')}` : h('b', { class: 'bad' }, 'disabled'))),
       h('nav', { class: 'parts', 'aria-label': 'Parts of the app' }, [...PARTS].map(([name, [title]]) =>
         h('a', { href: appLink(id, { part: name }), 'aria-current': name === here ? 'page' : null }, title))),
-      problems(reasons),
+      here !== '' && problems(reasons), // the log has its own
       part())
   }
 
@@ -73,6 +79,7 @@ export function oneApp(page) {
   }
 
   draw()
+  shown.log.follow(page, id, {}, draw)
   return page.every(2000, async () => {
     reasons = await page.reasons(poll)
     draw()

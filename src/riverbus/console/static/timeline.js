@@ -7,6 +7,7 @@ import { duration, many, sentence } from './figures.js'
 const ORDER = ['received', 'waited', 'sent', 'proposed', 'on_disk', 'applied']
 const NAMES = { received: 'published', waited: 'waited', sent: 'sent', proposed: 'proposed', on_disk: 'on disk', applied: 'applied' }
 const GOT = ['at_once', 'later']
+const NARROW = matchMedia('(max-width: 44rem)') // console.css then hides the picture
 const LEFT = 86
 const RIGHT = 170
 const WIDTH = 960
@@ -25,7 +26,7 @@ export function timeline(answer) {
       answer.left_out > 0 && h('p', { class: 'soft' }, `${many(answer.left_out, 'more is', 'more are')} not shown.`),
     ],
     [...answer.remarks, ...silent].map((remark) => h('p', { class: 'soft' }, sentence(remark))),
-    answer.steps.length > 0 && h('details', {}, h('summary', {}, 'Each step in words'), h('ol', { class: 'steps' }, answer.steps.map((step) =>
+    answer.steps.length > 0 && h('details', { open: NARROW.matches }, h('summary', {}, 'Each step in words'), h('ol', { class: 'steps' }, answer.steps.map((step) =>
       h('li', {}, h('time', {}, duration(step.after_ms)), h('span', {}, `node ${step.node}: ${step.text}`))))),
   ]
 }
@@ -40,7 +41,9 @@ function picture({ steps, deliveries, leader, missed }) {
   const proposed = leader ? at(leader, 'proposed') : null
   const flows = []
   const flow = (from, to) => from && to && flows.push(h('path', { class: `flow ${tone(to.node)}`, d: curve(x(from), y(from.node), x(to), y(to.node)) }))
-  flow(origin, proposed)
+  const sent = origin && at(origin.node, 'sent')
+  flow(origin, sent)
+  flow(sent ?? origin, proposed)
   for (const node of lanes) {
     const [disk, applied] = [at(node, 'on_disk'), at(node, 'applied')]
     if (disk && applied && disk.after_ms > applied.after_ms) { // a majority had it before this disk
@@ -53,7 +56,7 @@ function picture({ steps, deliveries, leader, missed }) {
   }
   const height = 30 + lanes.length * LANE
   const times = new Map([...steps].reverse().map((step) => [step.after_ms, x(step)]))
-  return h('div', { class: 'timeline', tabindex: 0, role: 'img', 'aria-label': 'The way of the message through the nodes. Each step is below in words.' },
+  return h('div', { class: 'timeline', role: 'img', 'aria-label': 'The way of the message through the nodes. Each step is below in words.' },
     h('svg', { viewBox: `0 0 ${WIDTH} ${height + 12}`, width: WIDTH, height: height + 12 },
       lanes.map((node) => h('g', { class: tone(node) },
         h('line', { class: 'lane', x1: LEFT, x2: WIDTH - RIGHT, y1: y(node), y2: y(node) }),
