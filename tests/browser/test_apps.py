@@ -233,6 +233,7 @@ async def send(tab: Tab, channel: str, name: str, data: str) -> None:
     for field, text in (("channel", channel), ("name", name), ("data", data)):
         await fill(tab, f".send [name={field}]", text)
     await follow(tab, "Send", ".send")
+    await tab.until("Boolean(document.querySelector('.send [aria-disabled=false]'))")  # it is answered
 
 
 async def send_an_event(tab: Tab, echo: Tab) -> None:

@@ -29,7 +29,7 @@ export function channels(page) {
     page.draw(
       h('h1', {}, 'Channels'),
       h('div', { class: 'search' },
-        h('input', { id: 'search', type: 'search', value: match, placeholder: 'A part of the name, or a pattern such as orders.*', 'aria-label': 'Search channels',
+        h('input', { id: 'search', type: 'search', value: match, placeholder: 'A part of the name, or orders.*', 'aria-label': 'Search channels',
           autocomplete: 'off', spellcheck: false, oninput: (event) => { match = event.target.value; change(TYPING_MS) } }),
         h('select', { 'aria-label': 'Order', value: order, onchange: (event) => { order = event.target.value; change(0) } },
           Object.entries(ORDERS).map(([value, name]) => h('option', { value }, name)))),
