@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -13,7 +14,6 @@ from riverbus.runtime.clients.server import ClientServer
 from riverbus.runtime.config.config import load
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.node import Node
-from riverbus.runtime.security.tls import Certificates
 from tests.kit.ports import free_port_range
 
 ANY_PORT = {"listen": "127.0.0.1:0"}
@@ -28,12 +28,12 @@ async def test_a_node_that_can_commit_and_does_not_listen_yet_is_not_ready(
     listen = ClientServer.listen
     seen: list[object] = []
 
-    async def late(clients: ClientServer, address: Address, certificates: Certificates | None = None) -> Address:
+    async def late(clients: ClientServer, address: Address, *more: Any) -> Address:
         async with asyncio.timeout(10):
             while node.engine is None or node.engine.unready():  # noqa: ASYNC110 - it tells nobody
                 await asyncio.sleep(0)
         seen.extend((bool(node.unready()), node.status().state))
-        return await listen(clients, address, certificates)
+        return await listen(clients, address, *more)
 
     monkeypatch.setattr(ClientServer, "listen", late)
     try:

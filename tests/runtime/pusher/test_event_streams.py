@@ -70,8 +70,8 @@ async def test_private_channels_need_a_token_or_a_signature_each_and_one_refusal
             assert await heard(front, f"{both}?{query}", 3) == events
         assert await heard(front, f"{both}?", 3, authorization=f"Bearer {token}") == events
         for path, status, cause in [
-            ("c,private-a", 401, "private-a: auth is not"),
-            (f"{both}?{signed('private-a')}", 401, "presence-b: auth is not"),
+            ("c,private-a", 401, "private-a: auth is missing: it must be the signature of sse:EXPIRES:private-a"),
+            (f"{both}?{signed('private-a')}", 401, "presence-b: auth is missing"),
             (f"{both}?{signed('presence-b', 'private-a')}", 401, "private-a: auth is not"),
             (f"private-a,private-x?token={token}", 403, "private-x: the token's rights"),
             (f"c,private-a?token={BACKEND.token(subscribe='*', write='*')}", 401, "must not be in a URL"),

@@ -254,7 +254,7 @@ def stream_access(
     if name.startswith(_PRIVATE):
         expires = query.get("expires", "")
         if not is_authorized(app, query.get("auth", ""), f"sse:{expires}:{name}"):
-            return auth_refusal(app, query.get("auth", ""), f"sse:{expires}:{name}"), 401
+            return auth_refusal(app, query.get("auth", ""), f"sse:{expires or 'EXPIRES'}:{name}"), 401
         if not expires.isdecimal() or int(expires[:20]) < now_s:
             return "auth has expired: ask for a new one", 401
     return None
