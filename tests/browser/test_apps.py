@@ -248,6 +248,7 @@ async def send_an_event(tab: Tab, echo: Tab) -> None:
     await look(tab, "app-event")
     await follow(tab, "message ", ".opened")
     await tab.until(f"{shows('shipped', '.payload')} && {shows('Its timeline')}")
+    assert await tab.run(shows('  "order": {\n    "id": 12345678901234567890,'))
     await look(tab, "app-message")
     await tab.run("history.back()")
     await logs(tab, "member", "member 7 joined")  # the log has outlived its view

@@ -24,6 +24,7 @@ export function message(page) {
         found.fields
           ? h('dl', { class: 'fields' }, found.fields.map(([name, value]) => [h('dt', {}, name), h('dd', {}, payload(value))]))
           : payload(found.text),
+        !found.fields && eventData(found.text),
         found.is_cut && h('p', { class: 'soft' }, 'This is its beginning.')),
       view.timeline && h('section', {}, h('h2', {}, 'Its timeline'), timeline(view.timeline)))
   }
@@ -40,6 +41,16 @@ export function message(page) {
     draw()
   }, 3)
   draw()
+}
+
+/** A backend's event has its data as a string, in which JSON is escaped. */
+function eventData(text) {
+  try {
+    const { event, data } = JSON.parse(text)
+    return typeof event === 'string' && typeof data === 'string' && /^\s*[{[]/.test(data) && [h('h3', {}, 'The event’s data'), payload(data)]
+  } catch {
+    return null
+  }
 }
 
 const TOKENS = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g

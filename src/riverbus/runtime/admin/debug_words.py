@@ -72,7 +72,7 @@ ADVICE = (
     ),
     ("setting is channels_per_connection", "Leave channels that the client no longer needs, or raise this setting."),
     ("setting is member_bytes", "Sign a smaller user_info, or raise this setting."),
-    ("channel has as many members", "Raise the app's setting members."),
+    ("setting is members", "Raise the app's setting members."),
     ("no majority", "Run `riverbus doctor`: the cluster has lost nodes."),
 )
 _NO_SUBSCRIBER = (

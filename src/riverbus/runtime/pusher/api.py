@@ -35,7 +35,7 @@ from riverbus.runtime.pusher.dispatch import (
     respond,
     respond_later,
 )
-from riverbus.runtime.pusher.origins import is_foreign
+from riverbus.runtime.pusher.origins import ONLY_LOCAL, is_foreign
 from riverbus.runtime.pusher.responses import JSON, Response, failure, json, text
 from riverbus.runtime.turn import Core, Turn
 
@@ -96,7 +96,7 @@ class Api:
         if app is None:
             raise BadRequest(404, "there is no such app")
         if app.is_local and is_foreign(app, request.headers):
-            raise BadRequest(403, "the built-in app is for this machine: add an [[app]] to the configuration")
+            raise BadRequest(403, ONLY_LOCAL)
         if not app.is_enabled:
             raise BadRequest(403, "this app is disabled")
         if refusal := request_refusal(app, request.method, target.spellings, query, core.wall_ms() / 1000):

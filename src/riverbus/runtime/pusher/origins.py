@@ -11,13 +11,14 @@ from urllib.parse import urlsplit
 from riverbus.messages.pusher import App, Failure
 from riverbus.runtime.config.units import Address, Network, ip_address
 
+ONLY_LOCAL = "the built-in app is for this machine: run `riverbus app add`, or add an [[app]] to the configuration"
 _LOCAL = ("localhost", "127.0.0.1", "::1")
 
 
 def refusal(app: App, headers: Mapping[bytes, bytes]) -> Failure | None:
     """Why a client is refused, or None. `headers` have names in lower case."""
     if is_foreign(app, headers):
-        return Failure(4009, "the built-in app is for this machine: add an [[app]] to the configuration")
+        return Failure(4009, ONLY_LOCAL)
     origin = headers.get(b"origin", b"").decode("latin-1")
     if headers.get(b"sec-fetch-site") == b"same-origin":  # browsers send no Origin then
         return None
