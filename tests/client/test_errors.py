@@ -31,6 +31,7 @@ from riverbus import (
 )
 from riverbus.limits import CHANNEL_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, MESSAGE_BYTES_MAX
 from tests.client.fake_server import fake_cluster, url_of
+from tests.kit.virtual_time import hold_up
 from tests.runtime.certificates import Authority
 
 CODES = re.compile(r"\b(CLUSTERDOWN|UNKNOWN|OOM|MISCONF|BUSY|LOADING)\b")
@@ -214,6 +215,14 @@ async def test_a_port_that_says_nothing_is_doubted_after_two_seconds() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"redis://127.0.0.1:{silent.getsockname()[1]}"
         assert await seconds_until_refused(url, "no answer to the handshake; is this the port for clients") < 3
+
+
+@pytest.mark.virtual_time
+async def test_a_pause_of_the_program_itself_is_no_reason_to_doubt_the_url() -> None:
+    async with fake_cluster(1) as nodes:
+        asyncio.get_running_loop().call_soon(hold_up, 10)
+        async with riverbus.connect(url_of(nodes), deadline=30) as bus:
+            assert await bus.publish("news", "hello")
 
 
 async def test_a_certificate_of_somebody_else_is_named_at_once(tmp_path: Path) -> None:

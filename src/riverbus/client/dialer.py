@@ -14,8 +14,9 @@ import socket
 import ssl
 import sys
 import threading
+from collections.abc import AsyncIterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import cache
 from importlib import metadata
 from ipaddress import ip_address
@@ -61,7 +62,7 @@ class SocketDialer:
         self._next = (self._next + 1) % len(self._address.hosts)
         connection = Connection(self._address.reply_timeout, on_push, f"{host}:{port}")
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            async with _timeout_in_halves(CONNECT_TIMEOUT_S):
                 await self._connect(connection, host, port)
                 name = self._address.client_name or program_name()
                 await connection.call(handshake(self._address.user, self._address.password, name))
@@ -165,6 +166,18 @@ async def _resolve(host: str, port: int) -> list[str]:
 
     threading.Thread(target=ask, name="riverbus resolver", daemon=True).start()
     return await asyncio.wrap_future(answer)
+
+
+@asynccontextmanager
+async def _timeout_in_halves(seconds: float) -> AsyncIterator[None]:
+    """A pause of this program uses up only the first half, so it does not pass for a node's silence."""
+    loop = asyncio.get_running_loop()
+    async with asyncio.timeout(None) as timeout:
+        halfway = loop.call_later(seconds / 2, lambda: timeout.reschedule(loop.time() + seconds / 2))
+        try:
+            yield
+        finally:
+            halfway.cancel()
 
 
 def _reason(error: OSError) -> str:
