@@ -24,6 +24,11 @@ _OPTIONS = (
     "--headless=new --remote-debugging-port=0 --no-sandbox --disable-gpu --no-first-run --disable-dev-shm-usage "
     "--disable-background-networking --disable-component-update --hide-scrollbars"
 )
+_NAVIGATED = ("target navigated", "context was destroyed", "Cannot find default execution context")
+
+
+class Navigated(AssertionError):
+    """The tab went to another document while it was asked."""
 
 
 class Tab:
@@ -42,6 +47,8 @@ class Tab:
             if message.get("method") == "Runtime.exceptionThrown":
                 self.errors.append(json.dumps(message["params"]["exceptionDetails"]))
             if message.get("id") == number:
+                if any(words in message.get("error", {}).get("message", "") for words in _NAVIGATED):
+                    raise Navigated(method)
                 assert "error" not in message, (method, message["error"])
                 return message["result"]
 
@@ -53,7 +60,10 @@ class Tab:
 
     async def until(self, script: str, timeout_s: float = 20.0) -> None:
         async def holds() -> bool:
-            return bool(await self.run(script))
+            try:
+                return bool(await self.run(script))
+            except Navigated:
+                return False
 
         try:
             await until(holds, script, timeout_s)

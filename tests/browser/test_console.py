@@ -115,6 +115,7 @@ async def keep(tab: Tab, name: str) -> None:
     from PIL import Image  # it comes with matplotlib
 
     def save(png: bytes, path: Path) -> None:
+        path.parent.mkdir(exist_ok=True)
         Image.open(BytesIO(png)).quantize(160, dither=Image.Dither.NONE).save(path, optimize=True)  # a third as large
 
     await tab.run("document.querySelector('#news p')?.style.setProperty('opacity', 0)")  # it would cover the view
@@ -287,10 +288,10 @@ async def test_the_trial_finds_all_messages_while_a_node_is_killed(tmp_path: Pat
     """Its picture `cluster-light` is the README's."""
     with dev(tmp_path / "dev", "--revive=600") as cluster:
         async with (
-            chromium(tmp_path / "profile") as browser,
-            browser.tab(console_of(cluster), 1280, 1020) as tab,
             riverbus.connect(cluster.url, deadline=30) as bus,
             listeners(cluster.url),
+            chromium(tmp_path / "profile") as browser,
+            browser.tab(console_of(cluster), 1280, 1020) as tab,
         ):
             talking = asyncio.create_task(talk(bus))
             await watch_a_node_die(tab, bus)

@@ -28,6 +28,7 @@ CLIENTS = {
     "conformance": "conformance --only ping",
 }
 ARGUMENTS = {"explain": "chat", "member": "list", "drain": "1", "transfer": "0 auto", "upgrade": "status"}
+ARGUMENTS |= {"app log": "1", "app show": "1", "app set": "1 name=Shop", "app remove": "1", "token": "--app 1"}
 
 
 @pytest.mark.parametrize(
@@ -96,6 +97,10 @@ def test_a_missing_right_and_the_redis_of_a_bridge_name_their_logins(guarded):
     assert "The user came from RIVERBUS_USER" in said
     said = refusal("bridge", REDIS_URL=url.replace("//", f"//app:{SECRET}@"), RIVERBUS_URL=url)
     assert "The user and the password came from REDIS_URL." in said
+
+
+def test_a_node_is_not_asked_for_a_token_of_no_app():
+    assert "--admin needs --app" in refusal("token", "--admin", "127.0.0.1:1", code=2)
 
 
 @pytest.mark.full

@@ -54,7 +54,7 @@ def requests():
     yield "GET", "/api/keys", {"database": 3, "type": "stream"}, "disk.jobs"
     yield "POST", "/api/publish", {"channel": text_of(ODD), "text": "more"}, "id"
     yield "GET", "/api/apps/1/log", {}, "records"
-    yield "GET", "/api/apps/1/channels", {}, "presence-room"
+    yield "GET", "/api/apps/1/channels", {}, '-room","subscribers":1,"members":1'
     yield "GET", "/api/apps/1/members", {"channel": "presence-room"}, "members"
     yield "GET", "/api/apps/1/connections", {}, "zoë"
     yield "POST", "/api/apps/1/events", {"name": "tour", "channel": "news", "data": {}}, "ids"

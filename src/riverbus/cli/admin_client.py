@@ -77,6 +77,7 @@ class Cluster:
     def __init__(self, credentials: Credentials, data: Data = DATA_DEFAULT, admin: Admin = None) -> None:
         """The parameters are the options of the command. Ends it if one of them is wrong."""
         self.endpoints: Sequence[Endpoint] = _nodes_in(data)
+        self.is_remote = admin is not None
         self.token: str | None = None
         self._token_source = ""
         self.tls: ssl.SSLContext | None = None

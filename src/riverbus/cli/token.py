@@ -41,6 +41,8 @@ def token(
 
     if secret_file and (config or app):
         output.fail("--secret-file goes with neither --config nor --app", code=output.USAGE)
+    if cluster.is_remote and app is None:
+        output.fail("--admin needs --app: for which app shall the node sign?", code=output.USAGE)
     with output.usage_errors("--info: "):
         about = None if info is None else msgspec.json.decode(info, type=msgspec.Raw)
     rights = Rights(tuple(read or ()), tuple(write or ()), tuple(subscribe or ()))
