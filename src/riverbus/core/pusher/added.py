@@ -24,10 +24,12 @@ class AddedApps:
     def __init__(self) -> None:
         self.configured: Sequence[App] = ()
         self.read: Callable[[bytes], App] | None = None  # the world sets it. It reads settings, or raises ValueError
+        self.version = 0  # of the table when `served` last read it
         self.warnings: dict[str, str] = {}
         self._known: dict[bytes, App | str] = {}  # by settings: the app, or why they can't be read
 
     def served(self, table: AppTable) -> list[App]:
+        self.version = table.version
         if not table.version:
             self.warnings = {}
             return list(self.configured)

@@ -293,8 +293,8 @@ class PusherService:
             self.users.on_dismiss(command)
         elif isinstance(command, WebClientsLost):
             self.returns.on_lost(command)
-        elif isinstance(command, AppSet | AppRemove):
-            self._follow_apps()
+        elif isinstance(command, AppSet | AppRemove) and self.added.version != self.registry.backend.view.apps.version:
+            self._follow_apps()  # once for all changes of an entry
         self.hooks.poll()
 
     def on_state_replaced(self, shard: int) -> None:

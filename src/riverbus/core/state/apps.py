@@ -1,6 +1,7 @@
 """Applies the changes of added apps. The table is core/access/apps.py.
 
-It is bounded, and is not charged to the shard's memory: a secret must be changeable when that is full.
+It is bounded, and is not charged to the shard's memory: a secret must be changeable when that is full. A node visits
+all its apps after a change, so that counts as a write for each: a node that catches up applies few of them in a turn.
 """
 
 from __future__ import annotations
@@ -21,11 +22,13 @@ def app_set(space: Keyspace, command: commands.AppSet) -> Reply:
     elif obstacle := table.obstacle(command.app_id, command.app_key):
         return ErrorReply(f"ERR {obstacle}")
     apps_begin(space, commands.AppsBegin())
+    space.work += len(table.present)
     return table.put(command.app_id, command.app_key, command.settings)
 
 
 def app_remove(space: Keyspace, command: commands.AppRemove) -> Reply:
     row = space.apps.present.get(command.app_id)
+    space.work += len(space.apps.present)
     return 0 if row is None else space.apps.put(row.id, row.key, b"")
 
 
