@@ -55,7 +55,7 @@ def log(
 
 
 def _silences(answer: LogAnswer) -> list[str]:
-    return [f"{process} is missing in this log: {reason}" for process, reason in answer.silent.items()]
+    return [f"node {process} is missing in this log: {reason}" for process, reason in answer.silent.items()]
 
 
 def _report(troubles: Sequence[str], known: Sequence[str]) -> Sequence[str]:

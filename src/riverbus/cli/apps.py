@@ -188,7 +188,7 @@ def _change(cluster: Cluster, path: str, kind: type[T], given: Mapping[str, obje
         is_lost = any(problem.startswith("no node answers") for problem in problems)
         output.fail(*problems, *[unknown] * is_lost)
     if isinstance(answer, dict) and answer["unconfirmed"]:
-        output.complain(f"these follow when they are back in reach: {', '.join(answer['unconfirmed'])}")
+        output.complain(f"these follow when they are back in reach: node {', node '.join(answer['unconfirmed'])}")
     return answer
 
 
