@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from riverbus.commands import Append, Command, Del, Publish, SetString, Transaction, XReadGroup
 from riverbus.core.consensus.route import Route, writes_in
-from riverbus.core.consensus.tickets import RightsCheck
+from riverbus.core.consensus.tickets import RightsCheck, StaleRights
 from riverbus.core.journal.journal import Journal
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.levels import RESENDS
@@ -498,6 +498,16 @@ def test_the_batches_behind_a_late_one_go_to_another_leading_node_once_more(is_l
     assert route.is_first(sent[1][0])
     tick(route, 1.25)
     assert route.next_batch(LEADER) is None
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_a_late_refusal_by_an_earlier_leader_does_not_make_a_leader_propose_its_own_batch_twice(is_leader):
+    route = new_route()
+    route._replica.machine.store.level, route._replica.node = RESENDS, LEADER[0] if is_leader else 9
+    submit(route)
+    sent = take(route)
+    route.on_rejected(sent[0] + 100, StaleRights.code, "users have changed")
+    assert route.next_batch(LEADER) == (None if is_leader else sent)
 
 
 @pytest.mark.parametrize(("level", "target"), [(RESENDS - 1, LEADER), (RESENDS, NEXT_LEADER)])

@@ -520,10 +520,15 @@ class Route(BaseRoute):
     def _make_long(self, write: Write) -> None:
         cutting.make_long(write, self._replica)
 
+    def send_again(self) -> None:
+        """A leader's own batches cross no link, and do not pass `Intake`: a second copy would be applied too."""
+        if self._target[0] != self._replica.node:
+            super().send_again()
+
     def _time_out(self, batch: _Batch, now: float, too_old: float, error: BusError) -> None:
         """Another node that leads may never have got the batch. Then it has ignored all that came behind it."""
         super()._time_out(batch, now, too_old, error)
-        if batch.seq & ~IN_MEMORY > self._resent_seq and self._target[0] != self._replica.node:
+        if batch.seq & ~IN_MEMORY > self._resent_seq:
             self._resent_seq = self._last_seq  # so a leader that is only slow gets each batch at most twice
             self.send_again()
 
