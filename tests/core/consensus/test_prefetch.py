@@ -71,6 +71,7 @@ ENTRIES = {
     "new names": [[b"new", PUBLISH, [BODY]], c.XAdd(b"other", BODY)],
     "apart": [c.XAdd(b"apart", BODY, trim=c.Trim(700))],
     "capped appends": [c.XAdd(b"s", BODY, trim=c.Trim(900))] * 400,
+    "a run, and then a cap": [[b"s", XADD, [BODY] * 300], c.XAdd(b"s", BODY, trim=c.Trim(1000))],
     "trims": [c.XTrim(b"s", c.Trim(minid=IDS[2])), c.XTrim(b"s", c.Trim(20, is_approximate=True))],
     "trim with references": [c.XTrim(b"jobs", c.Trim(100, references="delref"))],
     "rule": [[b"room", PUBLISH, [BODY] * 200]],

@@ -89,7 +89,7 @@ def probe(space: Keyspace, uses: list[Use], time_ms: int | None, tries: int = 0,
         unknown, cold = store.survey(needed)
         if cold and store.may_have_apart:
             uses = [(log, op) for name, op in uses for log in (name, APART_PREFIX + name)]
-        if cold and (cold := _may_be_read(uses, cold, len(uses))):
+        if cold and (cold := _may_be_read(uses, cold, _appends_max(uses))):
             _Probe(space, time_ms or max(now_ms, space.time_ms)).run(uses, cold)
     except HistoryDamaged:
         pass  # a name is in quarantine, and a read of it gets the error
@@ -106,7 +106,7 @@ class Reader:
     def __init__(self, space: Keyspace, ops: Sequence[Any], time_ms: int) -> None:
         self._space = space
         self._probe = _Probe(space, time_ms)
-        self._count = len(uses_of(ops))
+        self._count = _appends_max(uses_of(ops))
         self._broken: dict[bytes, str] = {}  # a read has broken off in the probe's copy of these logs
 
     def damage_for(self, op: Any) -> str:
@@ -131,6 +131,13 @@ class Reader:
         if key is None or type(key) is StreamKey or NO_EXPIRY < key.expire_ms <= self._probe.time_ms:
             return True
         return type(op) in _READS or type(op) in _ASK_FOR_LOGS or self._space.store.hidden > 0
+
+
+def _appends_max(uses: list[Use]) -> int:
+    """How many messages a stream can get from those operations that `_may_be_read` leaves out."""
+    return sum(
+        [op.count if type(op) is Run else len(op.bodies) if type(op) is commands.StreamWrite else 1 for _, op in uses]
+    )
 
 
 def _may_be_read(uses: list[Use], cold: dict[bytes, Channel], count: int) -> dict[bytes, Channel]:
