@@ -71,6 +71,7 @@ class Network:
         self._random = random
         self.nodes: dict[int, SimNode] = {}
         self._cut: Counter[Way] = Counter()  # how many faults cut it
+        self.heard_until: dict[Way, float] = {}  # when a way that carried messages was last cut
         self.clog_s: dict[Way, float] = {}  # the further delay of clogged ways
         self._pairs: dict[Way, _Pair] = {}  # by the lower id and the higher
         self._links: dict[Way, _Pair] = {}  # the same, by either way
@@ -93,6 +94,7 @@ class Network:
         return ways_between(some, [node for node in self.nodes if node not in some])
 
     def cut(self, ways: list[Way]) -> None:
+        self.heard_until |= {way: self.clock.now for way in ways if self.may_hear(way[1], way[0])}
         self._cut += Counter(ways)
 
     def mend(self, ways: list[Way]) -> None:

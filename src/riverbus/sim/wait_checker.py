@@ -150,8 +150,13 @@ class WaitChecker:
         self._world.clock.after(_POLL_S, self.poll)
 
     def _has_heard_lately(self, node: int, peer: int) -> bool:
-        """A peer that has just gone and one that has just come back may seem to be a majority."""
-        return self._world.clock.now - self._heard_at.get((node, peer), -math.inf) < limits.PEER_UNHEARD_S + _POLL_S / 2
+        """A peer that has just gone and one that has just come back may seem to be a majority.
+
+        A way may also have been open only between two polls.
+        """
+        before_cut = self._world.network.heard_until.get((peer, node), -math.inf)
+        heard_at = max(self._heard_at.get((node, peer), -math.inf), before_cut)
+        return self._world.clock.now - heard_at < limits.PEER_UNHEARD_S + _POLL_S / 2
 
     def on_reply(self, server: SimProcess, invoked: float, reply: object) -> None:
         """P6."""
