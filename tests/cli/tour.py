@@ -64,7 +64,6 @@ class Tour:
             self.run("explain", NAME, *self.admin, shows=id_, forms=[JSON, TERMINAL]),
             self.run("explain", NAME, id_, *self.data, shows="at", forms=[PIPE, JSON]),
             self.run("explain chat --missing distant", *self.data, shows="distant got 2 of 2"),
-            self.run("app log 1 --no-follow", *self.admin),
             self.run("doctor", *self.admin, forms=FORMS, codes=(0, 1)),  # a busy machine gets warnings
             self.run("top --once", *self.data, shows="disk.jobs", forms=[JSON, TERMINAL]),
             self.run("member list", *self.data, shows="voter", forms=[PIPE, JSON]),
@@ -128,6 +127,7 @@ class Tour:
         await together(
             self.run("app set shop --rotate", *self.admin, shows='"has_old_secret":true', forms=[JSON]),
             self.run("app show shop", *self.data, shows="name=Shop", forms=[TERMINAL]),
+            self.run("app log 1 --no-follow", *self.admin),
             self.run("app list", *self.admin, shows="Shop", forms=[JSON, TERMINAL]),
         )
         await self.run("app remove shop", *self.data, shows="Removed")
