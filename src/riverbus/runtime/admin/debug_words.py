@@ -95,12 +95,14 @@ def worded(record: Record, process: str, app: App, secrets: Collection[str]) -> 
     details = record.details
     if details.get("has_no_app"):
         details["request"] = redacted_path(details["request"], secrets)
-    for name in details.keys() & {"request", "origin", "reason"}:
-        details[name] = redacted(details[name], app)
     text, advice = _WORDS[record.kind](record, app)
-    kept = {name: value for name, value in details.items() if value or name in ("subscribers", "data", "duration_ms")}
-    subject = msgspec.structs.asdict(record.subject)
-    return LogRecord(record.at_ms, process, record.kind, record.what, text, kept, advice, **subject)
+    kept = {
+        name: redacted(value, app) if isinstance(value, str) else value
+        for name, value in details.items()
+        if value or name in ("subscribers", "data", "duration_ms")
+    }
+    subject = {name: redacted(value, app) for name, value in msgspec.structs.asdict(record.subject).items()}
+    return LogRecord(record.at_ms, process, record.kind, record.what, redacted(text, app), kept, advice, **subject)
 
 
 def _connection(record: Record, _: App) -> Words:
