@@ -157,7 +157,7 @@ class Node(OperatedNode):
             await self._open_ports(config, identity.cluster_id)
 
     def _start_feeds(self, cluster_id: str) -> None:
-        engine, takes_edges = self._ready_engine(), self.config.gateway.listen is not None
+        engine, takes_edges = self.ready_engine(), self.config.gateway.listen is not None
         if self._worker_count or takes_edges:
             keeps_s = limits.FEED_KEEP_S if takes_edges else 0
             engine.feeds.start(parse_forwarded, (Resp2Encoder(), Resp3Encoder()), cluster_id, keeps_s)
@@ -191,7 +191,7 @@ class Node(OperatedNode):
     def _open_pusher(self) -> None:
         config, http = self.config, self.config.http
         self.pusher = PusherServer(
-            self._ready_engine(), self.turn, self._sessions_max(), http.proxies, compresses=http.compression
+            self.ready_engine(), self.turn, self._sessions_max(), http.proxies, compresses=http.compression
         )
         self._opened.push_async_callback(self.pusher.close)
         self.pusher.configure(apps_of(config.app, http.listen.is_loopback))
@@ -329,7 +329,7 @@ class Node(OperatedNode):
 
     def _check_apps(self, config: Config) -> None:
         """Raises ConfigError."""
-        table = self._ready_engine().view.apps
+        table = self.ready_engine().view.apps
         if problems := [f"app: {problem}" for app in apps_of(config.app) if (problem := collision_of(app, table))]:
             raise ConfigError(problems)
 

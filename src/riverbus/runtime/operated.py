@@ -84,7 +84,7 @@ class OperatedNode(Driver, Service):
         return await backup.begin(self._on_backup)
 
     def _guards(self) -> tuple[str, ...] | None:
-        return guards_of(self.config) if self._ready_engine().members.membership.level >= KNOWN_GUARDS else None
+        return guards_of(self.config) if self.ready_engine().members.membership.level >= KNOWN_GUARDS else None
 
     def _note_guards(self) -> None:
         if (guards := self._guards()) is not None and guards != self._noted_guards:
@@ -142,22 +142,23 @@ class OperatedNode(Driver, Service):
 
     def members(self) -> MembersAnswer:
         links = self.links
-        return members_of(self._ready_engine(), lambda peer: "" if links is None else links.trouble_with(peer))
+        return members_of(self.ready_engine(), lambda peer: "" if links is None else links.trouble_with(peer))
 
-    def _ready_engine(self) -> Engine:
+    def ready_engine(self) -> Engine:
+        """Raises BusError."""
         if self.engine is None:
             raise NotAccepted("; ".join(self.unready()))  # perhaps the members have not let it in
         return self.engine
 
     def upgrade(self) -> Upgrade:
-        return upgrade_of(self._ready_engine())
+        return upgrade_of(self.ready_engine())
 
     def facts(self) -> Mapping[int, NodeFacts]:
         """What the members in reach say about themselves, by peer."""
-        return self._ready_engine().maintenance.agreement.facts
+        return self.ready_engine().maintenance.agreement.facts
 
     def _add_reports(self) -> None:
-        engine, clients, links = self._ready_engine(), self.clients, self.links
+        engine, clients, links = self.ready_engine(), self.clients, self.links
         assert clients is not None
         assert links is not None
         registry = engine.registry
@@ -178,7 +179,7 @@ class OperatedNode(Driver, Service):
 
     def _seen(self) -> Seen:
         """The facts about this node that the other nodes can't know."""
-        engine = self._ready_engine()
+        engine = self.ready_engine()
         failures = [shard.install.last_failure for shard in engine.shards if shard.install.last_failure]
         trouble = "its disk is full" if engine.disk.is_full else ""
         if not trouble and self.links is not None and self.links.bulk is not None and self.links.bulk.progress:
@@ -189,7 +190,7 @@ class OperatedNode(Driver, Service):
 
     async def about(self, report_name: str, given: Mapping[str, str], is_alone: bool = False) -> dict[str, object]:
         """Asks all nodes for a report, or only this one: see core/delivery/reports.py. Raises ValueError, BusError."""
-        engine = self._ready_engine()
+        engine = self.ready_engine()
         ask, peers = (engine.registry.ask_this, ()) if is_alone else (engine.registry.ask_all, engine.members.peers)
         reports: list[NodeReport] = await self.turn.call(ask, report_name, given)
         return joined(reports, [engine.settings.node, *peers])
@@ -197,21 +198,21 @@ class OperatedNode(Driver, Service):
     async def publish(self, channel: bytes, payload: bytes, key: bytes) -> MessageId:
         """`key`: the same message may come again, and has no second effect. Raises BadRequest, BusError."""
         ids: list[bytes] = await self.turn.call(
-            publishing.publish_one, self._ready_engine().registry, channel, payload, key
+            publishing.publish_one, self.ready_engine().registry, channel, payload, key
         )
         return MessageId(*map(int, ids[0].split(b"-")))
 
     async def claim(self, given: Mapping[str, str]) -> bool:
         """See console/reports.py. False: the entry is not pending. Raises ValueError, BusError."""
         claim = claim_of(given)
-        reply = await self.turn.call(submit_one, self._ready_engine(), None, claim)
+        reply = await self.turn.call(submit_one, self.ready_engine(), None, claim)
         if isinstance(reply, ErrorReply):
             raise ValueError(reply.text.partition(" ")[2])
         return bool(reply)
 
     async def change_members(self, edit: Edit) -> None:
         """Returns when it has happened. Raises Refusal, BusError."""
-        await self.turn.call(self.take, self._ready_engine().change_members, edit)
+        await self.turn.call(self.take, self.ready_engine().change_members, edit)
 
     def warnings(self) -> dict[str, str]:
         return {} if self.engine is None else self.engine.warnings()

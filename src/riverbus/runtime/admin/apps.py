@@ -26,10 +26,10 @@ from riverbus.core.feeds.apps import APPS_IN_FORCE, InForce
 from riverbus.core.model.levels import ADDED_APPS
 from riverbus.core.model.rules import COMMANDED, CONFIGURED
 from riverbus.core.ports.writes import submit_one
-from riverbus.messages import ErrorReply, NotAccepted, OutcomeUnknown
+from riverbus.messages import ErrorReply, OutcomeUnknown
 from riverbus.messages.tokens import Rights, issue
 from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer, AppSettings, AppSummary
-from riverbus.runtime.admin.refusal import Refusal
+from riverbus.runtime.admin.refusal import Refusal, refusing
 from riverbus.runtime.config import added_apps
 from riverbus.runtime.config.added_apps import BadSettings, Fields, fields_of
 from riverbus.runtime.config.apps import BUILT_IN, AppSection, new_id, new_key, new_secret
@@ -97,11 +97,9 @@ async def make_token(node: OperatedNode, given: Given) -> object:
         raise _no_app(engine, given["app"])
     if not app.is_local and len(app.secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
         raise Refusal(f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes or more")
-    try:
+    with refusing():
         asked = msgspec.convert(given, _TokenRequest)
         return {"token": issue(app.secret, asked.rights, asked.user, asked.info, time.time(), asked.ttl_s)}
-    except ValueError as error:
-        raise Refusal(str(error), status=400) from None
 
 
 # --- changing ---------------------------------------------------------------------------------------------------------
@@ -215,7 +213,7 @@ async def _check_configurations(node: OperatedNode, section: AppSection) -> None
 
 async def _spread(node: OperatedNode) -> list[str]:
     """Waits until all processes in reach follow this node's table. Returns those that have not confirmed it."""
-    version, pause_s, until = _engine_of(node).view.apps.version, _POLL_S, node.loop.time() + limits.APP_SPREAD_S
+    version, pause_s, until = node.ready_engine().view.apps.version, _POLL_S, node.loop.time() + limits.APP_SPREAD_S
     while True:
         found, silent = await _ask(node, APPS_IN_FORCE, {}, InForce)
         behind = [name for name, each in found.items() if each.version < version]
@@ -229,16 +227,9 @@ async def _spread(node: OperatedNode) -> list[str]:
 # --- what they share --------------------------------------------------------------------------------------------------
 
 
-def _engine_of(node: OperatedNode) -> Engine:
-    """Raises BusError."""
-    if node.engine is None:
-        raise NotAccepted("; ".join(node.unready()))
-    return node.engine
-
-
 async def _current(node: OperatedNode) -> Engine:
     """The engine, once it knows all changes that were answered before. Raises BusError."""
-    engine = _engine_of(node)
+    engine = node.ready_engine()
     await node.turn.call(engine.pusher.catch_up)
     return engine
 
@@ -253,7 +244,7 @@ def _checked() -> Iterator[None]:
 
 def _source_of(node: OperatedNode, app_id: str) -> str:
     """COMMANDED also stands for an app that there is not."""
-    pusher = _engine_of(node).pusher
+    pusher = node.ready_engine().pusher
     if (app := pusher.by_id.get(app_id)) is None or app not in pusher.added.configured:
         return COMMANDED
     return BUILT_IN_SOURCE if app.is_local else CONFIGURED
@@ -299,7 +290,7 @@ def _about(node: OperatedNode, section: AppSection, source: str) -> AppSettings:
 
 def _http_of(node: OperatedNode) -> str:
     """The URL of this node's port for browsers and backends, as far as the node knows it."""
-    http, engine = node.config.http, _engine_of(node)
+    http, engine = node.config.http, node.ready_engine()
     own, nodes, *_ = engine.topology()
     host = next((each.host for each in nodes if each.node == own and each.host), "localhost")
     address = http.listen._replace(host=host) if http.listen.is_everywhere else http.listen

@@ -7,8 +7,7 @@ to any node.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Collection, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -25,7 +24,7 @@ from riverbus.messages import NotAccepted
 from riverbus.messages.pusher import App
 from riverbus.runtime.admin.answers import LogAnswer
 from riverbus.runtime.admin.debug_words import user_info_of, worded
-from riverbus.runtime.admin.refusal import Refusal
+from riverbus.runtime.admin.refusal import Refusal, refusing
 from riverbus.runtime.pusher.channel_info import PRESENCE, in_turns
 
 if TYPE_CHECKING:
@@ -43,9 +42,9 @@ _connections = msgspec.json.Decoder(search.Connections)
 
 async def read_log(node: OperatedNode, given: Given) -> LogAnswer:
     server, app = await _app_of(node, given)
-    with _refusing():
+    with refusing():
         asked = question_of(given)
-    with _refusing(409):
+    with refusing(409):
         found = await node.about(debug_log.REPORT, as_given(asked))
     secrets = {secret for each in server.pusher.apps.values() for secret in each.secrets}
     return await in_turns(answer_of(asked, found, app, secrets))
@@ -53,7 +52,7 @@ async def read_log(node: OperatedNode, given: Given) -> LogAnswer:
 
 async def list_channels(node: OperatedNode, given: Given) -> object:
     server, app = await _app_of(node, given)
-    with _refusing():
+    with refusing():
         texts = _texts(given)
         limit = limit_of(texts)
     if (names := await server.api.info.names(app, texts.get("prefix", ""))) is None:
@@ -68,7 +67,7 @@ async def list_channels(node: OperatedNode, given: Given) -> object:
 
 async def list_members(node: OperatedNode, given: Given) -> object:
     server, app = await _app_of(node, given)
-    with _refusing():
+    with refusing():
         texts = _texts(given)
         limit, name = limit_of(texts), texts.get("channel", "")
         if not name.startswith(PRESENCE):
@@ -80,7 +79,7 @@ async def list_members(node: OperatedNode, given: Given) -> object:
 
 async def find_connections(node: OperatedNode, given: Given) -> object:
     await _app_of(node, given)
-    with _refusing():
+    with refusing():
         texts = _texts(given)
         found: Any = await node.about(search.REPORT, texts)
     by_node = {name: _connections.decode(raw) for name, raw in found["nodes"].items()}
@@ -93,7 +92,7 @@ async def send_event(node: OperatedNode, given: Given) -> object:
     server, app = await _app_of(node, given)
     data = given.get("data", "")
     try:
-        with _refusing():
+        with refusing():
             text = data if isinstance(data, str) else msgspec.json.encode(data).decode()
             event = msgspec.convert({**given, "data": text}, NewEvent)
         return {"ids": [id_.decode() for id_ in await server.api.publish(app, event)]}
@@ -159,14 +158,6 @@ def _texts(given: Given) -> dict[str, str]:
         if len(str(value)) > WEB_CHANNEL_LENGTH_MAX:
             raise ValueError(f"{name} has at most {WEB_CHANNEL_LENGTH_MAX} characters")
     return {name: str(value) for name, value in given.items()}
-
-
-@contextmanager
-def _refusing(status: int = 400) -> Iterator[None]:
-    try:
-        yield
-    except ValueError as error:
-        raise Refusal(str(error), status=status) from None
 
 
 def _process(node: str, gateway: str) -> str:

@@ -29,7 +29,7 @@ from riverbus.runtime.admin import apps, debug
 from riverbus.runtime.admin.answers import Reload
 from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
-from riverbus.runtime.admin.refusal import Refusal
+from riverbus.runtime.admin.refusal import Refusal, refusing
 from riverbus.runtime.config.config import ConfigError
 from riverbus.wire.redis.parsing import CommandError, checked_channel, writable_key
 
@@ -68,7 +68,7 @@ async def _members(node: OperatedNode, given: Given) -> object:
 
 
 async def _change_members(node: OperatedNode, given: Given) -> object:
-    try:
+    with refusing():
         edit = edit_of({"change": "lead", **given})
         members = node.members()
         if given.get("change") == "replace":  # a command that is repeated goes on with what the first one began
@@ -79,8 +79,6 @@ async def _change_members(node: OperatedNode, given: Given) -> object:
         if (obstacle := obstacle_of(members, given)) is not None:
             raise Refusal(obstacle)
         await _change(node, edit)
-    except ValueError as error:
-        raise Refusal(str(error), status=400) from None
     return node.members()
 
 
@@ -138,13 +136,11 @@ def query(
 
     async def carry_out(node: OperatedNode, given: Given) -> object:
         asked = {name: str(value) for name, value in given.items()}
-        try:
+        with refusing():
             found: Any = await node.about(report_name, asked, is_alone)
             if join is None:
                 return found
             return join([msgspec.json.decode(each) for each in found["nodes"].values()], asked)
-        except ValueError as error:
-            raise Refusal(str(error), status=400) from None
 
     return Operation(method, path, carry_out, needs_operator, logged, takes)
 
@@ -189,7 +185,7 @@ async def _explain(node: OperatedNode, given: Given) -> object:
     With a `channel` alone: each node's Newest messages. See core/observe/explain/.
     """
     asked = {name: str(value) for name, value in given.items()}
-    try:
+    with refusing():
         found = await node.about("explain", asked)
         if "id" in asked:
             return timeline_of(asked["channel"], asked["id"], found)
@@ -199,8 +195,6 @@ async def _explain(node: OperatedNode, given: Given) -> object:
         cuts = ",".join(map(str, answers.cuts))
         counted = await node.about("explain", {"channel": asked["channel"], "cuts": cuts}) if cuts else {"nodes": {}}
         return answers.joined(asked["channel"], asked["subscriber"], counts_of(counted))
-    except ValueError as error:
-        raise Refusal(str(error), status=400) from None
 
 
 async def _doctor(node: OperatedNode, given: Given) -> object:

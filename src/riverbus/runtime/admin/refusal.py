@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 
 class Refusal(Exception):
     """Why an operation is not carried out, a line for each reason. `status` is the one of HTTP."""
@@ -10,3 +13,12 @@ class Refusal(Exception):
         super().__init__("; ".join(reasons))
         self.reasons = reasons
         self.status = status
+
+
+@contextmanager
+def refusing(status: int = 400) -> Iterator[None]:
+    """A ValueError in the block refuses the operation, with its text as the reason."""
+    try:
+        yield
+    except ValueError as error:
+        raise Refusal(str(error), status=status) from None
