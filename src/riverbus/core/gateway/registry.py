@@ -168,8 +168,9 @@ class Reporter:
     def _report(self) -> Report:
         registry, counters, now = self._registry, self._registry.counters, self._registry.backend.time()
         counted, traffic = counters.totals(), self._pusher.traffic
-        changed = {app: copy(now) for app, now in traffic.items() if now != self._traffic.get(app)}
-        apps, self._traffic = {app: _totals_of(now) for app, now in changed.items()}, self._traffic | changed
+        changed = {app: copy(each) for app, each in traffic.items() if each != self._traffic.get(app)}
+        apps = {app: _totals_of(each) for app, each in changed.items()}
+        self._traffic |= changed
         gauges = Gauges(
             connected=len(registry.by_id),
             subscribers=self._count_subscribers(),
@@ -177,7 +178,7 @@ class Reporter:
             memory_bytes=registry.client_memory.bytes,
             held_back=registry.client_memory.held_back_count,
             watched=sum(registry.fanout.sizes().values()),
-            apps={app: now.connected for app, now in traffic.items() if now.connected},
+            apps={app: each.connected for app, each in traffic.items() if each.connected},
             usage=self.usage(),
             blocked=registry.blocked.count,
             blocking_keys=len(registry.blocked.waiting),
