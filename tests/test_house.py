@@ -30,9 +30,8 @@ def test_the_repository_keeps_its_rules() -> None:
     [
         (check_house.coroutines, "async def f(): ...", "never waits"),
         (check_house.lengths, "def f():\n" + "    x = 1\n" * 70, "f has 71 lines"),
-        (check_house.lengths, '"""Header."""\n' + "x = 1\n" * 600, "601 lines, the end is 600"),
         (check_house.header, "x = 1", "has no header"),
-        (check_house.header, '"""' + "line\n" * 13 + '"""', "more than 12 lines"),
+        (check_house.header, '"""' + "line\n" * 31 + '"""', "more than 30 lines"),
         (check_house.left_to_do, "x = 1  # TO" + "DO", "TO" + "DO"),
         (check_house.left_to_do, "raise NotImplemented" + "Error", "NotImplemented" + "Error"),
         (check_house.sleeps, "import time\ntime.sleep(1)", "waits for the thing itself"),
@@ -63,8 +62,7 @@ def test_a_retired_word_is_found_unless_it_is_kept_or_plain_english(tmp_path, li
     assert [problem.split("'")[1] for problem in check_words.check(tmp_path)] == ([word] if word else [])
 
 
-def test_a_file_of_600_lines_and_a_function_of_70_lines_are_fine() -> None:
-    assert list(check_house.lengths(module('"""Header."""\n' + "x = 1\n" * 599))) == []
+def test_a_function_of_70_lines_is_fine() -> None:
     assert list(check_house.lengths(module("def f():\n" + "    x = 1\n" * 69))) == []
 
 

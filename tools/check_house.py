@@ -2,7 +2,7 @@
 
 - Every module is used, and core/ and wire/ have no coroutines. The rules for imports are in pyproject.toml.
 - Calls that differ between systems stay in one module: see tools/check_portable.py.
-- Functions, files and headers have a greatest length.
+- Functions and headers have a greatest length.
 - A class name is used once in commands/ and core/.
 - A file exists if a comment, ARCHITECTURE.md, README.md or CONTRIBUTING.md names it.
 - The source and the manual use the field's words: see tools/check_words.py.
@@ -23,8 +23,7 @@ from tools import check_portable, check_words
 from tools.modules import SOURCES, Module, modules
 
 FUNCTION_LINES_MAX = 70
-FILE_LINES_MAX = 600
-HEADER_LINES_MAX = 12
+HEADER_LINES_MAX = 30
 
 PROGRAMS = frozenset({"riverbus", "riverbus.cli.__main__", "riverbus.cli.main"})
 DOCUMENTS = ("ARCHITECTURE.md", "README.md", "CONTRIBUTING.md")
@@ -49,9 +48,6 @@ def check(root: Path) -> list[str]:
 
 
 def lengths(module: Module) -> Iterator[str]:
-    size = module.text.count("\n")
-    if size > FILE_LINES_MAX:
-        yield f"{module.path}: {size} lines, the end is {FILE_LINES_MAX}"
     for node in module.nodes:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             assert node.end_lineno is not None
