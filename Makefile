@@ -211,7 +211,7 @@ bench: setup peers $(addprefix $(CLIENTS)/., programs asynq)
 
 # The release before this one. There is no tag yet, so it is a commit. Its build reuses our compiled crates.
 PREVIOUS := .venv-previous
-PREVIOUS_COMMIT := 73367993
+PREVIOUS_COMMIT := a9e98932
 
 $(PREVIOUS)/.built-$(PREVIOUS_COMMIT): | $(VENV)/.python
 	rm -rf $(PREVIOUS)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 # The first release that knows each level:
 RELEASES = {1: "0.1.dev1", 2: "0.1.dev2", 3: "0.1.dev3", 4: "0.1.dev4", 5: "0.1"}
-RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3"}
+RELEASES |= dict.fromkeys(range(6, 10), "0.2") | {10: "0.3", 11: "0.4"}
 LEVEL = max(RELEASES)  # the highest that this release knows
 LEVEL_MIN = 1  # every release opens what any earlier one has stored
 MEMBERSHIP = 2  # from this level on, the members can change, and nodes say which stage they are in
