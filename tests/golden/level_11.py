@@ -1,0 +1,14 @@
+"""The entries and frames that level 11 adds to `story.py`. Each subject has a file of its own, and a line here.
+
+Once this level is released, never change them: its stored set was made of them.
+"""
+
+from __future__ import annotations
+
+from riverbus.commands import LevelSet
+
+ENTRIES_OF_11 = [
+    LevelSet(11),
+]
+
+FRAMES_OF_11 = []
