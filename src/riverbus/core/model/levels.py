@@ -56,6 +56,7 @@ REPAIRS = 10  # adds a peer's copy of the state for a damaged replica, and refus
 LAZY_FLUSHDB = 10  # from this level on, FLUSHDB hides the keys of a large shard, and later entries free them
 NAMED_DELETIONS = 10  # from this level on, deletions of other keys do not abort the WATCH of a missing key
 LARGE_WRITES = 10  # adds transactions that are applied in steps, and raises limits (core/model/sizes.py)
+LOADED_SCRIPTS = 11  # adds the table of the scripts of SCRIPT LOAD
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 
