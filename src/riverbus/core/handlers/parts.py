@@ -20,7 +20,7 @@ from riverbus.commands import FACTS, Answered, Command, MGet, Pairs, Transaction
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.local.state import machine_of, machines_of
 from riverbus.core.loop.steps import Made, Task
-from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL, LONG_NAMES
+from riverbus.core.model.levels import ALL_OR_NOTHING, LARGE_WRITES, LEVEL, LONG_NAMES
 from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
 from riverbus.core.model.refusals import CROSS_SHARD
 from riverbus.core.ports.writes import ack_of, first_error
@@ -187,7 +187,7 @@ def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]])
         space = machines()[shard].keyspace
         if space.level < LEVEL and (too_new := refusal_at(space.level, command)) is not None:
             return error_reply(too_new)
-        if len(command.commands) <= limits.STEPPED_FROM_WORK or space.level < LEVEL:
+        if len(command.commands) <= limits.STEPPED_FROM_WORK or space.level < LARGE_WRITES:
             error = refusal_of(space, command)
         else:
             steps = rehearse(space, command, [Transaction((), tuple(some)) for some in steps_of(command.commands)])

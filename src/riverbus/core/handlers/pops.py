@@ -21,7 +21,7 @@ from riverbus.core.handlers.blocking import RETRY_S, BlockingWrite
 from riverbus.core.handlers.parts import is_across_shards
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.counters import POP_UNDELIVERED
-from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.model.refusals import CROSS_SHARD
 from riverbus.core.ports.queries import KeySummary, StoredKey
 from riverbus.core.ports.writes import Result, Write
@@ -65,7 +65,7 @@ class BlockingPop(BlockingWrite):
         """Those that may block, follow no unfinished command, and that `pop` can't refuse."""
         if command.timeout_ms is None or session.commands_in_flight or session.writes_in_flight:
             return False
-        return session.backend.view.level == LEVEL and (
+        return session.backend.view.level >= LARGE_WRITES and (
             type(command) is PopFirst or not is_across_shards(session, command)
         )
 
