@@ -34,6 +34,7 @@ EVENTS_UNREAD = "events_unread"  # a keyspace event for a subscriber whose socke
 RELAY_DROPPED = "relay_dropped"  # a message of durability none for a node without a link, or that does not keep up
 EPHEMERAL_UNREAD = "fleeting_unread"  # a message of durability none for a full socket, or for too many patterns
 CURSORS_UNSAVED = "cursors_unsaved"  # the last saves of durable subscribers, which no leader took: more comes twice
+CURSORS_EVICTED = "cursors_evicted"  # a durable offset made room for a newer one: its subscriber starts afresh
 DURABLE_UNAVAILABLE = "durable_unavailable"  # a durable SUBSCRIBE found no leader: disconnected, to try elsewhere
 MEMORY_UNCONFIRMED = "memory_unconfirmed"  # a message of durability memory, answered, then not seen committed in time
 POP_UNDELIVERED = "pop_undelivered"  # an element whose blocked client left during the pop: not confirmed as put back
@@ -42,6 +43,7 @@ WEB_REFUSED = "page_refused"  # its app does not take this web client, or the no
 WEB_UNSIGNED = "page_unsigned"  # a web client subscribed or signed in with a wrong signature: refused
 WEB_FULL = "pages_full"  # its app or this node has too many web clients: disconnected, to try elsewhere
 WEB_TOO_FAST = "pages_fast"  # too many web clients of one address came in a second: disconnected, to try elsewhere
+WEB_OVERSIZED = "web_oversized"  # a WebSocket message, or a request's URL and headers, was too long: disconnected
 MEMBERS_FULL = "members_full"  # a presence channel has too many members, or a web client too many channels: refused
 CLIENT_EVENTS_FAST = "client_events_fast"  # a web client sent too many events in a second: refused
 EVENTS_FAST = "events_fast"  # an app's backends published too many events in a second: refused
@@ -67,14 +69,16 @@ REASONS: dict[str, str | None] = {
     RELAY_DROPPED: "messages of durability none were dropped: another node was away or did not keep up",
     EPHEMERAL_UNREAD: "messages of durability none were dropped: their subscriber did not keep up",
     CURSORS_UNSAVED: None,
+    CURSORS_EVICTED: "durable offsets were evicted: subscribers that are away will miss messages",
     DURABLE_UNAVAILABLE: "a durable subscriber found no leader: it was disconnected, to try another node",
     MEMORY_UNCONFIRMED: "messages of durability memory were answered, and not seen on disk in time",
-    POP_UNDELIVERED: None,
+    POP_UNDELIVERED: "popped elements may be lost: their client had left, and putting them back failed",
     WEB_SILENT: None,
     WEB_REFUSED: None,
     WEB_UNSIGNED: None,
     WEB_FULL: "pages were sent away: their app, or this node, has as many as it may",
-    WEB_TOO_FAST: None,
+    WEB_TOO_FAST: "web clients were sent away: their address opens connections too fast",
+    WEB_OVERSIZED: "a web client was disconnected: a message, or its URL and headers, was too long",
     MEMBERS_FULL: None,
     CLIENT_EVENTS_FAST: None,
     EVENTS_FAST: "a backend's events were refused: its app has published too many in a second",
