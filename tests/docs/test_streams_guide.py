@@ -47,7 +47,7 @@ def snippet(language: str, word: str) -> str:
     return found
 
 
-@pytest.mark.needs("node", MODULES / "@durable-streams/aisdk-transport", CLIENTS / "bin/python")
+@pytest.mark.needs("node", MODULES / "@durable-streams/aisdk-transport")
 async def test_what_the_guide_writes_its_readers_get(tmp_path: Path) -> None:
     async def run(text: str, *program: object) -> list[str]:
         text = text.replace("6001", str(node.http_port)).replace("6380", str(node.resp_port))
@@ -67,7 +67,7 @@ async def test_what_the_guide_writes_its_readers_get(tmp_path: Path) -> None:
         [node] = cluster.nodes
         [token] = await run(snippet("python", "xadd").replace('["runs/7"]', '["runs/*"]'), sys.executable, "-c")
         assert await run_js(f"const currentToken = () => '{token}';\n{snippet('js', 'jsonStream')}") == pieces
-        assert await run(snippet("py", "iter_json"), CLIENTS / "bin/python", "-c") == pieces
+        assert await run(snippet("py", "long-poll"), sys.executable, "-c") == pieces
         await run_js(MODEL + snippet("js", "new IdempotentProducer"))
         written = await client.get(f"http://127.0.0.1:{node.http_port}/streams/app-key/runs/8?token={token}")
         assert written.json() == [{"text": text} for text in pieces]
