@@ -1,7 +1,7 @@
 """`python -m benchmarks.model [CONNECTIONS ...]`: what would so many WebSockets need, by the recorded costs?
 
 It is a model: it multiplies the costs that workers.py has measured on one machine. An edge is one process with one link
-to a home, and every home applies every message. docs/operate/sizing.md explains it, and has its table.
+to a home, and every home applies every message. docs/benchmarks/connections.md explains it, and has its table.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from benchmarks.workers import ROW
 from riverbus import limits
 from riverbus.core.delivery.remote import cost_of
 
-PAGE = RESULTS.parent / "operate" / "sizing.md"
+PAGE = RESULTS / "connections.md"
 CONNECTIONS = (1_000_000, 10_000_000)
 SECONDS = 10.0  # between two messages to one connection
 WIRE_BYTES = 350  # a payload of 200 B with its event, its frame, TLS, TCP and IP

@@ -1,7 +1,7 @@
 """`python -m benchmarks.run [--quick] [--out DIR] [NAME ...]`, which is what `make bench` calls.
 
 Runs the named benchmarks, or all, and prints one table. A run of all replaces the results in docs/benchmarks/, the
-README's table, and the model in docs/operate/sizing.md. One of some amends them, at their commit and machine only.
+README's table, and the model in connections.md. One of some amends them, at their commit and machine only.
 A quick run only shows that all works: its figures are noise, it writes only where told, and it fails on errors only.
 Exit code 1: a row has an error or, in a full run, is below its floor.
 """

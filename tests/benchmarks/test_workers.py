@@ -80,5 +80,5 @@ def test_the_model_names_what_saturates_first():
     assert model.saturation(COSTS, math.inf) == ("a home's links", model.HOMES * GATEWAYS_MAX * model.PER_EDGE)
 
 
-def test_the_page_on_sizing_has_the_model_of_the_recorded_costs():
+def test_the_page_on_connections_has_the_model_of_the_recorded_costs():
     assert model.render(Costs.recorded()) in model.PAGE.read_text(), "run `python -m benchmarks.model --write`"
