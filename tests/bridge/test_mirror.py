@@ -25,7 +25,7 @@ from tests.runtime.certificates import Authority
 
 pytestmark = pytest.mark.needs("redis-server")
 
-PAGE = Path(__file__).parents[2] / "docs/start/moving-from-redis.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/bridge.md"
 
 ODD = [
     (b"plain", b"text"),

@@ -28,6 +28,7 @@ from tests.kit.cluster import Node, die_with_parent, running, until
 from tests.kit.ports import free_ports
 
 GUIDE = (HERE.parents[1] / "docs/start/laravel.md").read_text()
+SETTINGS = (HERE.parents[1] / "docs/reference/reverb-and-soketi.md").read_text()
 MODULES = INSTALLED / "node/node_modules"
 COMPOSER = INSTALLED / "php/vendor/autoload.php"
 SOKETI = MODULES / "@soketi/soketi/dist/cli/cli.js"
@@ -208,7 +209,7 @@ async def test_an_app_of_reverb_keeps_its_values(bus: Node, monkeypatch: pytest.
 
 def column(number: int) -> list[str]:
     """The names in a column of the tables of settings."""
-    rows = re.findall(r"^\|.*", GUIDE.partition("\n## Settings of")[2], re.MULTILINE)
+    rows = re.findall(r"^\|.*", SETTINGS, re.MULTILINE)
     return [name for row in rows for name in re.findall("`(.+?)`", row.split("|")[1 + number])]
 
 
