@@ -1,4 +1,4 @@
-"""What an ack of each durability survives (docs/use/channel-rules.md), with real processes that are killed.
+"""What an ack of each durability survives (docs/reference/channels.md), with real processes that are killed.
 
 Power loss of nodes is tests/storage and the simulator. A kill takes what waits in memory for a disk that does not
 answer, as a power loss would; `none` touches no disk, so a kill is all there is.

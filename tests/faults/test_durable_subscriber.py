@@ -2,7 +2,7 @@
 
 It knows one host name with three addresses, as a DNS name has them, and goes to another node when one is dead. What it
 got is compared with the history: nothing is missing, nothing is out of order but where it went back after a break, and
-what came twice is within the bound of docs/use/durable-subscriptions.md, which is printed.
+what came twice is within the bound of docs/reference/durable-names.md, which is printed.
 """
 
 from __future__ import annotations

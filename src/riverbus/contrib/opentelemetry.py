@@ -4,7 +4,7 @@
 
 It uses the providers that the program has set, or those that it is given. Names follow OpenTelemetry's conventions for
 messaging. A published message has no headers: both its spans have its id, and no link. Entries of streams and events
-for web clients can carry a `traceparent`, to which `origin_of` returns the way back (docs/use/python-client.md).
+for web clients can carry a `traceparent`, to which `origin_of` returns the way back (docs/reference/integrations.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the clients of an edge see when its home is lost, as docs/operate/edges.md promises."""
+"""What the clients of an edge see when its home is lost, as docs/reference/gateways.md promises."""
 
 import pytest
 
