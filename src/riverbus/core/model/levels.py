@@ -57,6 +57,7 @@ LAZY_FLUSHDB = 10  # from this level on, FLUSHDB hides the keys of a large shard
 NAMED_DELETIONS = 10  # from this level on, deletions of other keys do not abort the WATCH of a missing key
 LARGE_WRITES = 10  # adds transactions that are applied in steps, and raises limits (core/model/sizes.py)
 LOADED_SCRIPTS = 11  # adds the table of the scripts of SCRIPT LOAD
+MARKED_OFFSETS = 11  # from this level on, an HTTP offset names its stream if an earlier one may have had its id
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 
