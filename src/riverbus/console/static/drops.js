@@ -11,6 +11,7 @@ const REASONS = {
   unsubscribed_behind: ['Subscribers left a channel that they had not read to its end', 'They asked for it.'],
   too_many_cursors: ['Slow subscribers were behind in too many channels', 'They were disconnected. Narrower patterns help.'],
   replies_unread: ['Clients did not read their replies', 'They were disconnected.'],
+  commands_abandoned: ['Clients left before their commands were executed', 'Those that made no progress were dropped.'],
   clients_memory: ['Clients held too much of a node’s memory', 'Those that held most were disconnected.'],
   user_revoked: ['Clients lost their rights', 'They were disconnected.'],
   monitor_slow: ['Clients of MONITOR did not keep up', 'They were disconnected.'],

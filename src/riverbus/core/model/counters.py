@@ -25,6 +25,7 @@ TOO_MANY_CURSORS = "too_many_cursors"  # a slow subscriber lagged in too many ch
 HISTORY_UNREADABLE = "history_unreadable"  # a client needed history from a damaged file: an error, then disconnected
 REPLIES_UNREAD = "replies_unread"  # a client didn't read its replies: disconnected
 CLIENTS_MEMORY = "clients_memory"  # clients held too much of the node's memory, and this one the most: disconnected
+COMMANDS_ABANDONED = "commands_abandoned"  # a client had gone, and its last commands made no progress: dropped
 USER_REVOKED = "user_revoked"  # its user was deleted, or lost the right to what it is subscribed to: disconnected
 MONITOR_SLOW = "monitor_slow"  # a MONITOR's socket was full: disconnected
 HOME_LOST = "home_lost"  # a gateway's client had state or a command at a home that was lost: disconnected
@@ -60,6 +61,7 @@ REASONS: dict[str, str | None] = {
     HISTORY_UNREADABLE: "a client needed history that this node can't read: it was disconnected",
     REPLIES_UNREAD: "a client did not read its replies: it was disconnected",
     CLIENTS_MEMORY: "a client held too much of the node's memory: it was disconnected",
+    COMMANDS_ABANDONED: "the last commands of a client were dropped: it had gone, and they made no progress",
     USER_REVOKED: "a client was disconnected: its user has lost the right to be here",
     MONITOR_SLOW: "a client of MONITOR did not keep up: it was disconnected",
     HOME_LOST: "clients were disconnected: they had a command or state at a home that was lost",
