@@ -1,5 +1,6 @@
 # make run     a cluster of three on this machine, with what that needs in .venv
 # make setup   .venv with everything in it, the native crate built; does nothing when nothing changed
+# make optimised  the same with the fully optimised crate, as wheels and benchmarks have it
 # make clients the applications of others that tests/clients and tests/programs run; without them those tests are skipped
 # make suites  all of those applications' own tests that take a server; the tables of docs/reference/commands.md
 # make failover  clients in seven languages while nodes are killed: the table of docs/benchmarks/client-failover.md
@@ -12,6 +13,7 @@
 
 VENV := .venv
 BIN := $(VENV)/bin
+OPTIMISED := $(VENV)/.optimised
 PYTEST := $(BIN)/python -m pytest
 # The distribution's Python, where it is new enough, can make environments, and has the library that `cargo test` links: it is
 # built with profile-guided optimisation, which pyenv and others leave out; a publish then takes 1.3 times as long.
@@ -19,7 +21,7 @@ SYSTEM_PYTHON := /usr/bin/python3
 PYTHON ?= $(or $(shell $(SYSTEM_PYTHON) tools/usable_python.py 2>/dev/null),python3)
 NATIVE := native/Cargo.toml native/Cargo.lock $(wildcard native/build.rs native/lua/* native/src/*.rs native/src/*/*.rs) $(wildcard native/.cargo/config.toml)
 
-.PHONY: setup clients servers peers suites failover run bytecode test test-full test-variations test-all check wheel bench upgrade lowest sim storm full-size soak storage malformed autobahn fuzz lock clean
+.PHONY: setup optimised quick clients servers peers suites failover run bytecode test test-full test-variations test-all check wheel bench upgrade lowest sim storm full-size soak storage malformed autobahn fuzz lock clean
 .DEFAULT_GOAL := setup
 
 setup: $(VENV)/.installed
@@ -41,8 +43,18 @@ $(VENV)/.runs: requirements-run.lock | $(VENV)/.python
 $(VENV)/.built: $(VENV)/.runs pyproject.toml $(NATIVE)
 	@command -v cargo >/dev/null \
 		|| { echo "The native crate needs cargo, of Rust 1.90 or newer: https://rustup.rs" >&2; exit 1; }
-	@$(BIN)/python tools/build.py
+	@$(BIN)/python tools/build.py $(if $(wildcard $(OPTIMISED)),release,quick)
 	@touch $@
+
+# The choice lasts, so that a change of the crate does not spoil a comparison. `make quick` takes it back.
+optimised: | $(VENV)/.python
+	@test -e $(OPTIMISED) || rm -f $(VENV)/.built
+	@touch $(OPTIMISED)
+	@$(MAKE) --no-print-directory setup
+
+quick:
+	@rm -f $(OPTIMISED) $(VENV)/.built
+	@$(MAKE) --no-print-directory setup
 
 $(VENV)/.installed: $(VENV)/.built requirements.lock
 	@echo "Installing the Python packages that tests and checks need"
@@ -206,7 +218,7 @@ $(PEERS)/.valkey: Makefile | $(VENV)/.python
 	@touch $@
 
 # It fails if a curve is above its bound or a row below its floor, but it measures all of them first.
-bench: setup peers $(addprefix $(CLIENTS)/., programs asynq)
+bench: optimised peers $(addprefix $(CLIENTS)/., programs asynq)
 	$(BIN)/python -m benchmarks.growth; curves=$$?; $(BIN)/python -m benchmarks.run && exit $$curves
 
 # The release before this one. There is no tag yet, so it is a commit. Its build reuses our compiled crates.
@@ -249,7 +261,7 @@ storm: setup
 	$(PYTEST) -m long -s --timeout 1800 tests/faults tests/core tests/sim tests/bridge tests/cli
 
 # Members change, and a backup is restored, with a GiB of messages. Up to five nodes hold it in memory.
-full-size: setup
+full-size: optimised
 	$(BIN)/python -m tests.faults.full_size
 	$(BIN)/python -m benchmarks.backup
 

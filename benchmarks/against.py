@@ -1,9 +1,10 @@
 """`python -m benchmarks.against CHECKOUT [LOAD ...]`: is this tree faster or slower than another checkout of Riverbus?
 
-The other checkout needs its native part: run `make setup` there. The servers of both trees take short turns under the
-same load, in the order A B B A. So both see the same good and bad seconds of a shared machine. A process keeps the luck
-of its memory and its files, so the servers are started several times. A line gives the two medians, the median and
-the middle half of the pairs' ratios, and their median after each start. Above 1, this tree is better.
+Both need the optimised crate: run `make optimised` in each, or `make setup` up to version 0.3. Their servers take short
+turns under the same load, in the order A B B A. So both see the same good and bad seconds of a shared machine. A
+process keeps the luck of its memory and its files, so the servers are started several times. A line gives the two
+medians, the median and the middle half of the pairs' ratios, and their median after each start. Above 1, this tree is
+better.
 
 `--set` gives the other checkout a setting. For a difference of a few percent, use switched.py.
 """
@@ -214,7 +215,7 @@ def main() -> None:
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="for the other's nodes")
     options = parser.parse_intermixed_args()
     if not Checkout(options.checkout).is_built:
-        parser.error(f"{options.checkout} is no checkout with its native part: run `make setup` there")
+        parser.error(f"{options.checkout} is no checkout with its native part: run `make optimised` there")
     if options.starts < 1 or options.pairs < 2 or not set(options.loads) <= set(known):
         parser.error(f"it takes a start and two pairs or more, of these loads: {', '.join(known)}")
     if not all("=" in variable for variable in options.set):

@@ -1,4 +1,7 @@
-"""Build the native crate and install the package in place. The first build takes minutes, so it says how far it is."""
+"""Build the native crate and install the package in place. The first build takes minutes, so it says how far it is.
+
+The argument is cargo's profile. The time of each crate goes to native/target/cargo-timings/cargo-timing.html.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +15,8 @@ ROOT = Path(__file__).resolve().parent.parent
 TAIL_LINES = 60  # of what cargo said, when it fails
 
 
-def main() -> int:
-    """The exit code."""
+def main(profile: str) -> int:
+    """Builds with cargo's `profile`, and returns the exit code."""
     crates = (ROOT / "native" / "Cargo.lock").read_text().count("[[package]]")
     environment = {
         "VIRTUAL_ENV": sys.prefix,
@@ -21,7 +24,8 @@ def main() -> int:
         "PIP_NO_DEPS": "1",
         "PIP_DISABLE_PIP_VERSION_CHECK": "1",
     }
-    command = [str(Path(sys.executable).with_name("maturin")), "develop", "--release", "--locked", "--group", "run"]
+    maturin = Path(sys.executable).with_name("maturin")
+    command = [str(maturin), "develop", "--profile", profile, "--timings", "--locked", "--group", "run"]
     print("Building the native part, in Rust: some minutes the first time", flush=True)
     started_at = time.monotonic()
     said: list[str] = []
@@ -45,4 +49,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1]))
