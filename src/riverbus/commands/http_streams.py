@@ -16,11 +16,13 @@ from riverbus.commands.bounds import Count, Name, Value
 from riverbus.commands.facts import HTTP_STREAMS, WRITE, Order, command
 from riverbus.limits import STREAM_HEADER_BYTES_MAX, STREAM_MESSAGES_MAX, STREAM_MESSAGES_PER_WRITE, STREAM_TTL_S_MAX
 from riverbus.messages import MessageId
+from riverbus.messages.http_streams import NO_MARK
 
 _Header = Annotated[bytes, Meta(max_length=STREAM_HEADER_BYTES_MAX)]
 _DATA = b"data"
 _pack_lengths = Struct("<3I").pack
 _WRITTEN = Struct("<B?4Q")
+_MARK = Struct("<Q")
 
 
 class StreamProducer(NamedTuple):
@@ -98,6 +100,7 @@ class StreamWritten(NamedTuple):
     tail: MessageId  # 0-0 if there is no stream
     epoch: int  # the producer's epoch at the stream
     seq: int  # the producer's highest accepted number; with SEQUENCE_GAP the expected one
+    mark: int = NO_MARK  # of the offset `tail`
 
     @property
     def has_appended(self) -> bool:
@@ -106,13 +109,17 @@ class StreamWritten(NamedTuple):
 
 
 _VERDICTS = tuple(StreamVerdict)
-pack_written = _WRITTEN.pack  # the fields of `StreamWritten`, with the tail as two numbers
+pack_written = _WRITTEN.pack  # the fields of `StreamWritten` before the mark, with the tail as two numbers
+pack_mark = _MARK.pack  # follows them if the stream has a marking
 
 
 def written_of(reply: bytes) -> StreamWritten:
     """Reads the reply of a `StreamWrite` or `StreamDelete`."""
-    verdict, is_closed, ms, seq, *producer = _WRITTEN.unpack(reply)
-    return tuple.__new__(StreamWritten, (_VERDICTS[verdict], is_closed, tuple.__new__(MessageId, (ms, seq)), *producer))
+    verdict, is_closed, ms, seq, *producer = _WRITTEN.unpack_from(reply)
+    tail = tuple.__new__(MessageId, (ms, seq))
+    rest = reply[_WRITTEN.size :]
+    mark = _MARK.unpack(rest)[0] if rest else NO_MARK
+    return tuple.__new__(StreamWritten, (_VERDICTS[verdict], is_closed, tail, *producer, mark))
 
 
 def stream_entry(message: bytes | memoryview) -> bytes:

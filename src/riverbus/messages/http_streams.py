@@ -1,6 +1,7 @@
 """What a read of a stream over HTTP finds. The answer to `ReadStream` of core/ports/queries.py, which may cross a feed.
 
-An offset is the id of the last entry that was read.
+An offset is the id of the last entry that was read. Where another stream of the name may have that id too, the offset
+also has the mark of its stream (`Marking`).
 """
 
 from __future__ import annotations
@@ -9,15 +10,29 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec import Struct
 
-from riverbus.messages import ID_MIN, MessageId
+from riverbus.messages import ID_MAX, ID_MIN, MessageId
 
 JSON: Final = b"application/json"  # the content type of a stream that no PUT has created
 OLDEST: Final = "oldest"  # the protocol's offset -1
 NOW: Final = "now"  # the tail: a read from there gives only the facts
 Start: TypeAlias = MessageId | Literal["oldest", "now"]
+NO_MARK: Final = 0
 
 
-class StreamFacts(Struct, frozen=True, array_like=True, gc=False):
+class Marking(Struct, frozen=True, array_like=True, gc=False):
+    """Says which offsets of a stream carry its mark. A stream whose ids are all its own has no marking."""
+
+    mark: int
+    reused_until: MessageId = ID_MIN  # an earlier stream may have given the ids up to here, without a mark
+    unique_until: MessageId = ID_MAX  # a later stream may give the ids above this, without a mark
+
+    def mark_at(self, offset: MessageId) -> int:
+        """Returns the mark that this offset is given with. 0-0 follows no message, so it needs none."""
+        is_unique = self.reused_until < offset <= self.unique_until
+        return NO_MARK if is_unique or offset == ID_MIN else self.mark
+
+
+class StreamFacts(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
     incarnation: int  # differs from that of every later stream of this name
     content_type: bytes  # as its creator wrote it
     floor: MessageId  # the offset before the oldest entry
@@ -25,6 +40,15 @@ class StreamFacts(Struct, frozen=True, array_like=True, gc=False):
     is_closed: bool = False
     ttl_s: int | None = None  # a sliding TTL
     expire_ms: int | None = None  # when the key expires. Without `ttl_s`, this is its absolute expiry
+    marking: Marking | None = None
+
+    def is_foreign(self, offset: Start, mark: int) -> bool:
+        """True if an offset has the mark of another stream, or lacks the one that tells it from an earlier stream's."""
+        if self.marking is None or isinstance(offset, str):
+            return mark != NO_MARK
+        if mark == NO_MARK:
+            return ID_MIN < offset <= self.marking.reused_until
+        return mark != self.marking.mark
 
     def needs_renewal(self, now_ms: int) -> bool:
         """Must a reader submit the verb "renew"? That is so once an eighth of the TTL has passed."""

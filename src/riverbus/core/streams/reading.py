@@ -23,7 +23,7 @@ from riverbus.core.pusher.service import PusherService
 from riverbus.core.pusher.session import WebSession
 from riverbus.core.streams.ports import EventEncoder, ReadClient, Shared, StreamSource
 from riverbus.messages import BusError, Unavailable
-from riverbus.messages.http_streams import Start, StreamFacts, StreamPage
+from riverbus.messages.http_streams import NO_MARK, Start, StreamFacts, StreamPage
 from riverbus.messages.pusher import App, BadRequest, Failure
 
 _SHARED_MAX = 16  # distinct pages that are kept while the readers of a key are woken
@@ -41,6 +41,7 @@ class StreamRead(msgspec.Struct):
     cursor: int = 0  # for all its responses and events (`StreamService.cursor_after`)
     address: str = ""
     origin: str = ""  # of a browser
+    mark: int = NO_MARK  # of the offset `after`
 
 
 class Readers(Protocol):
@@ -82,6 +83,9 @@ class PageReader:
             if self.renews and outcome.facts is not None:
                 self.service.renew(self.read.key, outcome.facts)
             self.service.pusher.registry.queue.spend(_cost_us(outcome))
+            is_first = self.query.incarnation is None
+            if is_first and outcome.facts is not None and outcome.facts.is_foreign(self.read.after, self.read.mark):
+                outcome = StreamPage("gone", outcome.facts)
             self.on_fetched(outcome)
 
     def on_fetched(self, page: StreamPage) -> None:

@@ -17,7 +17,7 @@ from riverbus.messages.http_streams import StreamFacts, StreamPage
 from riverbus.messages.pusher import BadRequest
 from riverbus.runtime.pusher.responses import EVENT_STREAM, Response
 from riverbus.wire.streams.pages import body_of, format_of
-from riverbus.wire.streams.requests import OFFSET
+from riverbus.wire.streams.requests import offset_in, offset_text
 
 METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE")
 _GUARDS = (
@@ -31,7 +31,7 @@ _EXPOSED = (
     "stream-cursor, stream-ttl, stream-expires-at, stream-sse-data-encoding, producer-epoch, producer-seq, "
     "producer-expected-seq, producer-received-seq"
 )
-_NEXT = f"stream-next-offset: {OFFSET}"
+_NEXT = "stream-next-offset: "
 _CLOSED, _UP_TO_DATE = "stream-closed: true", "stream-up-to-date: true"
 _LAST_DATE_S = 253_402_300_799  # PEXPIREAT may set a later one
 _ABSENT = 404, "there is no such stream"
@@ -86,8 +86,8 @@ def failure(error: Exception) -> Response:
 
 def of_write(command: Change, written: StreamWritten) -> Response:
     """Without `Location`."""
-    verdict, is_closed, tail, epoch, seq = written
-    position = _NEXT % tail
+    verdict, is_closed, tail, epoch, seq, mark = written
+    position = _NEXT + offset_text(tail, mark)
     headers = (position, _CLOSED) if is_closed else (position,)
     if type(command) is not StreamWrite:
         return StreamResponse(204, b"", "") if verdict is _DONE else text(*_REFUSED[verdict])
@@ -118,7 +118,7 @@ def _details(command: StreamWrite, written: StreamWritten, position: tuple[str, 
 def of_head(page: StreamPage) -> Response:
     if (facts := page.facts) is None:
         return text(*_UNREADABLE[page.status])
-    headers = [_NEXT % facts.tail]
+    headers = [_NEXT + offset_in(facts, facts.tail)]
     if facts.is_closed:
         headers.append(_CLOSED)
     if facts.ttl_s is not None:
@@ -134,7 +134,7 @@ def of_page(page: StreamPage, cursor: int | None, has_tag: bool) -> Response:
     if (facts := page.facts) is None or page.status != "found":
         return text(*_UNREADABLE[page.status])
     is_at_tail = page.cursor == facts.tail
-    headers = [_NEXT % page.cursor]
+    headers = [_NEXT + offset_in(facts, page.cursor)]
     if is_at_tail:
         headers += (_UP_TO_DATE, _CLOSED) if facts.is_closed else (_UP_TO_DATE,)
     polled = () if cursor is None else (f"stream-cursor: {cursor}",)

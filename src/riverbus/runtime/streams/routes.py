@@ -180,16 +180,16 @@ class StreamRoutes:
             streams.read(StreamRead(exchange.app, key, NOW), _Get(self, exchange, "head"), renews=False)
             return None
         last_event_id = request.header(b"last-event-id")
-        live, after, cursor = requests.read_reading(exchange.query, last_event_id.removesuffix(ENDED))
+        live, after, cursor, mark = requests.read_reading(exchange.query, last_event_id.removesuffix(ENDED))
         if live == "sse" and last_event_id.endswith(ENDED):
             return responses.StreamResponse(204, b"", "")  # this stops an EventSource
         cursor = streams.cursor_after(cursor)
         client = _Get(self, exchange, live, cursor if live else None, has_tag=after != NOW)
         if not live:
-            streams.read(StreamRead(exchange.app, key, after), client)
+            streams.read(StreamRead(exchange.app, key, after, mark=mark), client)
             return None
         address = str(self.server.address_of(exchange))
-        read = StreamRead(exchange.app, key, after, grant, cursor, address, request.header(b"origin"))
+        read = StreamRead(exchange.app, key, after, grant, cursor, address, request.header(b"origin"), mark)
         try:
             self._admit(exchange, address, is_new=live == "sse")
             client.hold(streams.follow(read, client, as_events=live == "sse"))

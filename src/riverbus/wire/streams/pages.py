@@ -18,11 +18,10 @@ from riverbus.messages import XADD
 from riverbus.messages.http_streams import JSON, StreamPage
 from riverbus.wire.event_stream import EventStreamEncoder
 from riverbus.wire.streams import json_mode
-from riverbus.wire.streams.requests import OFFSET
+from riverbus.wire.streams.requests import offset_in
 
 # Behind the id of a closed stream's last event. An `EventSource` that comes back with it has seen the end.
 ENDED = ".end"
-_OFFSET = OFFSET.encode()
 _EMPTY = stream_entry(b"")
 _LONE_DATA, _NAME_AT, _VALUE_AT = _EMPTY[:8], len(_EMPTY) - len(b"data"), len(_EMPTY)  # the value's length is between
 _LINE_START = re.compile(rb"(?:\A|\r\n|\r|\n)( ?)")
@@ -70,8 +69,10 @@ class PageEncoder(EventStreamEncoder):
 
     def page(self, page: StreamPage, cursor: int) -> bytes:
         """Both events have the offset as their id, so an `EventSource` can resume after either."""
-        facts, offset, data = page.facts, _OFFSET % page.cursor, b""
+        facts = page.facts
         assert facts is not None
+        offset = offset_in(facts, page.cursor).encode()
+        data = b""
         if page.runs and (body := body_of(page)):
             form = format_of(facts.content_type)
             if form == "binary":

@@ -14,17 +14,18 @@ from urllib.parse import unquote, unquote_to_bytes
 from riverbus import limits
 from riverbus.commands.http_streams import StreamProducer, StreamWrite, media_type, stream_entry
 from riverbus.messages import MessageId
-from riverbus.messages.http_streams import JSON, NOW, OLDEST, Start
+from riverbus.messages.http_streams import JSON, NO_MARK, NOW, OLDEST, Start, StreamFacts
 from riverbus.messages.pusher import App, BadRequest
 from riverbus.wire.redis.parsing import RESERVED_PREFIX
 from riverbus.wire.streams import json_mode
 
 Headers = Mapping[bytes, bytes]
 OFFSET = "%016x_%016x"  # the format of an id: offsets must sort as text
+_MARKED_OFFSET = OFFSET + "_%016x"
 OCTETS = b"application/octet-stream"
 _PLAIN_NAME = re.compile(r"[\w~:-][\w~:.-]*(?:/[\w~:-][\w~:.-]*)*", re.ASCII)  # most names need no other check
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
-_OFFSET = re.compile("([0-9a-f]{16})_([0-9a-f]{16})")
+_OFFSET = re.compile("([0-9a-f]{16})_([0-9a-f]{16})(?:_([0-9a-f]{16}))?")
 _PRINTABLE = re.compile(b"[ -~]{1,%d}" % limits.STREAM_HEADER_BYTES_MAX)
 _MEDIA_TYPE = re.compile(rb"[\w!#$%&'*+.^`|~-]+/[\w!#$%&'*+.^`|~-]+")
 _TTL = re.compile(rb"0|[1-9][0-9]{0,15}")
@@ -42,6 +43,7 @@ class Reading(NamedTuple):
     live: Literal["", "long-poll", "sse"]
     after: Start
     cursor: int  # the client's, or -1
+    mark: int = NO_MARK  # of the offset
 
 
 def read_name(app: App, escaped: str) -> tuple[str, bytes]:
@@ -87,22 +89,32 @@ def read_reading(query: Mapping[str, str], last_event_id: str) -> Reading:
     if cursor and _CURSOR.fullmatch(cursor) is None:
         raise BadRequest(400, "cursor must be a number that an earlier response gave")
     if live == "sse" and last_event_id:
-        after = _read_offset(last_event_id, "Last-Event-ID")
+        after, mark = read_offset(last_event_id, "Last-Event-ID")
     elif offset is not None:
-        after = _read_offset(offset, "offset")
+        after, mark = read_offset(offset, "offset")
     elif live:
         raise BadRequest(400, "a live read needs an offset: -1 is the beginning, and now the end")
     else:
-        after = OLDEST
-    return Reading(live, after, int(cursor or -1))  # type: ignore[arg-type]
+        after, mark = OLDEST, NO_MARK
+    return Reading(live, after, int(cursor or -1), mark)  # type: ignore[arg-type]
 
 
-def _read_offset(text: str, source: str) -> Start:
+def read_offset(text: str, source: str) -> tuple[Start, int]:
+    """Returns an offset's position and its mark."""
     if found := _OFFSET.fullmatch(text):
-        return MessageId(int(found[1], 16), int(found[2], 16))
+        return MessageId(int(found[1], 16), int(found[2], 16)), int(found[3], 16) if found[3] else NO_MARK
     if text not in ("-1", "now"):
         raise BadRequest(400, f"{source} must be -1, now, or an offset that an earlier response gave")
-    return NOW if text == "now" else OLDEST
+    return NOW if text == "now" else OLDEST, NO_MARK
+
+
+def offset_text(id_: MessageId, mark: int) -> str:
+    return OFFSET % id_ if mark == NO_MARK else _MARKED_OFFSET % (*id_, mark)
+
+
+def offset_in(stream: StreamFacts, id_: MessageId) -> str:
+    """Returns the text that this stream gives as the offset of an id."""
+    return OFFSET % id_ if stream.marking is None else offset_text(id_, stream.marking.mark_at(id_))
 
 
 # --- writes -----------------------------------------------------------------------------------------------------------

@@ -97,7 +97,7 @@ def test_producers_have_epochs_and_numbers(shard):
         ((b"p", 4, 0), ("DONE", 4, 0)),
         ((b"p", 3, 2), ("STALE_EPOCH", 4, 0)),
     ]:
-        assert (shard.send(post(b"s", b"1", by=by)), *shard.written[3:]) == answer
+        assert (shard.send(post(b"s", b"1", by=by)), *shard.written[3:5]) == answer
     assert len(shard.read(b"s")) == 4
 
 

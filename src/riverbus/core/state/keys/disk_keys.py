@@ -21,6 +21,7 @@ from riverbus.core.state.idempotency.keys import Producers
 from riverbus.core.state.keys.expiries import Expiries, Find
 from riverbus.core.state.keys.key import NO_EXPIRY, HttpState, StreamKey
 from riverbus.messages import MessageId
+from riverbus.messages.http_streams import Marking
 
 _DEADLINE = Struct(">QQ")  # how often FLUSHALL had run, and when the key expires
 _NEVER = (UNLIMITED, b"")
@@ -39,6 +40,7 @@ class _Record(NamedTuple):
     revision: int
     created: int = 0  # these two are left out unless one is set, as level 9 lacks them
     http: HttpState | None = None
+    marking: Marking | None = None  # left out if None, as level 10 lacks it
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -71,14 +73,18 @@ class DiskKeys:
         idmp = producers.duration_s, producers.size, producers.added, producers.duplicates
         rest = key.max_deleted, key.node_base, key.floor, key.is_channel, max(key.revision, key.version)
         deadline = b"" if key.expire_ms == NO_EXPIRY else _DEADLINE.pack(key.flushes, key.expire_ms)
-        newer = (key.created, key.http) if key.created or key.http is not None else ()
+        newer: tuple[object, ...] = ()
+        if key.marking is not None:
+            newer = key.created, key.http, key.marking
+        elif key.created or key.http is not None:
+            newer = key.created, key.http
         return _encode((key.version, key.flushes, idmp, key.expire_ms, *rest, *newer)), deadline
 
     def decode(self, channel: Channel, data: bytes) -> None:
-        version, flushes, idmp, expire_ms, *rest, created, http = _decode(data)
+        version, flushes, idmp, expire_ms, *rest, created, http, marking = _decode(data)
         name = channel.name.removeprefix(APART_PREFIX)
         key = StreamKey(name, channel.epoch, version, flushes, {}, Producers(*idmp), 0, expire_ms, expire_ms)
-        key.created, key.http = created, http
+        key.created, key.http, key.marking = created, http, marking
         key.memory = key.record_memory()
         key.max_deleted, key.node_base, key.floor, key.is_channel, key.revision = rest  # type: ignore[assignment]
         key.log_name, key.is_on_disk, key.is_cataloged, channel.stream = channel.name, True, True, key

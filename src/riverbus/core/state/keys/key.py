@@ -16,7 +16,7 @@ from riverbus._native import Deque, Pending, Table
 from riverbus.commands import StreamProducer
 from riverbus.core.state.idempotency.keys import Producers
 from riverbus.messages import ID_MAX, ID_MIN, MessageId
-from riverbus.messages.http_streams import JSON
+from riverbus.messages.http_streams import JSON, Marking
 
 KEY_COST = 200  # memory of a key's object, its name, and its slot in the keyspace
 STREAM_COST = 200  # the further memory of a stream's key, without groups and producers
@@ -218,6 +218,7 @@ class StreamKey(msgspec.Struct, gc=False):
     is_cataloged: bool = False  # it is on disk, and has no groups or IDMP producers (disk_keys.py)
     created: int = 0  # the index of the entry that gave it this name; 0 if that was below level 10
     http: HttpState | None = None
+    marking: Marking | None = None  # see keys/succession.py
 
     def frozen(self) -> StreamKey:
         copied = copy(self)

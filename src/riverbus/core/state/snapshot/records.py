@@ -55,6 +55,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.presence import FrozenRoom, frozen_rooms
 from riverbus.core.state.web_offsets import FrozenOffset
 from riverbus.messages import MessageId
+from riverbus.messages.http_streams import Marking
 
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
@@ -125,6 +126,7 @@ class _Stream(NamedTuple):
     revision: int = 0  # left out unless it is above the version
     created: int = 0  # these two are left out unless one is set
     http: HttpState | None = None
+    marking: Marking | None = None  # left out if None, as level 10 lacks it
 
 
 class _Group(NamedTuple):
@@ -240,16 +242,16 @@ def records_of(key: Key) -> Iterator[Record]:
     producers = key.producers
     idmp = (producers.duration_s, producers.size, producers.added, producers.duplicates)
     counts = len(key.groups), len(producers.by_name), key.memory
-    stream = _Stream(
-        key.name, key.version, key.expire_ms, key.max_deleted, key.floor, key.node_base, idmp, *counts, key.is_channel
-    )
+    fields = key.name, key.version, key.expire_ms, key.max_deleted, key.floor, key.node_base, idmp, *counts
     revision = key.revision if key.revision > key.version else 0
-    if key.created or key.http is not None:
-        yield STREAM, _encode((*stream[:-3], revision, key.created, key.http))
+    if key.marking is not None:
+        yield STREAM, _encode(_Stream(*fields, key.is_channel, revision, key.created, key.http, key.marking))
+    elif key.created or key.http is not None:
+        yield STREAM, _encode((*fields, key.is_channel, revision, key.created, key.http))
     elif revision:
-        yield STREAM, _encode((*stream[:-3], revision))
+        yield STREAM, _encode((*fields, key.is_channel, revision))
     else:
-        yield STREAM, _encode(stream[: -4 if key.is_channel is None else -3])
+        yield STREAM, _encode(fields if key.is_channel is None else (*fields, key.is_channel))
     for group in key.groups.values():
         counts = group.next_number, len(group.numbers), group.pending.length
         yield GROUP, _encode(_Group(group.name, group.last_id, group.entries_read, *counts))
@@ -429,6 +431,7 @@ class KeyspaceRestore:
             is_on_disk=channel.is_on_disk,
             created=record.created,
             http=record.http,
+            marking=record.marking,
         )
         self._space.store.set_key(channel, self._stream)
         self._groups_left, self._producers_left = record.groups, record.producers

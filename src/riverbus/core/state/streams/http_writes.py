@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from riverbus._native import Channel
 from riverbus.commands import BusClose, StreamDelete, StreamProducer, StreamWrite, media_type, pack_written
 from riverbus.commands import StreamVerdict as Verdict
+from riverbus.commands.http_streams import pack_mark
 from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, OF_XADD, HttpState, StreamKey
@@ -39,7 +40,7 @@ def stream_write(space: Keyspace, command: StreamWrite) -> Reply:
     state = key.http or OF_XADD
     if state.ttl_s is not None:
         renew(space, key, state.ttl_s)
-    return pack_written(verdict, state.is_closed, channel.last_ms, channel.last_seq, *numbers)
+    return _written(key, channel, verdict, numbers)
 
 
 def stream_delete(space: Keyspace, command: StreamDelete) -> Reply:
@@ -67,6 +68,11 @@ def bus_close(space: Keyspace, command: BusClose) -> Reply:
 def _write_growth(estimate: Estimate, command: StreamWrite) -> None:
     if command.bodies:
         note_entries(estimate, command.key, command.bodies, True)
+
+
+def _written(key: StreamKey, channel: Channel, verdict: Verdict, numbers: tuple[int, int]) -> bytes:
+    reply = pack_written(verdict, (key.http or OF_XADD).is_closed, channel.last_ms, channel.last_seq, *numbers)
+    return reply if key.marking is None else reply + pack_mark(key.marking.mark_at(channel.last_id))
 
 
 def _without_stream(error: ErrorReply | None) -> bytes:
@@ -100,7 +106,7 @@ def _create(space: Keyspace, command: StreamWrite) -> Reply:
     elif command.expire_ms is not None:
         space.set_expiry(key, max(command.expire_ms, space.time_ms))
         space.event("g", "expire", name)
-    return pack_written(Verdict.CREATED, command.closes, channel.last_ms, channel.last_seq, *_NO_PRODUCER)
+    return _written(key, channel, Verdict.CREATED, _NO_PRODUCER)
 
 
 def _create_admitted(space: Keyspace, command: StreamWrite, state: HttpState) -> Found:
