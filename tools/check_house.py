@@ -26,6 +26,7 @@ FUNCTION_LINES_MAX = 70
 HEADER_LINES_MAX = 30
 
 PROGRAMS = frozenset({"riverbus", "riverbus.cli.__main__", "riverbus.cli.main"})
+NAMED_BY_PICKLES = frozenset({"riverbus.client.channel", "riverbus.client.nouns", "riverbus.client.observer"})
 DOCUMENTS = ("ARCHITECTURE.md", "README.md", "CONTRIBUTING.md")
 _FILE_NAME = re.compile(r"(?<![\w./~-])[\w.-][\w./-]*\.(?:py|rs|md|toml|lock|txt)\b")  # not absolute paths
 _COMMENT = re.compile(r"(?:^|\s)(?:#|//).*")
@@ -98,7 +99,7 @@ def dead_modules(package: list[Module]) -> Iterator[str]:
         is_used = (
             module.name in used or module.path.name == "__init__.py" or module.name.startswith("riverbus.contrib.")
         )
-        if not is_used and module.name not in PROGRAMS:
+        if not is_used and module.name not in PROGRAMS | NAMED_BY_PICKLES:
             yield f"{module.path}: nothing imports it"
 
 
