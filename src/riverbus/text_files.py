@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import locale
+from codecs import BOM_UTF8
 from json import detect_encoding
 from pathlib import Path
 from typing import BinaryIO
@@ -25,11 +26,20 @@ def read_text(path: str | Path, errors: str = "strict") -> str:
 
 
 def read_first_line(stream: BinaryIO) -> str:
-    """The line without its end. Raises OSError."""
-    data = stream.readline(FILE_BYTES_MAX + 1)
-    if not detect_encoding(data).startswith("utf-8"):  # the byte 10 was only a part of a character
+    """Returns the first line that is not blank, without its end. A terminal need not send more. Raises OSError."""
+    data = bytearray()
+    while line := stream.readline(FILE_BYTES_MAX + 1 - len(data)):
+        data += line
+        if line.removeprefix(BOM_UTF8).strip():
+            break
+    if not detect_encoding(data).startswith("utf-8") or 0 in data:  # the byte 10 was only a part of a character
         data += stream.read(FILE_BYTES_MAX)
-    return _decoded(data, "strict", None).partition("\n")[0]
+    return next(iter(filled_lines(_decoded(bytes(data), "strict", None))), "")
+
+
+def filled_lines(text: str) -> list[str]:
+    """Returns the lines that are not blank."""
+    return [line for line in text.split("\n") if line.strip()]
 
 
 def _decoded(data: bytes, errors: str, name: str | None) -> str:

@@ -23,6 +23,7 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.options import TlsFiles, secret_in, source_of, with_options
+from riverbus.messages.credentials import trim_secret
 from riverbus.runtime.admin.answers import ByNode
 from riverbus.runtime.admin.local_socket import SOCKET_NAME, connect_in, named_in
 from riverbus.runtime.config.units import Address, parse_addresses, parse_duration
@@ -93,7 +94,7 @@ class Cluster:
             token, self._token_source = secret_in(token_file, "--token-file"), f"--token-file {token_file}"
         elif token is not None:
             self._token_source = source_of(token, "--token", *_TOKEN_VARIABLES)
-        self.token = (token or "").strip() or None
+        self.token = trim_secret(token or "") or None
 
     def reasons_of(self, status: int, answer: Any) -> list[str]:
         """Why a node has refused a request."""
@@ -253,7 +254,7 @@ def requested(
     if isinstance(endpoint, Path):
         connect_in(endpoint, timeout_s).close()  # explains a failure, after which httpx would also leak its socket
     origin = "http://localhost" if isinstance(endpoint, Path) else f"{'https' if tls else 'http'}://{endpoint}"
-    headers = {} if token is None else {b"Authorization": f"Bearer {token}".encode("latin-1", "replace")}
+    headers = {} if token is None else {b"Authorization": b"Bearer " + _header_bytes(token)}
     body = None if given is None else msgspec.json.encode(given)
     extensions = {"timeout": httpx.Timeout(timeout_s).as_dict()}
     with ExitStack() as stack:
@@ -296,3 +297,11 @@ def _why_closed(error: BaseException, endpoint: Endpoint, tls: ssl.SSLContext | 
     return (
         "it closed the connection: if it uses admin.tls.ca, it wants a certificate (--tls-cert), and its log says more"
     )
+
+
+def _header_bytes(token: str) -> bytes:
+    """Encodes a token in Latin-1, which nodes of all releases read, or else in UTF-8."""
+    try:
+        return token.encode("latin-1")
+    except UnicodeEncodeError:
+        return token.encode(errors="surrogateescape")

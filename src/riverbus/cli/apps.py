@@ -7,7 +7,6 @@ effect when it is repeated at another node.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -18,7 +17,8 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, with_cluster
-from riverbus.cli.options import Json, secret_in
+from riverbus.cli.options import Json, required, secret_in
+from riverbus.messages.credentials import trim_secret
 from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer
 
 T = TypeVar("T")
@@ -97,6 +97,9 @@ def set_(
         given |= {"rotate": True, "secret": given.get("secret") or new_secret()}
     if drop_old_secret:
         given["drop_old_secret"] = True
+    for name in ("id", "key", "secret"):
+        if name in given and given[name] is None:
+            output.fail(f"{name}: has no default, so it needs a value", code=output.USAGE)
     if not given:
         output.fail("say what to change: FIELD=VALUE, --rotate or --drop-old-secret", code=output.USAGE)
     unknown = f"`riverbus app show {app_id}` says whether it has changed"
@@ -161,6 +164,9 @@ def _given(fields: list[str] | None, secret_file: Path | None, secret_variable: 
         if not equals or not name.replace("-", "_").isidentifier():  # it is not quoted: it may be a secret
             output.fail(f"field {number} is not FIELD=VALUE, such as name=Shop", code=output.USAGE)
         given[name.replace("-", "_")] = value or None
+    for name in ("secret", "old_secret"):
+        if given.get(name) is not None:
+            given[name] = trim_secret(given[name])
     if ("secret" in given) + (secret_file is not None) + (secret_variable is not None) > 1:
         output.fail("give only one of secret=, --secret-file and --secret-variable", code=output.USAGE)
     if secret_file is not None or secret_variable is not None:
@@ -170,12 +176,8 @@ def _given(fields: list[str] | None, secret_file: Path | None, secret_variable: 
 
 def _secret(file: Path | None, variable: str) -> str:
     if file is None:
-        secret, source = os.environ.get(variable, ""), "the variable of --secret-variable"
-    elif str(file) == "-":
-        secret, source = sys.stdin.readline(), "standard input"
-    else:
-        secret, source = secret_in(file, "--secret-file"), str(file)
-    return secret.strip() or output.fail(f"{source} has no secret", code=output.USAGE)
+        return required(trim_secret(os.environ.get(variable, "")), "the variable of --secret-variable")
+    return required(secret_in(file, "--secret-file"), f"--secret-file {file}")
 
 
 def _change(cluster: Cluster, path: str, kind: type[T], given: Mapping[str, object], unknown: str) -> T:

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import os
 import ssl
+import sys
 from collections.abc import Callable, Coroutine
 from dataclasses import astuple, dataclass, field
 from functools import wraps
 from inspect import Signature, signature
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypeVar
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, unquote, urlencode
 
 import typer
 import uvloop
@@ -22,7 +23,8 @@ from riverbus.certificates import client_context
 from riverbus.cli import output
 from riverbus.client.values import Refused
 from riverbus.messages import NotAccepted
-from riverbus.text_files import read_text
+from riverbus.messages.credentials import trim_password, trim_secret
+from riverbus.text_files import filled_lines, read_first_line, read_text
 from riverbus.units import parse_bytes, parse_duration, parse_seconds
 
 R = TypeVar("R")
@@ -92,15 +94,23 @@ def source_of(value: str, flag: str, *variables: str) -> str:
     return next((name for name in variables if os.environ.get(name) == value), flag)
 
 
-def secret_in(path: Path, flag: str) -> str:
-    """The only line of a file with a token or a password. Ends the command if it can't be read, or has more."""
+def secret_in(path: Path, flag: str, trim: Callable[[str], str] = trim_secret) -> str:
+    """Reads a secret from the only line of a file, or for `-` from the first line of standard input.
+
+    Password managers print notes behind that line. Ends the command if the file can't be read, or has more lines.
+    """
     try:
-        lines = [line for line in read_text(path).split("\n") if line.strip()]
+        lines = [read_first_line(sys.stdin.buffer)] if str(path) == "-" else filled_lines(read_text(path))
     except OSError as error:
         output.fail(f"{flag} {path}: {error.strerror}", code=output.USAGE)
     if len(lines) > 1:
         output.fail(f"{flag} {path}: has {len(lines)} lines, and should have one", code=output.USAGE)
-    return "".join(lines)
+    return trim("".join(lines))
+
+
+def required(secret: str, source: str) -> str:
+    """Returns the secret. Ends the command if it is empty."""
+    return secret or output.fail(f"{source}: is empty, so it has no secret", code=output.USAGE)
 
 
 def _parser(parse: Callable[[str], float]) -> Callable[[str], float]:
@@ -137,6 +147,7 @@ class Target(NamedTuple):
     user_source: str
     password_source: str
     ways: str  # to give a password
+    is_password_padded: bool = False
 
     def explained(self, problem: str) -> str:
         """If the server has refused the login or a right, this adds where the login came from."""
@@ -145,7 +156,10 @@ class Target(NamedTuple):
             return f"{before}NOAUTH the server needs a password: give it by {self.ways}"
         if "WRONGPASS" not in problem and "NOPERM" not in problem:
             return problem
-        return f"{problem.removesuffix('.')}. {self._origin()}"
+        explained = f"{problem.removesuffix('.')}. {self._origin()}"
+        if self.is_password_padded and "WRONGPASS" in problem:
+            explained += " The password begins or ends with a blank or an invisible character, which is part of it."
+        return explained
 
     def _origin(self) -> str:
         user, password = self.user_source, self.password_source
@@ -201,14 +215,15 @@ class Login:
             scheme, query = "rediss", f"{query}&{more}".removeprefix("&")
         ways = f"--password-file{f', {PASSWORD_VARIABLE}' if is_ours else ''} or {_IN_URL}"
         url = f"{scheme}://{credentials}@{hosts}?{query}"
-        return Target(url, user_source if logs_in else "", password_source, ways)
+        is_padded = trim_secret(unquote(password)) != unquote(password)
+        return Target(url, user_source if logs_in else "", password_source, ways, is_padded)
 
     def _flagged_password(self) -> dict[str, str]:
         if self.password_file is None:
             return {"--password": _quoted(self.password)}
-        if not (password := secret_in(self.password_file, "--password-file")):
-            output.fail(f"--password-file {self.password_file}: is empty", code=output.USAGE)
-        return {f"--password-file {self.password_file}": _quoted(password)}
+        source = f"--password-file {self.password_file}"
+        password = secret_in(self.password_file, "--password-file", trim_password)
+        return {source: _quoted(required(password, source))}
 
 
 def _target(login: Login, url: Url = URL_DEFAULT) -> Target:

@@ -14,7 +14,8 @@ from riverbus import limits
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, with_cluster
 from riverbus.cli.apps import path_of
-from riverbus.cli.options import as_seconds, secret_in
+from riverbus.cli.options import as_seconds, required, secret_in
+from riverbus.messages.credentials import trim_secret
 from riverbus.messages.tokens import Rights, issue
 
 _SECRET_VARIABLE = "RIVERBUS_APP_SECRET"
@@ -32,7 +33,7 @@ def token(
     ttl: Annotated[
         float, typer.Option(parser=as_seconds, metavar="DURATION", help="How long it lasts, up to 24h.")
     ] = "1h",  # type: ignore[assignment]
-    secret_file: Annotated[Path | None, typer.Option(help="A file with the app's secret.")] = None,
+    secret_file: Annotated[Path | None, typer.Option(help="A file with the app's secret; - is standard input.")] = None,
     config: Annotated[Path | None, typer.Option(help="Instead of --secret-file: a node's configuration.")] = None,
     app: Annotated[str | None, typer.Option(help="The app's id. Without --config, a running node signs.")] = None,
 ) -> None:
@@ -51,9 +52,11 @@ def token(
         output.say(cluster.ask("POST", f"{path_of(app)}/token", dict[str, str], asked)["token"])
         return
     if secret_file is not None:
-        secret = secret_in(secret_file, "--secret-file")
+        secret = required(secret_in(secret_file, "--secret-file"), f"--secret-file {secret_file}")
+    elif config is not None:
+        secret = _configured_secret(config, app)
     else:
-        secret = _configured_secret(config, app) if config else os.environ.get(_SECRET_VARIABLE, BUILT_IN.secret)
+        secret = trim_secret(os.environ.get(_SECRET_VARIABLE, BUILT_IN.secret))
     if secret != BUILT_IN.secret and len(secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
         output.fail(f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes or more", code=output.USAGE)
     with output.usage_errors():

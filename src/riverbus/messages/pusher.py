@@ -24,6 +24,8 @@ from riverbus.limits import (
     WEB_USER_LENGTH_MAX,
 )
 from riverbus.messages import MessageId
+from riverbus.messages.credentials import accepted_secrets
+from riverbus.messages.nulls import without_optional_nulls
 
 RESERVED_EVENTS = ("pusher:", "pusher_internal:")  # names that begin like this belong to the server
 CHANNEL_NAME = re.compile(rf"[A-Za-z0-9_\-=@,.;]{{1,{WEB_CHANNEL_LENGTH_MAX}}}")
@@ -43,15 +45,17 @@ def is_target(name: str) -> bool:
 
 
 def decode_json(decoder: msgspec.json.Decoder[Decoded], text: bytes | bytearray | str) -> Decoded:
-    """Raises as the decoder does, but takes half an emoji: JavaScript makes it when it cuts a text by its length.
+    """Decodes a client's JSON. Raises as the decoder does, but takes two things that common encoders write.
 
-    It becomes U+FFFD, as when a browser sends such a text itself.
+    JavaScript makes half an emoji when it cuts a text by its length. It becomes U+FFFD, as when a browser sends such a
+    text itself. An optional field that is null has its default.
     """
     try:
         return decoder.decode(text)
     except msgspec.DecodeError:
         data = text.encode() if isinstance(text, str) else bytes(text)
         mended = _ESCAPES.sub(lambda found: rb"\ufffd" if found[1] else found[0], data)
+        mended = without_optional_nulls(mended, decoder.type)
         if mended == data:
             raise
         return decoder.decode(mended)
@@ -116,6 +120,11 @@ class App(
 
     @property
     def secrets(self) -> tuple[str, ...]:
+        """All texts that prove a backend, with `secret` first."""
+        return accepted_secrets(self.secret, self.old_secret)
+
+    @property
+    def stated_secrets(self) -> tuple[str, ...]:
         return (self.secret, self.old_secret) if self.old_secret else (self.secret,)
 
 

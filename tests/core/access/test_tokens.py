@@ -88,6 +88,7 @@ BAD = {
         f"{claim} {value!r:.9}": (token(**{claim: value}), f"{claim} must be a number")
         for claim in ("iat", "exp", "nbf")
         for value in (str(NOW), None, True, [], -1, 10**30, NOW * 1000)
+        if (claim, value) != ("nbf", None)
     },
     "expired": (token(iat=NOW - 60, exp=NOW), "expired"),
     "exp before iat": (token(iat=NOW + 20, exp=NOW + 10), "exp must be after"),
@@ -100,6 +101,7 @@ BAD = {
     "a misspelt right": (token(rights={"reed": ["*"]}), "rights must be"),
     "a right as a string": (token(rights={"read": "a*"}), "rights.read must be"),
     "a right as a number": (token(rights={"subscribe": [1]}), "rights.subscribe must be"),
+    "a right that is null": (token(rights={"read": [None], "write": None}), "rights.read must be"),
     "an empty right": (token(rights={"write": [""]}), "rights must be a name"),
     "a glob": (token(rights={"read": ["runs/*/7"]}), "rights must be a name"),
     "too many rights": (token(rights={"read": ["a"] * 50, "write": ["a"] * 51}), "100 names"),
@@ -204,3 +206,15 @@ def test_a_library_reads_what_a_backend_issues() -> None:
 def test_neither_a_node_nor_a_command_loads_the_library_at_its_start() -> None:
     program = "import sys, riverbus.cli.main, riverbus.runtime.node, riverbus.runtime.pusher.server; "
     subprocess.run([sys.executable, "-c", program + "sys.exit('jwt' in sys.modules)"], check=True, timeout=60)
+
+
+@pytest.mark.parametrize("claim", ["nbf", "sub", "info", "rights", "aud"])
+def test_an_optional_claim_that_is_null_is_not_given(claim: str) -> None:
+    assert check(token(**{claim: None})).claims == check(token(**{claim: ...})).claims
+
+
+def test_rights_that_are_null_grant_nothing_and_the_info_keeps_its_bytes() -> None:
+    info = b'{"a": null, "b": 1.10}'
+    grant = check(raw(b'{%b,"info":%b,"rights":{"read":["a"],"write":null,"subscribe":null}}' % (TIMES, info)))
+    assert grant.claims.rights == Rights(read=("a",))
+    assert bytes(grant.claims.info) == info

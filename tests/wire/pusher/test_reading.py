@@ -94,3 +94,10 @@ def test_a_page_can_send_nothing_that_raises(text: bytes) -> None:
         event, data = read_event(msgspec.json.encode(Event(noun.event, noun.data, "1.1")))
         sent = bytes(noun.data).decode()
         assert (event.event, data) == (noun.event, json.loads(sent) if sent.startswith('"') else sent)
+
+
+def test_an_optional_field_that_is_null_is_not_given() -> None:
+    nulls = dict.fromkeys(("auth", "channel_data", "since", "was"))
+    assert said("pusher:subscribe", {"channel": "chat", **nulls}) == Join("chat")
+    assert said("pusher:signin", {"auth": "a.b.c", "user_data": None}) == SignIn("a.b.c")
+    assert isinstance(said("pusher:signin", {"auth": None}), Malformed)

@@ -18,11 +18,11 @@ sign = hmac_sha256
 
 
 def is_signed(app: App, signature: str, text: str) -> bool:
-    """Is the text signed with the present secret, or with the old one while the secret is being changed?"""
+    """Is the text signed with the present secret, or with another that the app accepts, such as the old one?"""
     if not signature.isascii():
         return False
     is_present = hmac.compare_digest(sign(app.secret, text), signature)
-    return is_present or (app.old_secret != "" and hmac.compare_digest(sign(app.old_secret, text), signature))
+    return is_present or any(hmac.compare_digest(sign(other, text), signature) for other in app.secrets[1:])
 
 
 def is_authorized(app: App, auth: str, text: str) -> bool:

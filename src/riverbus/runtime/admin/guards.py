@@ -19,6 +19,8 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
 from riverbus.console.troubles import WARNED
+from riverbus.core.access.tokens import bearer_of
+from riverbus.messages.credentials import trim_secret
 
 _UNSET = (
     "this needs the operator's rights: ask the socket in the node's data directory (--data DIR), or set "
@@ -72,8 +74,10 @@ class Guard(NamedTuple):
 
 
 def _has(request: Request, token: str) -> bool:
-    given = request.headers.get("authorization", "")
-    return hmac.compare_digest(given.encode(), f"Bearer {token}".encode())
+    """True if the request has this bearer token. curl sends it in UTF-8, and browsers in Latin-1."""
+    given = bearer_of(request.headers.get("authorization", "").encode("latin-1")) or b""
+    readings = (given.decode(errors="replace"), given.decode("latin-1"))
+    return bool(token) and any(hmac.compare_digest(trim_secret(each).encode(), token.encode()) for each in readings)
 
 
 def for_reader(answer: object) -> Any:

@@ -71,7 +71,7 @@ def _budget_of(config: Config) -> int:
 
 def _app_text(app: AppSection, secret: bytes) -> str:
     """Like `_user_text`, for an app."""
-    secrets = hmac.digest(secret, "\n".join(app.app().secrets).encode(), "sha256")[:4].hex()
+    secrets = hmac.digest(secret, "\n".join(app.app().stated_secrets).encode(), "sha256")[:4].hex()
     rest = app.model_dump_json(exclude={"id", "secret", "old_secret"}, exclude_defaults=True)
     return f"{rest} secrets #{secrets}"
 

@@ -16,9 +16,10 @@ from resource import RUSAGE_SELF, getrusage
 
 from riverbus import limits, system
 from riverbus.core.access.rules import RuleError, User, check_names, checked_name, hashed, merged, read_user, text_of
+from riverbus.messages.credentials import trim_password, trim_secret
 from riverbus.quoting import shell_word
 from riverbus.runtime.config.config import Config, ConfigError
-from riverbus.runtime.config.machine import client_memory_of
+from riverbus.runtime.config.machine import client_memory_of, memory_bytes
 from riverbus.runtime.config.passwords import Passwords
 from riverbus.runtime.config.users import User as ConfiguredUser
 from riverbus.wire.redis.introspection import find
@@ -78,7 +79,9 @@ class Accounts:
 
 def user_of(configured: ConfiguredUser) -> User:
     """Raises ConfigError if a rule can't be applied, or names an unknown command or category."""
-    digests = [hashed(b">" + text.encode()) for text in configured.plain()]
+    stated = configured.plain()
+    accepted = dict.fromkeys([*stated, *filter(None, map(trim_password, stated))])
+    digests = [hashed(b">" + text.encode()) for text in accepted]
     digests += ["#" + digest for digest in configured.digests()]
     try:
         rules = [text_of(rule) for rule in merged(configured.rules.encode().split())]
@@ -115,6 +118,7 @@ def _config_shown(config: Config) -> dict[str, str]:
         "notify-keyspace-events": "",
         "port": str(config.resp.listen.port),
         "process-id": str(os.getpid()),
+        "process-memory-limit": str(memory_bytes()),
         "process-os": f"{system.sysname} {system.release} {system.machine}",
         "process-run-id": _RUN_ID,
         "proto-max-bulk-len": str(limits.VALUE_BYTES_MAX),
@@ -166,4 +170,4 @@ def read_edge_secrets(path: Path | None, cluster_secret: bytes = b"") -> tuple[b
 
 def _lines_of(data: bytes) -> list[str]:
     """Stripping the file may have cut its last character, a line end, in two."""
-    return [line.strip() for line in data.decode(detect_encoding(data), "ignore").splitlines()]
+    return [trim_secret(line) for line in data.decode(detect_encoding(data), "ignore").splitlines()]
