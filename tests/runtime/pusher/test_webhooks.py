@@ -176,7 +176,7 @@ def test_the_configuration_says_where_hooks_go() -> None:
             for text in ("ftp://example.com", "https://", "https://example.com:99999/", "example.com", "http://☃.net/")
         ],
         {"webhooks": [{"url": "https://example.com", "events": ["member_*", "member_add"]}]},
-        *[{"origins": [text]} for text in ("example.com", "https://example.com/", "https://a.example/page", "")],
+        *[{"origins": [text]} for text in ("example.com", "https://a.example/page", "")],
     ],
     ids=str,
 )

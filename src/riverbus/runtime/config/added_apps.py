@@ -8,7 +8,7 @@ No error quotes a secret or a webhook's URL.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, get_args
 from urllib.parse import urlsplit
 
@@ -17,6 +17,7 @@ from pydantic import BaseModel, BeforeValidator, HttpUrl, SecretStr, ValidationE
 
 from riverbus import limits
 from riverbus.core.access.apps import prefix_of
+from riverbus.messages.credentials import trim_secret
 from riverbus.messages.pusher import App
 from riverbus.runtime.config.apps import BUILT_IN, SECRET_LENGTH_MIN, AppSection, contradictions
 from riverbus.units import format_bytes, format_duration, parse_bytes, parse_duration
@@ -42,10 +43,11 @@ def read_app(settings: bytes) -> App:
     return section_of(fields_of(settings)).app()
 
 
-def section_of(fields: Mapping[str, Any]) -> AppSection:
-    """Raises BadSettings."""
+def section_of(fields: Mapping[str, Any], new: Collection[str] = ()) -> AppSection:
+    """Reads stored fields, and checks the `new` ones among them as strictly as a file's. Raises BadSettings."""
+    known = {name: value for name, value in fields.items() if name in FIELDS}
     try:
-        return AppSection.model_validate({name: value for name, value in fields.items() if name in FIELDS})
+        return AppSection.model_validate(known, context=known.keys() - new)
     except ValidationError as error:
         found = error.errors(include_url=False, include_input=False)
     except RecursionError:
@@ -56,7 +58,7 @@ def section_of(fields: Mapping[str, Any]) -> AppSection:
 def changed(stored: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
     """The settings to store. None gives a field its default. Raises BadSettings."""
     fields = {name: value for name, value in {**stored, **changes}.items() if value is not None}
-    section = section_of(fields)
+    section = section_of(fields, new=changes)
     stated = _written(section, is_stored=True)
     if "webhooks" in stated:
         _keep_hidden(stated["webhooks"], stored.get("webhooks", []))
@@ -84,7 +86,8 @@ def _problems(section: AppSection) -> Iterator[str]:
     """Any node or edge may face a network one day, so an added app always passes the checks of exposure."""
     app, prefix = section.app(), prefix_of(section.id)
     for name in SECRETS:
-        if (secret := getattr(section, name)) is not None and len(secret.get_secret_value()) < SECRET_LENGTH_MIN:
+        secret = getattr(section, name)
+        if secret is not None and len(trim_secret(secret.get_secret_value())) < SECRET_LENGTH_MIN:
             yield f"{name}: must have {SECRET_LENGTH_MIN} characters or more"
     if app.key == BUILT_IN.key:
         yield "key: this is the built-in app's, whose clients would connect to this app"

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import json
-import re
 import secrets
-from collections.abc import Mapping
-from typing import Annotated, Any, Self
+from collections.abc import Callable, Mapping
+from typing import Annotated, Any, Self, TypeVar
 
-from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, HttpUrl, SecretStr, ValidationInfo, model_validator
 
 from riverbus import limits
-from riverbus.core.pusher.hooks import EVENTS, is_event
 from riverbus.messages.pusher import App, Webhook
+from riverbus.runtime.config.patterns import channel_pattern, event_pattern, origin_pattern, some_events
 from riverbus.runtime.config.units import Address, parse_bytes, parse_duration, reached_text
 from riverbus.runtime.config.users import Section
 from riverbus.wire.redis.parsing import RESERVED_PREFIX
@@ -20,20 +19,24 @@ from riverbus.wire.redis.parsing import RESERVED_PREFIX
 SECRET_LENGTH_MIN = 16
 BUILT_IN = App(id="1", key="app-key", secret="app-secret", prefix=b"", is_local=True)
 
-_ORIGIN = re.compile(r"(.+://|\*)[^/]*|null")
+T = TypeVar("T")
 
 
-def _event_pattern(pattern: str) -> str:
-    if not is_event(pattern):
-        raise ValueError(f"{pattern!r} matches no event; there are {', '.join(EVENTS)}")
-    return pattern
+def _unless_stored(field: str, check: Callable[[T], T]) -> AfterValidator:
+    """Makes a validator whose refusals spare what an earlier release has stored, so that its app is still served.
 
+    The context of the validation has the names of the stored fields.
+    """
 
-def _origin(pattern: str) -> str:
-    """Checks that an origin has the form in which browsers send it."""
-    if _ORIGIN.fullmatch(pattern) is None:
-        raise ValueError(f"{pattern!r} matches no origin: write a scheme and a host alone, such as https://example.com")
-    return pattern
+    def validate(value: T, info: ValidationInfo) -> T:
+        try:
+            return check(value)
+        except ValueError:
+            if field in (info.context or ()):
+                return value
+            raise
+
+    return AfterValidator(validate)
 
 
 def _askable(url: HttpUrl) -> HttpUrl:
@@ -54,14 +57,20 @@ def _listed(value: object) -> object:
 
 
 def _webhooks(value: object) -> object:
-    """A URL alone stands for a webhook with the default settings."""
     hooks = _listed(value)
-    return [{"url": hook} if isinstance(hook, str) else hook for hook in hooks] if isinstance(hooks, list) else hooks
+    return [_stated_fields(hook) for hook in hooks] if isinstance(hooks, list) else hooks
+
+
+def _stated_fields(hook: object) -> object:
+    """Returns the fields that a webhook states. A URL may stand alone, and null stands for a field's default."""
+    if isinstance(hook, dict):
+        return {name: value for name, value in hook.items() if value is not None}
+    return {"url": hook} if isinstance(hook, str) else hook
 
 
 Key = Annotated[str, Field(pattern=r"^[A-Za-z0-9_\-]{1,64}$")]
-HookPattern = Annotated[str, Field(min_length=1, max_length=50), AfterValidator(_event_pattern)]
-Origin = Annotated[str, AfterValidator(_origin)]
+HookPattern = Annotated[str, Field(min_length=1, max_length=50), AfterValidator(event_pattern)]
+Origin = Annotated[str, _unless_stored("origins", origin_pattern)]
 Retry = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=24 * 3_600_000)]
 Grace = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=60_000)]
 Data = Annotated[int, BeforeValidator(parse_bytes), Field(ge=1, le=100 * limits.KIB)]
@@ -74,8 +83,8 @@ class WebhookSection(Section):
     """A URL that an app wants its channels' events posted to. text.py describes the keys."""
 
     url: Annotated[HttpUrl, AfterValidator(_askable)]
-    events: tuple[HookPattern, ...] = ("*",)
-    channels: str = Field(default="*", max_length=200)
+    events: Annotated[tuple[HookPattern, ...], _unless_stored("webhooks", some_events)] = ("*",)
+    channels: Annotated[str, _unless_stored("webhooks", channel_pattern)] = Field(default="*", max_length=200)
     batch: int = Field(default=1, ge=1, le=limits.HOOK_BATCH_MAX)
     retry: Retry = 300_000
 
@@ -220,7 +229,7 @@ def exposures(sections: tuple[AppSection, ...], listen: Address) -> list[str]:
     reached = reached_text("http", listen)
     found = []
     for app in [section.app() for section in sections]:
-        if min(map(len, app.secrets)) < SECRET_LENGTH_MIN:
+        if min(map(len, app.stated_secrets)) < SECRET_LENGTH_MIN:
             found.append(f"{reached}, and the secret of app {app.id!r} is shorter than {SECRET_LENGTH_MIN} characters")
         if not app.prefix:
             found.append(

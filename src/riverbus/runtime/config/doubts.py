@@ -15,6 +15,7 @@ from riverbus.core.model.glob import Glob, literal
 from riverbus.core.model.rules import ChannelRule
 from riverbus.core.ports.view import ClusterView
 from riverbus.limits import KIB
+from riverbus.messages.credentials import trim_secret
 from riverbus.messages.pusher import CHANNEL_NAME, App
 from riverbus.quoting import redis_word
 from riverbus.runtime.config.apps import apps_of
@@ -33,7 +34,7 @@ _LIKELY = (ascii_lowercase + digits).encode()
 
 def doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list[str]:
     """One line for each warning."""
-    of_apps = list(without_app(config))
+    of_apps = [*without_app(config), *_of_apps(config)]
     if not config.app and not (listen := config.http.listen).is_loopback:
         of_apps.insert(0, f"http.listen: {listen} admits no browsers without an [[app]] or `riverbus app add`")
     return [*_small_sizes(config), *memory_warnings(config).values(), *of_apps, *_ignored(environ)]
@@ -48,6 +49,18 @@ def edge_doubts(config: Config, environ: Mapping[str, str] = os.environ) -> list
 
 def _ignored(environ: Mapping[str, str]) -> list[str]:
     return [f"{variable}: is not a setting, and is ignored" for variable in ignored_in(environ)]
+
+
+def _of_apps(config: Config) -> Iterator[str]:
+    for number, app in enumerate(apps_of(config.app)):
+        if trim_secret(app.secret) != app.secret:
+            yield (
+                f"app.{number}.secret: begins or ends with a blank or an invisible character; backends may leave that "
+                "out, but the first attempt of a webhook is signed with it"
+            )
+        for origin in app.origins:
+            if origin.lower().startswith(("ws://", "wss://")):
+                yield f"app.{number}.origins: {origin} matches no browser, whose origin is its site's: https://..."
 
 
 def _small_sizes(config: Config) -> Iterator[str]:

@@ -10,14 +10,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import BeforeValidator, Field, IPvAnyNetwork, SecretStr, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, IPvAnyNetwork, SecretStr, model_validator
 from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from riverbus import limits
 from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
+from riverbus.messages.credentials import trim_secret
 from riverbus.runtime.config.apps import AppSection, apps_of
-from riverbus.runtime.config.units import Address, Balanced, parse_address, parse_addresses, parse_cluster
+from riverbus.runtime.config.units import Address, Balanced, client_network, parse_address, parse_addresses, parse_cluster
 from riverbus.runtime.config.users import ClientTls, GatewayTls, Section, Tls, User
 from riverbus.units import parse_bytes, parse_choice, parse_duration
 
@@ -52,12 +53,23 @@ def _workers(value: object) -> object:
     return int(text)
 
 
+def _bearer_token(stated: SecretStr) -> SecretStr:
+    """Trims a token, as HTTP does with the header that carries it. Raises ValueError if no request could have it."""
+    token = trim_secret(stated.get_secret_value())
+    if not token:
+        raise ValueError("is empty, so no request can have it: give a token, or leave the setting out")
+    if any(character < " " and character != "\t" for character in token):
+        raise ValueError("has a line break or a control character, so no request can have it")
+    return SecretStr(token)
+
+
+BearerToken = Annotated[SecretStr, AfterValidator(_bearer_token)]
 Listen = Annotated[Address, BeforeValidator(_address)]
 Addresses = Annotated[tuple[Listen, ...], Field(max_length=limits.NODES_MAX), _if_text(parse_addresses)]
 Milliseconds = Annotated[int, BeforeValidator(parse_duration), Field(ge=0, le=_HISTORY_MAX)]
 Bytes = Annotated[int, BeforeValidator(parse_bytes), Field(ge=0, le=_HISTORY_MAX)]
 Count = Annotated[int, Field(ge=0, le=_HISTORY_MAX)]
-Networks = Annotated[tuple[IPvAnyNetwork, ...], _if_text(_parts)]
+Networks = Annotated[tuple[Annotated[IPvAnyNetwork, AfterValidator(client_network)], ...], _if_text(_parts)]
 _BALANCERS = "networks of your TCP balancers, which must send a PROXY protocol header: 10.0.0.0/24,..."
 
 
@@ -177,10 +189,10 @@ class Admin(Section):
     listen: Listen = Field(
         default=Address("127.0.0.1", 9601), description="HOST:PORT of the console, health and metrics"
     )
-    token: SecretStr | None = Field(
+    token: BearerToken | None = Field(
         default=None, description="bearer token for /metrics, /status and the console's figures"
     )
-    operator_token: SecretStr | None = Field(
+    operator_token: BearerToken | None = Field(
         default=None,
         description="bearer token to see names and messages, and to change something; default: only commands with "
         "--data may",

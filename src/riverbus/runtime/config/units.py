@@ -77,6 +77,15 @@ def ip_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | Non
     return getattr(address, "ipv4_mapped", None) or address
 
 
+def client_network(network: Network) -> Network:
+    """Writes a network as `ip_address` writes its members. Raises ValueError if it has no client."""
+    if (mapped := getattr(network.network_address, "ipv4_mapped", None)) is not None:
+        network = ipaddress.IPv4Network((mapped, network.prefixlen - (ipaddress.IPV6LENGTH - ipaddress.IPV4LENGTH)))
+    if network.num_addresses == 1 and network.network_address.is_unspecified:
+        raise ValueError(f"no connection comes from {network.network_address}: write a network, such as 10.0.0.0/24")
+    return network
+
+
 def cannot_listen(address: Address, error: OSError) -> OSError:
     """The error of a bind, with the address."""
     return OSError(error.errno, f"cannot listen on {address}: {words_of(error)}")

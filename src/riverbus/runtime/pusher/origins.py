@@ -13,6 +13,7 @@ from riverbus.runtime.config.units import Address, Network, ip_address
 
 ONLY_LOCAL = "the built-in app is for this machine: run `riverbus app add`, or add an [[app]] to the configuration"
 _LOCAL = ("localhost", "127.0.0.1", "::1")
+_DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
 
 def refusal(app: App, headers: Mapping[bytes, bytes]) -> Failure | None:
@@ -30,6 +31,12 @@ def refusal(app: App, headers: Mapping[bytes, bytes]) -> Failure | None:
 
 
 def _matches(origin: str, pattern: str) -> bool:
+    scheme = origin.partition(":")[0]
+    short = origin.removesuffix(_DEFAULT_PORTS.get(scheme, ""))  # some native clients write the default port
+    return _fits(origin, pattern) or (short != origin and _fits(short, pattern))
+
+
+def _fits(origin: str, pattern: str) -> bool:
     return origin == pattern or fnmatchcase(origin, pattern)  # an IPv6 address has brackets, like a character class
 
 
