@@ -68,17 +68,28 @@ def _clients(registry: Registry, status: Status) -> Fields:
 
 
 def _memory(registry: Registry, status: Status) -> Fields:
-    """The memory that the shards hold and may hold, and the memory of the processes."""
+    """The memory that the shards hold and may hold, and the memory of the processes.
+
+    `used_memory` counts only data, as `maxmemory` does. So none of it is overhead, and an empty node uses none.
+    """
     used, maximum = status.data.memory_bytes, status.data.memory_bytes_max
     config, resident = registry.backend.access().config(), _resident(registry, status)
+    peak = max(used, resident, int(config.get("process-memory-peak", 0)) + status.gateways.workers_peak_bytes)
+    of_system = int(config.get("process-memory-limit", 0))
     return {
         "used_memory": used,
         "used_memory_human": _human(used),
         "used_memory_rss": resident,
         "used_memory_rss_human": _human(resident),
-        "used_memory_peak": max(
-            resident, int(config.get("process-memory-peak", 0)) + status.gateways.workers_peak_bytes
-        ),
+        "used_memory_peak": peak,
+        "used_memory_peak_human": _human(peak),
+        "used_memory_peak_perc": f"{used / max(peak, 1):.2%}",
+        "used_memory_overhead": 0,
+        "used_memory_startup": 0,
+        "used_memory_dataset": used,
+        "total_system_memory": of_system,
+        "total_system_memory_human": _human(of_system),
+        "mem_fragmentation_bytes": resident - used,
         "mem_fragmentation_ratio": f"{resident / max(used, 1):.2f}",
         "maxmemory": maximum,
         "maxmemory_human": _human(maximum),
@@ -113,6 +124,18 @@ def _human(size: int) -> str:
             break
         value /= 1024
     return f"{size}B" if unit == "B" else f"{value:.2f}{unit}"
+
+
+def _persistence(registry: Registry, _: Status) -> Fields:
+    """Reports that nothing waits for a save, as LASTSAVE does: the log saves each write as it comes."""
+    return {
+        "loading": 0,
+        "async_loading": 0,
+        "rdb_changes_since_last_save": 0,
+        "rdb_bgsave_in_progress": 0,
+        "rdb_last_save_time": registry.backend.wall_ms() // 1000,
+        "aof_enabled": 1,
+    }
 
 
 def _stats(registry: Registry, status: Status) -> Fields:
@@ -207,7 +230,7 @@ _SECTIONS: dict[str, Callable[[Registry, Status], Fields] | Fields] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": _memory,
-    "Persistence": {"loading": 0, "async_loading": 0, "rdb_bgsave_in_progress": 0, "aof_enabled": 1},
+    "Persistence": _persistence,
     "Stats": _stats,
     # Every node takes writes, so to a client each is a master.
     "Replication": {
@@ -262,7 +285,7 @@ _REDIS_CONFIG = {
     "save": "",
     "timeout": "0",
 }  # clients and tools ask any Redis for these; the node's own settings are added and override them
-_INFO_ONLY = ("process-os", "process-run-id")
+_INFO_ONLY = ("process-memory-limit", "process-os", "process-run-id")
 
 
 def settings_of(registry: Registry) -> dict[str, str]:
