@@ -269,7 +269,7 @@ async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp
 
 async def test_the_commands_take_a_secret_from_input_or_a_variable(tmp_path) -> None:
     async with running(tmp_path) as site:
-        said = await site.command("app", "add", "id=7", "key=shop-key", "--secret-file", "-", input=f"{SECRET}\n")
+        said = await site.command("app", "add", "id=7", "key=shop-key", "--secret-file", "-", input=f"\ufeff{SECRET} \r\n")
         assert f"PUSHER_APP_SECRET={SECRET}\nPUSHER_HOST=127.0.0.1\nPUSHER_PORT={site.web.base_url.port}\n" in said
         assert "built-in app has ended" in said
         rotate = ("app", "set", "7", "name=Shop", "client-events=false", "--rotate", "--secret-variable", "NEW")
@@ -285,6 +285,7 @@ async def test_the_commands_take_a_secret_from_input_or_a_variable(tmp_path) -> 
         assert await site.command("app", "list") == "7\tShop\tshop-key\tcommand\tyes\t0\n"
         assert SECRET not in await site.command("app", "set", "7", SECRET, code=2)
         assert "has no secret" in await site.command("app", "add", "--secret-variable", "UNSET", code=2)
+        assert "needs a value" in await site.command("app", "set", "7", "secret=", code=2)
         assert "members: Input should be" in await site.command("app", "set", "7", "members=many", code=1)
 
 
@@ -343,3 +344,31 @@ async def test_a_thousand_apps_cost_a_request_and_a_second_no_more_than_two(tmp_
         assert many - few < limits.APPS_MAX  # not even one line for each app
         assert len(engine.machines[0].store.windows) == 2  # each entry examines them
         assert "1000 added apps already" in await site.post(status=409)
+
+
+async def test_null_stands_for_any_optional_field(tmp_path) -> None:
+    hook = dict.fromkeys(("events", "channels", "batch", "retry")) | {"url": HOOK}
+    nothing = dict.fromkeys(operations.SET_FIELDS)
+    async with running(tmp_path) as site:
+        added = await site.post(**dict.fromkeys(operations.ADD_FIELDS) | SHOP | {"webhooks": [hook]})
+        assert added["settings"]["webhooks"][0]["events"] == ["*"]
+        assert (await site.post("/7", **nothing))["settings"] == added["settings"] | {"webhooks": []}
+        for _ in range(2):
+            await site.post("/7", **nothing | {"rotate": True, "secret": SECRET * 2})
+            assert await site.publish() == 200
+        await site.post("/7/token", **dict.fromkeys(operations.TOKEN_FIELDS))
+        await site.post("/7/token", rights={"read": ["a"], "write": None})
+        published = await site.admin.post("/api/publish", json={"channel": "a", "text": "b", "key": None})
+        assert published.status_code == 200
+
+
+async def test_a_body_in_an_encoding_that_is_not_read_gets_415(tmp_path) -> None:
+    path = "/apps/7/channels/news/events"
+    body = '{"name":"Shop"}'.encode("utf-16-le")  # these bytes are valid UTF-8 too
+    async with running(tmp_path) as site:
+        await site.post(**SHOP)
+        query = site.backend().signed("POST", path, {"name": "said"}, body)
+        for headers in ({"content-encoding": "br"}, {"content-type": "application/json; charset=utf-16le"}):
+            assert (await site.admin.post("/api/apps/7", content=body, headers=headers)).status_code == 415
+            assert (await site.web.post(path, params=query, content=body, headers=headers)).status_code == 415
+        assert (await site.admin.post("/api/apps/7", content=b'{"name":"\xe9"}')).status_code == 400

@@ -27,6 +27,7 @@ from riverbus.core.model.levels import ADDED_APPS
 from riverbus.core.model.rules import COMMANDED, CONFIGURED
 from riverbus.core.ports.writes import submit_one
 from riverbus.messages import ErrorReply, OutcomeUnknown
+from riverbus.messages.pusher import decode_json
 from riverbus.messages.tokens import Rights, issue
 from riverbus.runtime.admin.answers import AppAnswer, AppChange, AppRemoval, AppsAnswer, AppSettings, AppSummary
 from riverbus.runtime.admin.refusal import Refusal, refusing
@@ -42,6 +43,7 @@ Given = Mapping[str, Any]
 T = TypeVar("T")
 ADD_FIELDS = added_apps.FIELDS
 SET_FIELDS = (*ADD_FIELDS, "rotate", "drop_old_secret")
+FIELDS_WITH_DEFAULTS = tuple(name for name, field in AppSection.model_fields.items() if not field.is_required())
 TOKEN_FIELDS = ("rights", "user", "info", "ttl_s")
 BUILT_IN_SOURCE = "built-in"
 _POLL_S = 0.02  # the first pause while a change spreads. Each further one is twice as long
@@ -56,6 +58,9 @@ class _TokenRequest(msgspec.Struct):
     user: str | int | None = None
     info: Any = None
     ttl_s: float = 3600
+
+
+_token_requests = msgspec.json.Decoder(_TokenRequest)
 
 
 # --- reading ----------------------------------------------------------------------------------------------------------
@@ -98,7 +103,7 @@ async def make_token(node: OperatedNode, given: Given) -> object:
     if not app.is_local and len(app.secret.encode()) < limits.TOKEN_SECRET_BYTES_MIN:
         raise Refusal(f"tokens need a secret of {limits.TOKEN_SECRET_BYTES_MIN} bytes or more")
     with refusing():
-        asked = msgspec.convert(given, _TokenRequest)
+        asked = decode_json(_token_requests, msgspec.json.encode(given))
         return {"token": issue(app.secret, asked.rights, asked.user, asked.info, time.time(), asked.ttl_s)}
 
 
@@ -108,7 +113,7 @@ async def make_token(node: OperatedNode, given: Given) -> object:
 async def add_app(node: OperatedNode, given: Given) -> AppChange:
     with _checked():
         made = {"id": new_id(), "key": new_key(), "secret": new_secret()}
-        settings = added_apps.changed({}, made | {name: value for name, value in given.items() if value is not None})
+        settings = added_apps.changed({}, {**made, **given})
     section = added_apps.section_of(fields_of(settings))
     engine = await _current(node)
     if engine.view.levels[USERS_SHARD] < ADDED_APPS:
@@ -133,7 +138,7 @@ async def add_app(node: OperatedNode, given: Given) -> AppChange:
 async def set_app(node: OperatedNode, given: Given) -> AppChange:
     app_id, changes = given["app"], {name: value for name, value in given.items() if name in ADD_FIELDS}
     rotates, drops = _flag(given, "rotate"), _flag(given, "drop_old_secret")
-    if (rotates or drops) and "old_secret" in changes:
+    if (rotates or drops) and changes.pop("old_secret", None) is not None:
         raise Refusal("old_secret goes with neither rotate nor drop_old_secret", status=400)
     if rotates and changes.get("secret") is None:
         changes["secret"] = new_secret()

@@ -31,6 +31,7 @@ from riverbus.runtime.admin.guards import Guard
 from riverbus.runtime.admin.members import being_replaced, edit_of, is_number, no_majority, obstacle_of, with_seen
 from riverbus.runtime.admin.refusal import Refusal, refusing
 from riverbus.runtime.config.config import ConfigError
+from riverbus.wire.content import unread_encoding
 from riverbus.wire.redis.parsing import CommandError, checked_channel, writable_key
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ class Operation(NamedTuple):
     needs_operator: bool = True  # False: it only reads, so admin.token is enough
     logged: Sequence[str] = ()  # the fields of the request that its line in the log shows
     takes: Sequence[str] = ()  # the fields of a request that changes something. Any other is refused: a typing error
+    nullable: Sequence[str] = ()  # the fields in which null is a value. In any other it means: not given
 
 
 async def _reload(node: OperatedNode, given: Given) -> object:
@@ -213,7 +215,7 @@ OPERATIONS = (
     Operation("GET", "/api/apps", apps.list_apps),
     Operation("POST", "/api/apps", apps.add_app, logged=("id", "name"), takes=apps.ADD_FIELDS),
     Operation("GET", "/api/apps/{app}", apps.show_app),
-    Operation("POST", "/api/apps/{app}", apps.set_app, logged=("rotate", "drop_old_secret"), takes=apps.SET_FIELDS),
+    Operation("POST", "/api/apps/{app}", apps.set_app, logged=("rotate", "drop_old_secret"), takes=apps.SET_FIELDS, nullable=apps.FIELDS_WITH_DEFAULTS),
     Operation("POST", "/api/apps/{app}/remove", apps.remove_app),
     Operation("POST", "/api/apps/{app}/token", apps.make_token, logged=("user",), takes=apps.TOKEN_FIELDS),
     query("GET", "/api/status", "status", needs_operator=False),
@@ -232,7 +234,7 @@ OPERATIONS = (
     Operation("GET", "/api/apps/{app}/channels", debug.list_channels),
     Operation("GET", "/api/apps/{app}/members", debug.list_members),
     Operation("GET", "/api/apps/{app}/connections", debug.find_connections),
-    Operation("POST", "/api/apps/{app}/events", debug.send_event, logged=("name", "channel"), takes=debug.EVENT_FIELDS),
+    Operation("POST", "/api/apps/{app}/events", debug.send_event, logged=("name", "channel"), takes=debug.EVENT_FIELDS, nullable=("data",)),
     query("POST", "/api/trace", "trace begin", takes=("name", "seconds")),
     query("GET", "/api/trace", "trace part"),
     query("DELETE", "/api/trace", "trace end", takes=("name",)),
@@ -253,7 +255,8 @@ async def answer(operation: Operation, node: OperatedNode, request: Request, gua
         if operation.method != "GET" and (unknown := sorted(given.keys() - operation.takes)):
             known = ", ".join(operation.takes) or "none"
             raise Refusal(f"there is no field {unknown[0]!r} here; the fields are: {known}", status=400)
-        given = {**given, **request.path_params}
+        stated = {name: value for name, value in given.items() if value is not None or name in operation.nullable}
+        given = {**request.query_params, **stated, **request.path_params}
         result = await operation.carry_out(node, given)
     except (Refusal, BusError) as error:
         refusal = error if isinstance(error, Refusal) else Refusal(str(error), status=503)
@@ -283,5 +286,7 @@ async def _body_of(request: Request) -> dict[str, Any]:
             raise Refusal(f"the request is longer than {BODY_BYTES_MAX} bytes", status=413)
     try:
         return _decode(body) if body else {}
-    except (msgspec.DecodeError, RecursionError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        if reason := unread_encoding(dict(request.headers.raw), body):
+            raise Refusal(reason, status=415) from None
         raise Refusal(f"the request is not a JSON object: {error}", status=400) from None

@@ -38,6 +38,7 @@ from riverbus.runtime.pusher.dispatch import (
 from riverbus.runtime.pusher.origins import ONLY_LOCAL, is_foreign
 from riverbus.runtime.pusher.responses import JSON, Response, failure, json, text
 from riverbus.runtime.turn import Core, Turn
+from riverbus.wire.content import unread_encoding
 
 ATTRIBUTES = ("user_count", "subscription_count", "cache")
 _CHANNELS = "channels[]"  # a list in a query; its values stay joined as they are signed
@@ -128,6 +129,7 @@ class Api:
 
     async def _channel_event(self, exchange: Exchange) -> Response:
         """The route that Pusher has deprecated, and still serves: the body is the event's data."""
+        _check_encoding(exchange)
         try:
             data = exchange.request.body.decode()
         except UnicodeDecodeError:
@@ -260,7 +262,7 @@ def _event_of_query(exchange: Exchange) -> NewEvent:
         fields["channels"] = exchange.query[_CHANNELS].split(f"&{_CHANNELS}=")
     if exchange.request.body_bytes:
         body = decode(exchange, _objects)
-        fields |= body
+        fields |= {name: value for name, value in body.items() if value is not None}
     try:
         return msgspec.convert(fields, NewEvent)
     except msgspec.ValidationError as error:
@@ -284,9 +286,14 @@ def decode(exchange: Exchange, decoder: msgspec.json.Decoder[Body]) -> Body:
     try:
         return decode_json(decoder, exchange.request.body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        if exchange.request.header(b"content-encoding") not in ("", "identity"):
-            raise BadRequest(415, "the body must be plain JSON, without a Content-Encoding") from None
+        _check_encoding(exchange)  # only now: a body that parses is plain JSON, whatever its headers say
         raise BadRequest(400, str(error)) from None
+
+
+def _check_encoding(exchange: Exchange) -> None:
+    """Raises BadRequest if the headers say that the body is not plain UTF-8."""
+    if reason := unread_encoding(exchange.request.headers, exchange.request.body):
+        raise BadRequest(415, reason)
 
 
 def _attributes(info: str) -> list[str]:

@@ -16,6 +16,7 @@ from riverbus.commands.http_streams import StreamProducer, StreamWrite, media_ty
 from riverbus.messages import MessageId
 from riverbus.messages.http_streams import JSON, NO_MARK, NOW, OLDEST, Start, StreamFacts
 from riverbus.messages.pusher import App, BadRequest
+from riverbus.wire.content import unread_charset, unread_coding
 from riverbus.wire.redis.parsing import RESERVED_PREFIX
 from riverbus.wire.streams import json_mode
 
@@ -125,6 +126,7 @@ def read_create(app: App, key: bytes, headers: Headers, body: bytes) -> StreamWr
     if not _FORK.isdisjoint(headers):
         raise BadRequest(400, "forks (Stream-Forked-From) are not supported")
     content_type = _content_type(headers.get(b"content-type") or OCTETS)
+    _check_encoding(headers, content_type, body)
     ttl, date = headers.get(b"stream-ttl"), headers.get(b"stream-expires-at")
     if ttl is not None and date is not None:
         raise BadRequest(400, "a stream has Stream-TTL or Stream-Expires-At, and not both")
@@ -156,9 +158,19 @@ def read_append(app: App, key: bytes, headers: Headers, body: bytes) -> StreamWr
         if not content_type:
             raise BadRequest(400, "an append needs the stream's Content-Type")
         _content_type(content_type)
+    if b"content-encoding" in headers or b";" in content_type:
+        _check_encoding(headers, content_type, body)
     if not (entries := _entries(content_type, body)):
         raise BadRequest(400, "an append needs a message, and this array is empty")
     return StreamWrite(key, "append", entries, content_type, closes, app.stream_bytes_max, seq, producer)
+
+
+def _check_encoding(headers: Headers, content_type: bytes, body: bytes) -> None:
+    """Refuses a compressed body, and text in a charset other than that of server-sent events, which is UTF-8."""
+    if body and (reason := unread_coding(headers)):
+        raise BadRequest(415, reason)
+    if media_type(content_type).startswith(b"text/") and (reason := unread_charset(content_type, body)):
+        raise BadRequest(415, reason)
 
 
 def _entries(content_type: bytes, body: bytes) -> tuple[bytes, ...]:
@@ -167,6 +179,8 @@ def _entries(content_type: bytes, body: bytes) -> tuple[bytes, ...]:
     try:
         messages = json_mode.split(body)
     except json_mode.INVALID as error:
+        if reason := unread_charset(content_type, body):
+            raise BadRequest(415, reason) from None
         raise BadRequest(400, f"the body is not valid JSON: {error}") from None
     if len(messages) > limits.STREAM_MESSAGES_MAX:
         raise BadRequest(413, f"a request may have {limits.STREAM_MESSAGES_MAX} messages")
