@@ -21,6 +21,7 @@ def module(text: str, name: str = "riverbus.core.example", folder: str = "src") 
     return Module(path, name, text, ast.parse(text))
 
 
+@pytest.mark.variation  # `make check` does the same
 def test_the_repository_keeps_its_rules() -> None:
     assert check_house.check(ROOT) == []
 

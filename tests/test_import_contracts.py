@@ -49,6 +49,7 @@ def test_the_package_keeps_its_contracts_also_with_more_imports_that_are_allowed
     assert lint(allowed | ring("wire.a", "wire.b", "wire.c", "wire.d")) == ""
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("form", ["import {}", "def f():\n    import {}", "if TYPE_CHECKING:\n    import {}"])
 def test_forbidden_imports_are_found(lint, form):
     forbidden = {
@@ -90,6 +91,7 @@ def test_a_cycle_is_found_if_it_leaves_its_package_or_has_more_than_four_modules
     assert "5 modules import each other: riverbus.cli.a" in found
 
 
+@pytest.mark.full
 def test_an_exception_allows_a_larger_cycle_and_is_an_error_without_one(lint):
     assert "riverbus.wire has no large cycle" in lint({}, "riverbus.wire: 5")
     assert lint(ring(*(f"wire.{letter}" for letter in "abcde")), "riverbus.wire: 5") == ""

@@ -59,6 +59,7 @@ def test_a_row_can_be_compared_with_another_figure_of_its_peer() -> None:
     assert pairs.fill(a_row(), "forwarded", "leader").ratio == 0.5
 
 
+@pytest.mark.full
 def test_a_partial_run_keeps_the_rows_of_other_benchmarks(tmp_path: Path) -> None:
     fanout = a_row(floor=0.8, aim=1.2).take([100.0], [100.0])
     pause = Row("pause", "worst pause", "ms", judged="ours", is_more_better=False, floor=20, aim=8).take([9.0], [4.0])

@@ -39,6 +39,7 @@ def url(addresses: tuple[str, str]) -> str:
     return addresses[0]
 
 
+@pytest.mark.full
 def test_pub_prints_the_id_of_each_message_and_log_prints_them_back(url: str) -> None:
     (one,) = riverbus("pub", "a", "hello", "--url", url).stdout.split()
     ids = riverbus("pub", "a", "--url", url, stdin=b"b\nc\r\n\nlast").stdout.split()
@@ -70,6 +71,7 @@ def test_names_and_messages_that_are_no_text_go_in_and_come_out(url: str) -> Non
     assert [json.loads(line)["channel_base64"] for line in heard] == ["cmF3/w=="] * 2
 
 
+@pytest.mark.full
 def test_count_publishes_each_message_so_often(url: str) -> None:
     assert len(riverbus("pub", "n", "x", "--count", "1000", "--url", url).stdout.splitlines()) == 1000
     assert riverbus("log", "n", "--url", url).stdout == b"x\n" * 1000
@@ -140,6 +142,7 @@ def test_a_reader_that_has_enough_ends_the_command_quietly(url: str) -> None:
         assert process.wait() == 0
 
 
+@pytest.mark.full
 def test_status_shows_each_shard_as_lines_or_json(addresses: tuple[str, str]) -> None:
     _, admin = addresses
     lines = riverbus("status", "--admin", admin).stdout.decode().splitlines()
@@ -161,6 +164,7 @@ def test_status_of_several_nodes_shows_those_that_answer(addresses: tuple[str, s
     assert alive["ready"] is True
 
 
+@pytest.mark.full
 async def test_info_names_the_version_and_the_process(addresses: tuple[str, str], url: str) -> None:
     async with riverbus_client.connect(url) as bus:
         lines = (await bus.execute("INFO", "server")).split(b"\r\n")
@@ -212,6 +216,7 @@ def test_an_error_is_words_on_standard_error_and_a_code(arguments: list[str], co
     assert words in done.stderr.decode()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("words", [["pub", "a", "x"], ["sub", "a"], ["log", "a"]], ids=lambda words: words[0])
 def test_a_port_where_nobody_listens_is_named_at_once(words: list[str]) -> None:
     """The command gets an hour to find a node, so it would hang if it tried again."""

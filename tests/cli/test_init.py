@@ -60,6 +60,7 @@ def is_valid_for(node, name):
     return all(side.getpeercert() for side in sides)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("given", "host", "listen"),
     [
@@ -90,6 +91,7 @@ def test_nodes_of_one_machine_share_no_port_or_directory(arguments):
     assert len({each.node.data for each in configs}) == 4
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
@@ -198,6 +200,7 @@ def test_printed_commands_are_quoted():
     assert {"rediss://[2001:db8::1]:6380", str(directory / "client/password")} < set(pub)
 
 
+@pytest.mark.full
 def test_other_commands_do_not_import_cryptography():
     program = "import sys, riverbus.cli.main, riverbus.runtime.node; assert 'cryptography' not in sys.modules"
     subprocess.run([sys.executable, "-c", program], check=True)
@@ -207,6 +210,7 @@ def edge_config_of(edge):
     return load(CLUSTER / f"edge-{edge}/riverbus.toml", environ={}, check=edge_problems)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("first", ["a b", "a b --edge a", "a b --edge a --base-port 9000"])
 def test_each_edge_has_its_own_secret_that_all_nodes_take_and_none_of_theirs(first):
     init(*first.split())

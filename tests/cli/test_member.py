@@ -36,6 +36,7 @@ def facts(data: Path) -> tuple[Any, Any]:
     return ask(data, "/members"), ask(data, "/upgrade")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("words", "code", "said"),
     [
@@ -141,6 +142,7 @@ def test_who_has_given_no_token_is_told_how_to_give_it(monkeypatch: pytest.Monke
     assert f"{answer[1]}: see --token-file, or set RIVERBUS_ADMIN_OPERATOR_TOKEN" in " ".join(said.split())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("line", ["member list", "upgrade status", "config reload", "explain chat", "top", "trace"])
 @pytest.mark.parametrize("answer", ["<html>", {"status": "ok"}])
 def test_an_answer_of_another_shape_is_an_error_and_no_traceback(line, answer, monkeypatch) -> None:

@@ -32,6 +32,7 @@ from tests.kit.processes import (
 )
 
 
+@pytest.mark.full
 def test_config_default_is_accepted_by_config_check(tmp_path: Path) -> None:
     file = tmp_path / "riverbus.toml"
     file.write_bytes(riverbus("config", "default").stdout)
@@ -44,6 +45,7 @@ def test_config_default_is_accepted_by_config_check(tmp_path: Path) -> None:
     assert len(found["problems"]) == 1
 
 
+@pytest.mark.full
 def test_serve_refuses_a_wrong_configuration_with_code_2(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     done = riverbus("serve", "--data", data, "--resp", "0.0.0.0:6380", code=2)
@@ -62,6 +64,7 @@ def last_line(done: subprocess.CompletedProcess[bytes]) -> tuple[str, str]:
     return line["event"], line["reason"]
 
 
+@pytest.mark.full
 def test_serve_says_which_address_is_taken(tmp_path: Path) -> None:
     ports = free_listeners()
     taken = ports["resp"]

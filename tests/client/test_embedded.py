@@ -38,6 +38,7 @@ async def test_a_message_that_is_too_large_is_refused_by_its_size() -> None:
             await bus.publish("c", bytes(MESSAGE_BYTES_MAX + 1))
 
 
+@pytest.mark.full
 async def test_one_subscription_takes_as_many_channels_as_a_connection_may() -> None:
     """In time that grows with their number, not with its square; each begins with a cursor of its own."""
 

@@ -38,6 +38,7 @@ async def test_after_a_failover_a_subscriber_has_no_gap_and_the_old_leader_is_ba
             assert await returned.length("c") == 10
 
 
+@pytest.mark.full
 async def test_a_leader_that_is_cut_off_acknowledges_nothing_and_the_majority_goes_on() -> None:
     async with asyncio.timeout(40), EmbeddedCluster() as cluster:
         leader = cluster.leader()

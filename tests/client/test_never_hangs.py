@@ -87,6 +87,7 @@ async def test_in_an_outage_every_call_ends_by_its_deadline(
             assert loop.time() - started_at < DEADLINE_S + 0.01
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("call", ["publish", "execute", "length"])
 @pytest.mark.virtual_time
 async def test_without_a_majority_a_call_is_refused_and_says_so(call: str) -> None:

@@ -246,6 +246,7 @@ print(bus.length("c"), sum(1 for _ in range(100) if next(messages)))
         ]
 
 
+@pytest.mark.full
 def test_a_child_that_leaves_its_parents_bus_changes_nothing_for_the_parent(tmp_path: Path) -> None:
     text = f"""
 from riverbus.client.background import run

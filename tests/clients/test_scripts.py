@@ -332,6 +332,7 @@ def test_harmful_scripts_end_and_leave_nothing(cluster: Cluster, harm: str, is_l
         assert longest < 0.125
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("harm", ENDLESS)
 def test_other_clients_are_answered_while_a_script_runs(cluster: Cluster, wire: Wire, harm: str) -> None:
     """SCRIPT KILL finds the script still running after the PINGs. If it has ended by itself, the test tries again."""

@@ -22,6 +22,7 @@ BOUNDED = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("shards", [1, variation(8)])
 def test_what_came_and_went_leaves_nothing_behind(shards: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "TOMBSTONES_MAX", 20)

@@ -77,6 +77,7 @@ TURN_LINES_MAX = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("shards", "level"), [(1, LEVEL), variation(2, LEVEL_MIN)])
 @pytest.mark.parametrize("name", TURNS)
 def test_no_turn_is_long(name, shards, level):
@@ -85,6 +86,7 @@ def test_no_turn_is_long(name, shards, level):
     assert 0 < lines.most < TURN_LINES_MAX[name]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_on_disk", [False, True])
 def test_no_turn_is_long_in_a_flush_of_one_database(is_on_disk):
     flush_database(lines := Lines(), 2000, is_on_disk)

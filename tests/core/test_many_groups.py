@@ -116,6 +116,7 @@ def test_a_trim_keeps_exactly_the_entries_that_groups_need(seed: int) -> None:
     assert [entry[0] for entry in left] == [id_.to_bytes() for id_ in sorted(needed - set(deleted))]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("question", [XPending(b"s", b"g0"), XInfoGroups(b"s")])
 def test_pipelined_questions_about_many_consumers_or_groups_take_turns(question: Command) -> None:
     node = MeteredNode()

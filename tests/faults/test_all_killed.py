@@ -15,6 +15,7 @@ ROUNDS = 2
 LOAD = 2000  # messages before a kill
 
 
+@pytest.mark.full
 @pytest.mark.timeout(150)
 @pytest.mark.parametrize("shards", [1, variation(4)])
 async def test_nothing_is_lost_when_all_nodes_are_killed_at_once(shards: int, tmp_path: Path) -> None:

@@ -122,6 +122,7 @@ async def assert_all_there(bus: riverbus.Bus, publishers: list[Publisher]) -> No
         assert [value for value in wanted if value.startswith("bus") and found[value] != 1] == []
 
 
+@pytest.mark.full
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("shards", [1, variation(8)])
 async def test_a_rolling_restart_costs_no_message_no_error_and_no_pause(

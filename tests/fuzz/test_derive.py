@@ -105,6 +105,7 @@ CASES: dict[str, tuple[Any, Callable[[Any], bool]]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", CASES)
 def test_values_are_of_their_type_and_can_be_written(name: str) -> None:
     kind, is_right = CASES[name]

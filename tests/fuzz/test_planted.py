@@ -15,6 +15,7 @@ RUNS_MAX = 500  # to find it and to shrink it
 CALLS_MAX = 6
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [0, variation(1)])
 @pytest.mark.parametrize("planted", [OneOverTheLimit, EqualIdAccepted, NewestSinceNewest])
 def test_a_planted_bug_is_found_and_printed_as_a_short_test(planted, seed):
@@ -31,6 +32,7 @@ def test_a_planted_bug_is_found_and_printed_as_a_short_test(planted, seed):
     assert why_not_reproduced(found.source.replace(planted.__name__, "FastStore")), "without the bug it must pass"
 
 
+@pytest.mark.full
 def test_the_same_seed_prints_the_same_test() -> None:
     printed = []
     for _ in range(2):

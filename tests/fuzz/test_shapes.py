@@ -84,11 +84,13 @@ class _LowerFloor(shapes.StrictAccount):
         self._floor = -1
 
 
+@pytest.mark.full
 def test_comparisons_forgive_what_they_should_and_no_more() -> None:
     assert_equivalent(shapes.Sums, reference=shapes.PlainSums, test=shapes.OtherSums, examples=60)
     assert "both.mean([1])" in found(shapes.Sums, shapes.PlainSums, shapes.WorseSums)
 
 
+@pytest.mark.full
 def test_async_iterators_and_nested_contexts_are_compared() -> None:
     assert_equivalent(shapes.Streams, reference=shapes.ListStreams, test=shapes.ListStreams, examples=40)
     calls = found(shapes.Streams, shapes.ListStreams, shapes.BackwardStreams)
@@ -96,6 +98,7 @@ def test_async_iterators_and_nested_contexts_are_compared() -> None:
     assert "both.later()" in calls
 
 
+@pytest.mark.full
 def test_what_is_called_inside_a_context_is_printed_inside_a_with() -> None:
     calls = found(shapes.Streams, shapes.ListStreams, shapes.LeakyStreams)
     assert 'with both.held(""):\n            with both.held(""):' in calls

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from riverbus.fuzz import assert_equivalent
 from tests.fuzz.stores import FastStore, ListStore, Store, count_is_within_the_limit
 
 
+@pytest.mark.full
 def test_the_fast_store_does_what_the_list_does() -> None:
     figures = assert_equivalent(
         Store, reference=ListStore, test=FastStore, invariants=[count_is_within_the_limit], examples=120

@@ -1,6 +1,7 @@
 """The tiers of the tests, and the event loops of async tests. docs/develop/testing.md describes the markers."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 import uvloop
@@ -10,6 +11,7 @@ from tests.kit.programs import MISSING, need, need_linux
 
 MARKERS = (
     "full: runs in `make test-full`, not in `make test`",
+    "sampled: `make test` runs every tenth case of this test, and `make test-full` the others",
     "variation: repeats another test with other parameters, or tests a tool; only `make test-all` runs it",
     "long: a long form, which only `pytest -m long` runs",
     "needs(*programs, optional=False): skipped without these programs; implies `full`",
@@ -18,6 +20,8 @@ MARKERS = (
     "virtual_time: an async test whose clock jumps to the next timer",
 )
 LOOPS = {"virtual_time": virtual_time.Loop, "uvloop": uvloop.new_event_loop}
+SAMPLED_EVERY = 10
+CASES_SEEN = pytest.StashKey[Counter]()
 
 
 def variation(*values):
@@ -27,16 +31,39 @@ def variation(*values):
 
 def pytest_addoption(parser):
     parser.addoption("--require-programs", action="store_true", help="fail where a missing program would skip a test")
+    parser.addoption("--file-durations", metavar="PATH", help="write the seconds of each test file there, as CSV")
 
 
 def pytest_configure(config):
     for marker in MARKERS:
         config.addinivalue_line("markers", marker)
+    config.stash[CASES_SEEN] = Counter()
 
 
 def pytest_itemcollected(item):
     if item.get_closest_marker("needs") or item.get_closest_marker("variation"):
         item.add_marker("full")
+    elif item.get_closest_marker("sampled"):
+        seen = item.config.stash[CASES_SEEN]
+        if seen[item.function] % SAMPLED_EVERY:
+            item.add_marker("full")
+        seen[item.function] += 1
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    if config.option.file_durations is None:
+        return
+    seconds = Counter()
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            if isinstance(report, pytest.TestReport):
+                seconds[report.nodeid.partition("::")[0]] += report.duration
+    rows = [f"{name},{total:.1f}" for name, total in seconds.most_common()]
+    path = config.rootpath / config.option.file_durations
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text("\n".join(["file,seconds", *rows, ""]))
+    terminalreporter.section("slowest files, in seconds")
+    terminalreporter.write_line("\n".join(rows[:10]))
 
 
 def pytest_runtest_setup(item):

@@ -51,6 +51,7 @@ def test_malformed_input_is_refused_and_harms_nobody(name: str) -> None:
     assert REACHED[name] <= set(figures.outcomes), REACHED[name] - set(figures.outcomes)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", EDGES)
 def test_a_sample_of_malformed_input_harms_nobody(name: str) -> None:
     assert run(EDGES[name], INPUTS[name] // 20, SEED).refused
@@ -122,6 +123,7 @@ def test_an_endless_loop_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     assert found.value.inputs == [b"\x07"]
 
 
+@pytest.mark.full
 def test_memory_that_grows_is_found() -> None:
     # In a new process: this one may hold hundreds of MiB that earlier tests freed, and a leak would only reuse those.
     with ProcessPoolExecutor(1, get_context("spawn")) as fresh, pytest.raises(MemoryGrows):

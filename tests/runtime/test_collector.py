@@ -70,6 +70,7 @@ def living() -> Counter[str]:
     return Counter(kind.__name__ for kind in kinds if issubclass(kind, ClientConnection | Session))
 
 
+@pytest.mark.full
 @pytest.mark.uvloop
 async def test_a_client_that_came_subscribed_and_went_is_freed_without_the_collector() -> None:
     gc.collect()

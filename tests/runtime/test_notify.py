@@ -31,6 +31,7 @@ def heard(manager: socket.socket) -> list[str]:
     return manager.recv(4096).decode().splitlines()
 
 
+@pytest.mark.full
 def test_a_node_that_waits_for_the_others_is_ready_for_its_manager_and_says_why_it_takes_no_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,6 +11,7 @@ from riverbus.sim import scenario
 FILES = sorted(Path(__file__).parent.glob("*.txt"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("file", FILES, ids=[file.stem for file in FILES])
 def test_the_story_comes_out_as_it_is_written(file: Path, request: pytest.FixtureRequest) -> None:
     written = file.read_text()

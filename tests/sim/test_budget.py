@@ -47,6 +47,7 @@ def budget(story):
     return found
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("shards", [1, 4])
 def test_the_budget_is_that_of_the_smallest_voter_even_while_it_is_down(capacities, shards):
     capacities[3] = Capacity(40_000, True)
@@ -65,6 +66,7 @@ def test_a_setting_holds_whatever_the_memory(capacities):
     assert budget(cluster()) == 10**9
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("shards", [1, 4])
 def test_data_from_before_is_kept_and_the_budget_follows_it_down(capacities, shards):
     capacities.update(dict.fromkeys((1, 2, 3)))

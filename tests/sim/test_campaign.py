@@ -47,6 +47,7 @@ def test_the_replay_command_says_all_that_makes_the_run() -> None:
     assert replay_command(options) == "riverbus sim --seed 7 --gateways 1-4 --http-streams --apps --crowd 9"
 
 
+@pytest.mark.full
 def test_a_rate_that_is_asked_for_is_what_clients_publish_and_the_figures_say_so() -> None:
     done = riverbus("sim", "--seed", "4", "--nodes", "3", "--chaos", "20", "--rate", "70", "--no-faults", "--json")
     figures = json.loads(done.stdout.splitlines()[-1])
@@ -67,6 +68,7 @@ def test_what_a_world_raises_is_reported_with_what_checkers_found_before(monkeyp
     assert "Traceback" in outcome.problems[-1]
 
 
+@pytest.mark.full
 def test_figures_add_up_over_seeds_whatever_the_number_of_processes() -> None:
     all_options = [Options(seed, chaos_s=2.0) for seed in (1, 2, 3)]
     alone, together = (list(run_seeds(all_options, jobs)) for jobs in (1, 2))
@@ -77,6 +79,7 @@ def test_figures_add_up_over_seeds_whatever_the_number_of_processes() -> None:
     assert figures["trace"] == figures_of(together)["trace"] != figures_of(alone[:2])["trace"]
 
 
+@pytest.mark.full
 def test_the_command_prints_one_object_with_the_figures_and_the_trace() -> None:
     done = riverbus("sim", "--seed", "4", "--nodes", "3", "--chaos", "3", "--json")
     figures = json.loads(done.stdout.splitlines()[-1])

@@ -40,6 +40,7 @@ def ran_ahead(monkeypatch: pytest.MonkeyPatch, nodes: int) -> Story:
     return story
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_a_state_whose_time_ran_ahead_finds_its_way_back(

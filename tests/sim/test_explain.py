@@ -151,6 +151,7 @@ def story(monkeypatch: pytest.MonkeyPatch) -> Iterator[Story]:
     story.world.free()
 
 
+@pytest.mark.full
 @pytest.mark.timeout(1200)
 def test_every_subscriber_has_each_message_or_the_true_reason(story, is_long):
     world, clock = story.world, story.world.clock
@@ -245,6 +246,7 @@ class Restless(Party):
         """It notices when it wants something."""
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("seed", "is_long"), [(1, False), *(pytest.param(seed, True, marks=pytest.mark.long) for seed in range(100))]
 )

@@ -14,6 +14,7 @@ def stored_run(name):
     return load().get(name) or pytest.fail(f"No seed is stored. Search for one with `{COMMAND}`.")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ALL)
 def test_a_seeded_bug_is_found_by_its_checker(name):
     assert findings(ALL[name], stored_run(name)) & set(ALL[name].rules), ADVICE
@@ -25,6 +26,7 @@ def test_without_the_bug_the_stored_run_breaks_no_rule(name):
     assert problems_without(ALL[name], stored_run(name)) == []
 
 
+@pytest.mark.full
 def test_the_search_replaces_only_the_runs_that_miss_and_takes_no_other_checker(monkeypatch, tmp_path, capsys):
     mutant, run = ALL["forward duplicated"], stored_run("forward duplicated")
     bugs = {"hits": mutant, "shifted": mutant, "misnamed": replace(mutant, rules=("E7",))}

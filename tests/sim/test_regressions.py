@@ -155,17 +155,20 @@ def test_a_voter_alone_takes_writes_though_a_learner_has_lost_its_disk() -> None
     assert not problems_of(seed=19, chaos_s=20.0, changes=changes)
 
 
+@pytest.mark.full
 def test_what_a_removed_node_leads_finds_another_leader() -> None:
     """It could not ask for the newest roster any more, whose shard did without it already, and led on for ever: C15."""
     changes = {"nodes": 3, "has_operator": True, "browsers": 0, "fault_kinds": ("wipe",), "fault_pace_s": 1.0}
     assert not problems_of(seed=203, chaos_s=20.0, changes=changes)
 
 
+@pytest.mark.full
 def test_the_clients_of_a_removed_node_go_to_others() -> None:
     """A shard could not do without it for some seconds, the other shards did, and a publisher stayed with it: C15."""
     assert not problems_of(seed=41132, chaos_s=15.0, changes=KEYS_ONLY)
 
 
+@pytest.mark.full
 def test_a_pattern_whose_name_a_backup_has_in_some_shards_begins_in_all() -> None:
     """The others took its next subscription for its first one, and skipped what had come before: C7."""
     assert not problems_of(seed=700092, chaos_s=15.0, only_faults=(0,))
@@ -185,11 +188,13 @@ def test_a_removed_node_is_needed_until_its_removal_is_on_disk() -> None:
     assert clock.run_until(clock.now + 1.0, lambda: not engine.regrouping.departing)
 
 
+@pytest.mark.full
 def test_a_restored_cluster_has_what_groups_left_of_a_stream() -> None:
     """The checker asked it for messages that BUS.ACK had taken out before the backup: C1, but no bug."""
     assert not problems_of(seed=391, chaos_s=15.0, only_faults=(2,), changes=KEYS_ONLY)
 
 
+@pytest.mark.full
 def test_openings_of_a_durable_name_at_nodes_that_were_cut_off_have_different_times() -> None:
     """The one that the client had given up left its place beside the living one: C21, all came again."""
     assert not problems_of(seed=847, chaos_s=15.0)

@@ -10,6 +10,7 @@ from riverbus.sim.world import Options
 from tests.kit.plugin import variation
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [1, *map(variation, range(2, 7))])
 def test_what_waits_for_the_next_turn_is_neither_lost_nor_twice_nor_out_of_order(
     seed: int, monkeypatch: pytest.MonkeyPatch

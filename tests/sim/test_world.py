@@ -23,6 +23,7 @@ def run(options: Options) -> Report:
     return outcome.report
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("at", [0, *map(variation, range(1, SLICES))])
 def test_no_promise_is_broken_whatever_the_seed_brings(at: int) -> None:
     for seed in range(at * SEEDS_PER_SLICE + 1, (at + 1) * SEEDS_PER_SLICE + 1):
@@ -39,6 +40,7 @@ def test_without_faults_nothing_is_refused() -> None:
     assert report.delivered >= report.acked > 0
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [7, 9])
 def test_without_faults_no_publish_waits_for_a_tick(seed: int) -> None:
     """Both found the wait of a round whose timer was spent: P4."""
@@ -46,6 +48,7 @@ def test_without_faults_no_publish_waits_for_a_tick(seed: int) -> None:
     assert not report.violations
 
 
+@pytest.mark.full
 def test_a_burst_that_takes_seconds_is_held_back_and_not_refused() -> None:
     """The links between the nodes carry a third of it in the time that a command has."""
     changes = {
@@ -59,6 +62,7 @@ def test_a_burst_that_takes_seconds_is_held_back_and_not_refused() -> None:
     assert report.acked > 1000
 
 
+@pytest.mark.full
 def test_a_tiny_window_makes_gaps_and_they_are_told() -> None:
     changes = {"window": Window(count=1), "nodes": 3, "in_flight": 64, "burst": 20, "fault_kinds": ("crash", "isolate")}
     report = run(Options(3, chaos_s=15.0, changes={**changes, "publishes_per_s": 80.0}))
@@ -74,6 +78,7 @@ def test_a_short_log_makes_snapshots_be_installed() -> None:
     assert sum(report.snapshots_installed for report in reports) > 0
 
 
+@pytest.mark.full
 def test_damaged_and_wiped_nodes_stay_out_and_the_others_go_on() -> None:
     changes = {"fault_kinds": ("bit_rot", "wipe"), "nodes": 5, "fault_pace_s": 2.0}
     report = run(Options(3, chaos_s=20.0, changes=changes))
@@ -97,6 +102,7 @@ def traces_in_a_process(hash_seed: str, seeds: int) -> list[str]:
     return done.stdout.split()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seeds", [3, variation(20)])
 def test_one_seed_has_one_trace_in_every_process(seeds):
     one, other = traces_in_a_process("1", seeds), traces_in_a_process("2", seeds)
@@ -104,6 +110,7 @@ def test_one_seed_has_one_trace_in_every_process(seeds):
     assert len(set(one)) == seeds
 
 
+@pytest.mark.full
 def test_the_trace_is_of_all_that_happens() -> None:
     whole = World(Options(3, chaos_s=8.0)).run()
     fewer = World(Options(3, chaos_s=8.0, only_faults=tuple(whole.struck[1:]))).run()

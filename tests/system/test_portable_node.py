@@ -9,6 +9,7 @@ from tests.kit.cluster import make_cluster, supervised, until
 from tests.kit.processes import riverbus
 
 
+@pytest.mark.full
 async def test_a_node_publishes_runs_a_script_snapshots_and_restarts(tmp_path, monkeypatch):
     monkeypatch.setenv("_RIVERBUS_PORTABLE", "1")
     cluster = make_cluster(tmp_path, 1, config='[limits]\nsnapshot_log = "64KiB"')

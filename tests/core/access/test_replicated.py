@@ -125,6 +125,7 @@ NOUNS = st.one_of(
 )
 
 
+@pytest.mark.full
 @settings(max_examples=50)
 @given(st.lists(NOUNS, max_size=20))
 def test_replicas_agree_and_a_restored_one_goes_on_as_they_do(nouns: list[AclSetUser | AclDelUser]) -> None:

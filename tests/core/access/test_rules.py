@@ -272,6 +272,7 @@ RULES = st.one_of(
 )
 
 
+@pytest.mark.full
 @settings(max_examples=300)
 @given(st.lists(RULES, max_size=12))
 def test_a_user_printed_and_read_again_is_the_same_user(rules: list[str]) -> None:

@@ -145,6 +145,7 @@ def test_a_right_is_a_name_or_a_prefix_and_implies_no_other() -> None:
     assert APP.secret not in repr(grant)
 
 
+@pytest.mark.full
 @given(st.integers(0, len(GOOD)), st.integers(0, 3), st.text("AQgw09-_.=: \n\0é", max_size=3) | st.text(max_size=2))
 def test_no_mutation_of_a_token_grants_anything(at: int, dropped: int, added: str) -> None:
     tokens, mutated = Tokens(Revocations), GOOD[:at] + added + GOOD[at + dropped :]

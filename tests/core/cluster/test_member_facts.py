@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from riverbus.core.engine import Engine
 from riverbus.core.model.membership import Membership, NodeFacts
 from riverbus.sim.swarm import Weather
@@ -21,6 +23,7 @@ def engines(world: World) -> list[Engine]:
     return [node.engine for node in world.nodes if node.engine is not None]
 
 
+@pytest.mark.full
 def test_nodes_that_start_together_are_entered_at_once_and_again_only_with_news() -> None:
     world = World(Options(1, nodes=5, has_faults=False, changes=CHANGES))
     world.begin()

@@ -155,6 +155,7 @@ def test_any_group_comes_to_any_wish_by_safe_steps() -> None:
             assert number % 2 or (number == 2 and len(now) == len(then) == 1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("part", range(4))
 @pytest.mark.timeout(1800)
 def test_real_groups_follow_their_wishes_and_lose_nothing(part: int, is_long: bool) -> None:

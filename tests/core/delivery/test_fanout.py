@@ -245,6 +245,7 @@ SUBSCRIPTIONS = st.tuples(st.sampled_from(["channel"] * 6 + ["shard", "bus", "pa
 RUNS = st.tuples(NAMES, st.sampled_from([Kind.PUBLISH] * 4 + [*Kind]), st.integers(1, 3))
 
 
+@pytest.mark.full
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.sets(SUBSCRIPTIONS), max_size=3), st.lists(st.lists(RUNS, min_size=1), max_size=3))
 def test_the_runs_of_a_batch_are_delivered_as_if_each_came_alone(

@@ -35,6 +35,7 @@ KINDS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("where", ["node", "one", "edge"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_two_messages_are_two_acknowledgements(kind, where):

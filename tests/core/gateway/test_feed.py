@@ -90,6 +90,7 @@ def test_messages_of_durability_none_and_keyspace_events():
     assert subscriber.messages() == [b"1", b"set"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("shards", [1, 3])
 @pytest.mark.parametrize("ring_bytes", [limits.FEED_RING_BYTES, 6000])
 @pytest.mark.parametrize("seed", range(4))

@@ -94,6 +94,7 @@ def test_a_login_and_reads_that_were_under_way_are_answered_once(home, linked, v
     assert client.do("ACL WHOAMI", "CLIENT GETNAME", "GET k") == [b"ann", b"mine", b"vw"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("turns", range(1, 6))
 def test_a_long_pipeline_of_reads_is_answered_once_wherever_it_is_cut(home, linked, turns):
     client = linked.connect()

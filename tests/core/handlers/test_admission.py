@@ -62,6 +62,7 @@ def assert_refused_whole(client, run, line, why):
     assert (ask(client, "GET a"), ask(client, "XLEN c")) == (b"1", 0)
 
 
+@pytest.mark.sampled
 @each_form
 @pytest.mark.parametrize("shards", [1, 2])
 @pytest.mark.parametrize(

@@ -28,6 +28,7 @@ def filled(**counts):
     return client
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("operation", OPERATIONS)
 def test_it_follows_a_model_across_chunks(operation, monkeypatch):
     monkeypatch.setattr(common, "CHUNK_ELEMENTS", 7)

@@ -129,6 +129,7 @@ def test_a_pop_above_the_limit_refuses_its_whole_transaction(run, monkeypatch):
     assert ask(client, "ZCARD z") == 20
 
 
+@pytest.mark.full
 def test_a_long_removal_runs_in_parts_with_the_same_result(monkeypatch):
     monkeypatch.setattr(limits, "SHORT_WORK_MAX", 0)
     monkeypatch.setattr(key_handlers, "_PART_MEMBERS", 4)

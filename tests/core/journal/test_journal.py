@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import count
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -49,6 +50,7 @@ RUNS = st.tuples(
 )
 
 
+@pytest.mark.full
 @given(st.lists(st.tuples(st.lists(RUNS), st.integers(0, 400))), st.sampled_from((1, 2**31, 2**32 - 2, 2**50)))
 def test_each_message_is_found_with_who_published_it(
     entries: list[tuple[list[tuple[bytes, list[int], str]], int]], first_session: int
@@ -103,6 +105,7 @@ OPS = st.tuples(
 )
 
 
+@pytest.mark.full
 @given(st.lists(st.lists(st.tuples(st.sampled_from((ORIGIN, OTHER)), st.lists(OPS)))), st.integers(1, 2**60))
 def test_the_records_are_those_of_all_appended_runs(
     entries: list[list[tuple[int, list[tuple[bytes, Kind | None, list[bytes]]]]]], time_ms: int

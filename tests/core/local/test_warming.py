@@ -86,6 +86,7 @@ OTHERS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", LOOKING | OTHERS)
 def test_a_write_answers_as_if_all_were_in_memory(name):
     volume, commands = Volume.in_memory(0), (LOOKING | OTHERS)[name]

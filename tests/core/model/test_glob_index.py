@@ -19,6 +19,7 @@ MANY = 10_000
 PATTERNS = st.text("ab*?[]^-\\", max_size=8).map(str.encode)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("cached_max", [0, 2])
 @settings(max_examples=300, deadline=None)
 @given(

@@ -73,6 +73,7 @@ def test_a_restricted_durable_subscriber_resumes(verb, target):
     assert ask(second, f"{verb} {target}")[-1][-2:] == [NAME.encode(), b"missed"]
 
 
+@pytest.mark.full
 def test_patterns_match_as_fnmatch_does():
     random, filler = Random(1), b"x" * 1100
     parts = [b"*", b"*", b"*", b"?", b"a", b"b", b"[ab]", b"x", filler]

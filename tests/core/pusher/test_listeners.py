@@ -169,6 +169,7 @@ class Story:
         assert self.due == {name: len(self.bus.ids(name)) for name in self.due}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "seeds", [range(30), pytest.param(range(30, 120), marks=pytest.mark.variation)], ids=("few", "many")
 )

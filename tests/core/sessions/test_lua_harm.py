@@ -107,6 +107,7 @@ def lua():
     assert lua.result(f"return {GET}") == "k"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("harm", SLOW)
 def test_all_work_is_counted_and_spread_over_turns(lua, monkeypatch, harm):
     monkeypatch.setattr(limits, "SCRIPT_TIME_US", 40_000)

@@ -96,6 +96,7 @@ LINES = st.sampled_from(
 POLLS = st.lists(st.tuples(st.tuples(*[st.lists(LINES, max_size=4)] * 3), st.booleans()), max_size=6)
 
 
+@pytest.mark.full
 @settings(max_examples=150, deadline=None)
 @given(POLLS)
 def test_batches_answer_as_if_each_command_had_waited_for_the_one_before(polls):

@@ -64,6 +64,7 @@ steps = st.one_of(
 )
 
 
+@pytest.mark.full
 @settings(max_examples=300, deadline=None)
 @given(st.lists(steps, max_size=60), st.sampled_from([2, limits.CACHED_KEYS_MAX]))
 def test_what_a_client_caches_is_what_the_bus_has(story: list[tuple[str, str]], most: int) -> None:

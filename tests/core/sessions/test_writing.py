@@ -109,6 +109,7 @@ def in_turn(names: Sequence[str], count: int, form: str = FORMS[0]) -> str:
     return " ; ".join(form.format(names[at % len(names)], at) for at in range(count))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("setup", [(), RULES, RIGHTS], ids=["plain", "rules", "rights"])
 @pytest.mark.parametrize("seed", seeds(8))
 def test_any_pipeline(seed: int, setup: Sequence[str], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -137,11 +138,13 @@ def test_a_publish_of_durability_none_keeps_its_place_among_others() -> None:
     compare(*RULES, f"ann: {in_turn([*PLAIN, *PLAIN, 'gone'], 14)} ; XLEN gone")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("form", [FORMS[0], CAPPED, NUMBERED])
 def test_a_pipeline_that_is_longer_than_the_shard_has_room_for(form: str) -> None:
     compare(f"ann: {in_turn('xyz', COMMANDS_PER_TURN + 500, form)} ; XLEN x", least=COMMANDS_PER_TURN)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("form", [FORMS[0], CAPPED])
 @pytest.mark.parametrize(
     "frame",
@@ -157,6 +160,7 @@ def test_where_else_commands_are_a_batch(frame: str, form: str) -> None:
     compare(f"ann: {frame.format(in_turn(PLAIN, 70, form))} ; XRANGE a - +", least=70)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("form", [FORMS[0], CAPPED, NUMBERED])
 @pytest.mark.parametrize(
     "frame",
@@ -178,6 +182,7 @@ def test_the_state_of_the_connection_holds_for_each(frame: str, form: str, monke
     compare(f"bob: {commands}", f"ann: {frame.format(commands)} ; XRANGE a - +")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("setup", [(), RULES, KEY_RIGHTS], ids=["plain", "rules", "rights"])
 @pytest.mark.parametrize("seed", seeds(8))
 def test_any_pipeline_with_trims_and_transactions(
@@ -199,6 +204,7 @@ def test_any_pipeline_with_trims_and_transactions(
     compare(*setup, *lines)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("setup", [(), RULES, RIGHTS], ids=["plain", "rules", "rights"])
 @pytest.mark.parametrize("seed", seeds(6))
 def test_any_numbered_runs(seed: int, setup: Sequence[str], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -253,6 +259,7 @@ def test_a_batch_of_xadds_wakes_a_reader_and_has_the_events_of_each() -> None:
     assert "xtrim" in str(said)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("form", "frame"),
     [(CAPPED, "{}"), (NUMBERED, "{}"), (CAPPED, "MULTI ; {} ; EXEC"), (FORMS[3], "MULTI ; {} ; EXEC")],
@@ -262,6 +269,7 @@ def test_a_fault_reaches_each_write_and_each_transaction(faults: list[str], form
     compare(*faults, f"ann: {frame.format(in_turn(PLAIN, 9, form))}")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("names", [PLAIN, QUICK], ids=["quorum", "memory"])
 @pytest.mark.parametrize(
     ("faults", "answer"),
@@ -302,6 +310,7 @@ def test_large_payloads_end_a_batch() -> None:
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("names", [PLAIN[:2], QUICK], ids=["quorum", "memory"])
 @pytest.mark.parametrize("is_sent", [False, True], ids=["queued", "sent"])
 @pytest.mark.parametrize("frame", ["{}", "MULTI ; {} ; EXEC"])

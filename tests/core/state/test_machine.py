@@ -93,6 +93,7 @@ def check_against_model(machine: StateMachine, model: Model, data: st.DataObject
     assert machine.range(name, after, other, count, reverse=True) == between[::-1][:count]
 
 
+@pytest.mark.full
 @settings(max_examples=60, deadline=None)
 @given(rules=rule_sets, entries=entry_lists(kinds=(0, 1)), data=st.data())
 def test_windows_hold_exactly_what_the_rules_say(rules: Rules, entries: list[GivenEntry], data: st.DataObject) -> None:
@@ -104,6 +105,7 @@ def test_windows_hold_exactly_what_the_rules_say(rules: Rules, entries: list[Giv
     check_against_model(machine, model, data)
 
 
+@pytest.mark.full
 @settings(max_examples=40, deadline=None)
 @given(rules=rule_sets, entries=entry_lists(kinds=(0, 0, 0, 2)), data=st.data())
 def test_explicit_streams_keep_everything(rules: Rules, entries: list[GivenEntry], data: st.DataObject) -> None:
@@ -117,6 +119,7 @@ def test_explicit_streams_keep_everything(rules: Rules, entries: list[GivenEntry
     check_against_model(machine, model, data)
 
 
+@pytest.mark.full
 @settings(max_examples=40, deadline=None)
 @given(
     entries=entry_lists(kinds=(0, 0, 1, 2)),
@@ -147,6 +150,7 @@ def test_short_of_memory_each_channel_keeps_its_newest(
             assert gap == (expected.log[gone - 1].id if gone else None)
 
 
+@pytest.mark.full
 @settings(max_examples=30, deadline=None)
 @given(entries=entry_lists(), tombstones_max=st.integers(0, 2), steps=st.integers(1, 2))
 def test_ids_rise_and_no_gap_is_silent_whatever_was_forgotten(

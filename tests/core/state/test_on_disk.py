@@ -165,6 +165,7 @@ def check_replicas(seed, volume):
     assert volume.blocking_reads
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 300))])
 def test_replicas_agree(seed):
     check_replicas(seed, Volume.in_memory(0))
@@ -174,6 +175,7 @@ def test_replicas_agree_on_files(tmp_path):
     check_replicas(1000, Volume.open(tmp_path, 10**5, 0))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 def test_streams_on_disk_answer_like_those_in_memory(seed):
     """BUS.ACK is left out, as it drops whole chunks. So is what depends on the budget, or on a sweep."""
@@ -188,6 +190,7 @@ def test_streams_on_disk_answer_like_those_in_memory(seed):
     assert visible(on_disk.machine)[2:] == visible(in_memory)[2:]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 def test_long_trims_skip_rows_and_mind_holes(seed):
     dice = random.Random(seed)

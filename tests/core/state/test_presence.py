@@ -121,6 +121,7 @@ def seen(machine: StateMachine) -> object:
     )
 
 
+@pytest.mark.full
 @settings(max_examples=100, deadline=None)
 @given(before=st.lists(nouns, max_size=8), after=st.lists(nouns, max_size=8))
 def test_a_snapshot_has_who_was_there_when_it_began(before: list[PresenceUpdate], after: list[PresenceUpdate]) -> None:

@@ -24,6 +24,7 @@ from tests.core.state.traffic import RULES, some_entry, some_noun, visible
 _NOT_IN_SCRIPTS = (Erase, FlushAll, FlushDatabase, PublishOnce, Transaction)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("has_snapshots", [False, True])
 @pytest.mark.parametrize("seed", seeds(8))
 def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(

@@ -94,6 +94,7 @@ def fast_path() -> Iterator[Path]:
         yield Path(path)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("ending", ["killed", "closed"])
 def test_any_flipped_bit_is_harmless_or_found(fast_path: Path, ending: str) -> None:
     log = busy_log(fast_path / "log")
@@ -213,6 +214,7 @@ def test_a_read_of_damaged_data_poisons_the_log(tmp_path: Path) -> None:
         Log.open(str(tmp_path / "log"))
 
 
+@pytest.mark.full
 def test_purging_gives_the_space_back(tmp_path: Path) -> None:
     """One busy group that compacts, beside idle ones whose old records sit in the first file."""
     log = Log.open(str(tmp_path / "log"))

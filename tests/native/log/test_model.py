@@ -65,6 +65,7 @@ class Follower:
             self.log.put_meta(self.group, b"meta", self.draw.randbytes(self.draw.choice([5, 500])))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["memory", "closed", "killed"])
 @pytest.mark.parametrize("seed", range(4))
 def test_a_log_tells_the_same_after_every_restart(tmp_path: Path, kind: str, seed: int) -> None:

@@ -32,6 +32,7 @@ def test_old_files_leave_the_page_cache(tmp_path: Path) -> None:
     log.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("size", [50 * KIB, 700 * KIB], ids=["onto zeros", "large"])
 @pytest.mark.parametrize("away", [set(), {3}], ids=["all keep up", "a peer is away"])
 def test_a_file_stays_in_the_page_cache_only_for_a_peer_that_lacks_it(

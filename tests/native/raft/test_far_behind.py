@@ -7,6 +7,7 @@ from riverbus.limits import KIB, MESSAGE_BYTES_MAX, MIB, PEER_FRAME_BYTES_MAX
 from tests.native.raft.cluster import BOOTSTRAP_INDEX, Cluster, make_raft
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_link_lost", [True, False])
 @pytest.mark.parametrize(
     ("sizes", "burst_bytes_max"),

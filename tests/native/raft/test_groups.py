@@ -97,6 +97,7 @@ class Together(OneByOne):
                 self.act_on(group, ready)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(20))
 def test_the_same_seed_gives_the_same_messages_elections_and_entries(seed: int) -> None:
     dice = Random(seed)

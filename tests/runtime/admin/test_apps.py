@@ -269,7 +269,9 @@ async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp
 
 async def test_the_commands_take_a_secret_from_input_or_a_variable(tmp_path) -> None:
     async with running(tmp_path) as site:
-        said = await site.command("app", "add", "id=7", "key=shop-key", "--secret-file", "-", input=f"\ufeff{SECRET} \r\n")
+        said = await site.command(
+            "app", "add", "id=7", "key=shop-key", "--secret-file", "-", input=f"\ufeff{SECRET} \r\n"
+        )
         assert f"PUSHER_APP_SECRET={SECRET}\nPUSHER_HOST=127.0.0.1\nPUSHER_PORT={site.web.base_url.port}\n" in said
         assert "built-in app has ended" in said
         rotate = ("app", "set", "7", "name=Shop", "client-events=false", "--rotate", "--secret-variable", "NEW")

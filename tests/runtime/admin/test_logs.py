@@ -92,6 +92,7 @@ def is_documented(event: str, page: str) -> bool:
     return f"`{start}" in page or any(start.startswith(words) for words in re.findall(r"`([^`]+?) ?\.\.\.", page))
 
 
+@pytest.mark.full
 def test_a_value_of_any_type_can_be_logged_by_the_names_that_are_used() -> None:
     """Some names mean something to structlog, which takes only text for them. Such a line would stop the node."""
     names = {str(each.arg) for call in logged_calls() for each in call.keywords} - {"exc_info", "None"}

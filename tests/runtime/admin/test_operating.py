@@ -248,6 +248,7 @@ async def test_the_socket_needs_no_token_and_only_its_user_can_open_it(tmp_path:
         ask(data, "/status")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("path", "asked", "status", "said"),
     [

@@ -50,6 +50,7 @@ async def let_save(front: Front) -> None:
         await front.until(lambda before=before: front.turns > before and not front.node.is_busy)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_secret", [False, True])
 async def test_what_arrived_is_not_sent_again_and_the_rest_is(is_secret: bool, tmp_path: Path) -> None:
     certificates, tls = certificates_of(tmp_path) if is_secret else (None, None)
@@ -105,6 +106,7 @@ def output_of(node: FakeNode) -> Output:
     return output
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("is_secret", [False, True])
 @pytest.mark.parametrize("end", ["close", "abort"])
 async def test_what_is_delivered_while_a_connection_closes_comes_again(

@@ -44,6 +44,7 @@ def _lines() -> Iterator[bytes]:
     yield from (b"AUTH default wrong\r\n", b"HELLO 3 AUTH default wrong\r\n", b"HELLO 3\r\n", b"EXEC a\r\n")
 
 
+@pytest.mark.full
 def test_whatever_a_stranger_sends_costs_little_for_each_byte() -> None:
     node = guarded()
     for line in _lines():
@@ -191,6 +192,7 @@ async def test_long_answers_are_given_one_a_turn_and_many_small_commands_in_seve
             assert server.turns - turns > 5
 
 
+@pytest.mark.full
 async def test_many_who_send_much_work_at_once_share_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "READ_S_PER_TURN", 1e-9)  # one piece of it
     async with serving() as server:

@@ -80,7 +80,12 @@ def test_a_network_may_be_written_as_an_ipv6_socket_shows_it():
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("HTTP_PROXIES", "0.0.0.0"), ("RESP_PROXY_PROTOCOL", "::"), ("ADMIN_TOKEN", " "), ("ADMIN_OPERATOR_TOKEN", "a\nb")],
+    [
+        ("HTTP_PROXIES", "0.0.0.0"),
+        ("RESP_PROXY_PROTOCOL", "::"),
+        ("ADMIN_TOKEN", " "),
+        ("ADMIN_OPERATOR_TOKEN", "a\nb"),
+    ],
 )
 def test_a_network_or_token_that_no_client_can_have_is_refused(name, value):
     with pytest.raises(ConfigError, match=r"no connection comes|no request can"):

@@ -59,6 +59,7 @@ async def test_a_backup_of_a_node_has_the_state_of_all_shards(tmp_path: Path) ->
         assert reader.header.shards == 2
 
 
+@pytest.mark.full
 async def test_a_backup_does_not_wait_for_shards_that_were_idle(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -50,6 +50,7 @@ async def test_three_fresh_nodes_found_one_cluster_whatever_their_order(tmp_path
             assert len(node.links._connections) == 2, "one connection for each pair"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("order", list(itertools.permutations((1, 2, 3))))
 @pytest.mark.parametrize("survivors", [(1,), (1, 2), (1, 3)])
 async def test_a_crash_between_the_nodes_records_ends_well(

@@ -38,6 +38,7 @@ def knock_from(node: Node, port: int) -> tuple[Hello, JoinRequest]:
     return hello_of(node.identity, Role.JOINER, 0, "a process", bytes(32)), JoinRequest(f"10.0.0.1:{port}", "", "1.0")
 
 
+@pytest.mark.full
 async def test_a_member_that_is_cut_off_is_not_said_to_be_kept_out(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 2) as cluster:
         await cluster.found()

@@ -88,6 +88,7 @@ async def test_a_peer_that_does_not_read_is_dropped_with_its_outbox(
         await cluster.until(lambda: cluster[1].up == [2] and cluster[2].up == [1])
 
 
+@pytest.mark.full
 async def test_a_silent_peer_is_dropped_and_one_that_answers_pings_is_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

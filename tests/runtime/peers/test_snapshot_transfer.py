@@ -221,6 +221,7 @@ async def test_chunks_damaged_on_their_way_are_never_committed(tmp_path: Path, m
         assert second.store.indexes(5) == []
 
 
+@pytest.mark.full
 async def test_a_file_damaged_at_the_source_is_never_committed(tmp_path: Path) -> None:
     async with fetching(tmp_path) as (_, first, second):
         with first.store.path_of(5, 40).open("r+b") as file:

@@ -18,6 +18,7 @@ BLOG = App(id="blog", key="blog", secret="another", prefix=b"blog:")
 EVENT = {"name": "message", "channel": "up", "data": "hello"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("prefix", ["/ws", "/a/b", "/apps", "/sse", "/app", "/a b", "/"])
 async def test_every_route_may_follow_a_prefix_whether_it_is_signed_or_not(prefix) -> None:
     async with asyncio.timeout(30), edges.serving(SHOP) as front:

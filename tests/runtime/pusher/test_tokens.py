@@ -28,6 +28,7 @@ PATH = "/sse/key/private-a"
 CONFIG = f'[[app]]\nid = "1"\nkey = "key"\nsecret = "{APP.secret}"\nnative_clients = true\n'
 
 
+@pytest.mark.full
 @pytest.mark.uvloop
 async def test_an_event_stream_takes_a_token_and_ends_when_that_is_revoked(monkeypatch) -> None:
     monkeypatch.setattr(limits, "WEB_POLL_S", 2)

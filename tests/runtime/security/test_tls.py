@@ -187,6 +187,7 @@ async def test_what_is_pipelined_behind_the_handshake_is_not_lost(
             writer.close()
 
 
+@pytest.mark.full
 async def test_a_client_that_closes_its_side_gets_its_answers_and_one_that_never_closes_is_let_go(
     authority: Authority, server: tuple[Path, Path]
 ) -> None:

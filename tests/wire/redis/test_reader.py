@@ -271,6 +271,7 @@ command_lists = st.lists(
 ).map(fuzz_resp.flattened)
 
 
+@pytest.mark.full
 @settings(max_examples=300, deadline=None)
 @given(command_lists, st.lists(st.integers(0, 20_000), max_size=6))
 def test_any_commands_cut_anywhere_give_the_same_nouns(commands: list[list[bytes]], cuts: list[int]) -> None:
@@ -280,6 +281,7 @@ def test_any_commands_cut_anywhere_give_the_same_nouns(commands: list[list[bytes
     fuzz_resp.check_runs(nouns)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("head", [[b"PUBLISH", b"c"], [b"XADD", b"s", b"*", b"f"]])
 @pytest.mark.parametrize("payload", [b"", b"x", b"0123456789"])
 def test_any_wrong_byte_among_publishes_of_one_size_is_noticed(head: list[bytes], payload: bytes) -> None:
@@ -300,6 +302,7 @@ def test_any_bytes_give_what_the_reference_gives(data: bytes, cuts: list[int], a
     assert fuzz_resp.singles(nouns) == fuzz_resp.expected(data, authenticated=authenticated)
 
 
+@pytest.mark.full
 def test_fuzzed_input_is_read_as_the_slow_reader_reads_it() -> None:
     for case in range(3000):
         fuzz_resp.one_case(1_000_000_007 + case)

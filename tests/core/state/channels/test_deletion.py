@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -12,6 +13,7 @@ from tests.core.state.shard import Shard, body
 runs = st.lists(st.tuples(st.sampled_from([1, 1, 2, 9, 200]), st.sampled_from([1, 60, 900])), min_size=1, max_size=12)
 
 
+@pytest.mark.full
 @settings(max_examples=60, deadline=None)
 @given(given_runs=runs, data=st.data())
 def test_what_is_deleted_is_gone_and_the_rest_is_read_as_before(

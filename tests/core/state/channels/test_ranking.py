@@ -102,6 +102,7 @@ def test_the_work_of_an_entry_does_not_grow_with_the_channels():
     assert most_lines(16_000) < 2 * most_lines(4000)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 def test_replicas_drop_the_same_whenever_they_build_their_ranking(seed):
     dice = Random(seed)

@@ -74,6 +74,7 @@ def test_what_is_due_comes_in_order_once(steps: list[tuple[str, object]], tidy_s
             assert all(keys.next_ms <= key.expire_ms for key in expiring if keys.next_ms is not None)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "keys", [20_000, pytest.param(200_000, marks=pytest.mark.full), pytest.param(10**6, marks=pytest.mark.long)]
 )

@@ -203,6 +203,7 @@ def test_replicas_agree_through_any_flushes(slow: None, seed: int, level: int) -
     assert followers
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("keys", "has_snapshot"),
     [

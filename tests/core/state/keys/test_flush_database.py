@@ -156,6 +156,7 @@ def depends_on_what_is_stored(write):
 SEEDS = [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 100))]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_replicas_agree_through_snapshots_evictions_and_sweeps(seed):
     dice, at_ms = random.Random(seed), 10**6

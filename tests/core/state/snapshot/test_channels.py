@@ -61,6 +61,7 @@ def filled_bus() -> StateMachine:
     return machine
 
 
+@pytest.mark.full
 @settings(max_examples=30, deadline=None)
 @given(
     rules=rule_sets,

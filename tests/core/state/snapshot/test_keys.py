@@ -124,6 +124,7 @@ def test_every_flipped_bit_is_found() -> None:
             restore([bytes(damaged)])
 
 
+@pytest.mark.full
 def test_damage_below_the_checksum_is_found_too() -> None:
     """The writer is wrong, not the disk: all checksums are right."""
     [framed] = slices_of(small_bus())

@@ -59,6 +59,7 @@ def test_a_released_state_is_gone() -> None:
     assert left - before < 200_000
 
 
+@pytest.mark.full
 def test_a_restore_that_failed_is_gone() -> None:
     source = filled()
     writer = source.begin_snapshot()

@@ -104,6 +104,7 @@ def test_a_message_stays_while_any_group_needs_it_or_the_rule_keeps_it(seed: int
     assert len(content(shard)) < 150 < len(sent), "a chunk has more of these small ones"
 
 
+@pytest.mark.full
 def test_a_message_that_is_never_acknowledged_is_left_behind_alone() -> None:
     """It held back all later ones, until the shard was full."""
     shard = shard_with(ChannelRule(count=100, age_ms=UNLIMITED, bytes=UNLIMITED), b"g")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from riverbus.commands import Erase, Expire, XAck, XGroupCreate, XInfoGroups, XLen, XPending, XReadGroup
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import ID_MAX, ID_MIN, Kind, Message, MessageId
@@ -23,6 +25,7 @@ def content(shard: Shard, channel: bytes) -> list[Message]:
     return shard.machine.range(channel, ID_MIN, ID_MAX)
 
 
+@pytest.mark.full
 def test_any_messages_of_a_channel_can_be_erased_while_others_come_and_grow_old() -> None:
     dice = random.Random(1)
     shard = Shard(Rules(default=ChannelRule(count=10**6, age_ms=AGE_MS)))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from random import Random
 from unittest.mock import patch
 
+import pytest
 from xxhash import xxh3_64
 
 from riverbus.core.model.rules import Rules
@@ -65,5 +66,6 @@ def digest_of_life(seed: int) -> int:
     return digest.intdigest()
 
 
+@pytest.mark.full
 def test_the_state_is_that_of_the_release_whose_pending_entries_were_python() -> None:
     assert sum(map(digest_of_life, range(12))) == 100896021534728383730

@@ -11,6 +11,7 @@ from riverbus.sim.scenario import Story
 from tests.core.storage.history.disk_node import DiskNode, is_settled
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("shards", "streams", "size"), [(1, 1, 4000), (1, 10**6, 10), (4, 2000, 2000)])
 def test_resident_channels_stay_within_the_cache(shards, streams, size):
     node = DiskNode(4 * MIB, shards)

@@ -10,6 +10,7 @@ from tests.core.storage.history.disk_node import DiskNode, is_settled
 SMALL = [f"small{at}" for at in range(200)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("command", ["DEL big", "XTRIM big MAXLEN 3", "PEXPIRE big 2000", "FLUSHALL"])
 def test_an_idle_node_gives_space_back(command, restarts):

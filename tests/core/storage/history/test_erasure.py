@@ -27,6 +27,7 @@ def until_erased(node):
     assert b"secret" not in node.trees.contents()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("before", ["PING", "XDEL s 3-1", "XTRIM s MAXLEN 1", "DEL s", "FLUSHALL"])
 @pytest.mark.parametrize("erase", ["BUS.ERASE s", "BUS.ERASE s 3-1"])
 def test_no_tree_keeps_an_erased_message_even_across_restarts(before, erase):

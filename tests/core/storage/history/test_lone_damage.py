@@ -79,6 +79,7 @@ DAMAGES = {
 NEEDS = {"layers": "XADD s * f new", "segments": "XADD s MAXLEN 5 * f new"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("how", DAMAGES)
 @pytest.mark.parametrize("kind", NEEDS)
 def test_a_write_that_needs_the_file_is_refused_and_never_takes_effect(tmp_path, kind, how):
