@@ -6,9 +6,11 @@ Once this level is released, never change them: its stored set was made of them.
 from __future__ import annotations
 
 from riverbus.commands import LevelSet
+from tests.golden.loaded_scripts import LOADED_SCRIPTS
 
 ENTRIES_OF_11 = [
     LevelSet(11),
+    *LOADED_SCRIPTS,
 ]
 
 FRAMES_OF_11 = []

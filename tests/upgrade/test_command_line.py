@@ -21,9 +21,8 @@ async def test_these_commands_operate_nodes_of_the_release_before(tmp_path):
 
 
 async def test_the_commands_of_the_release_before_operate_these_nodes(tmp_path, monkeypatch):
-    """Its `status` is left out: that fails on any node with a key, also on those of its own release."""
     monkeypatch.setattr(processes, "PROGRAM", [BEFORE.python, "-m", *BEFORE.program])
     async with stocked(tmp_path, THIS.python) as made:
         tour = Tour(made, tmp_path)
-        await together(tour.watch(), tour.use())
+        await together(tour.status(), tour.watch(), tour.use())
         await tour.change()

@@ -1,10 +1,10 @@
-"""Scripts in Lua. A script itself is never in the log: only the commands that it has carried out, and its reply."""
+"""Scripts in Lua. No replica runs a script from the log: that has the commands that it carried out, and its reply."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from riverbus.commands.bounds import U64
+from riverbus.commands.bounds import U64, Count
 from riverbus.commands.facts import READ, WRITE, Order, Subjects, command
 
 
@@ -39,6 +39,22 @@ class ScriptReplies(NamedTuple):
     """
 
     replies: tuple[tuple[U64, U64, tuple[bytes, ...]], ...]
+
+
+@command("", log=220, level=11)
+class ScriptStore(NamedTuple):
+    """Adds a script to the table in shard 0. Reply: its digest, or an error if the table is full.
+
+    It was loaded after so many `flushes`. If another one has followed, that has removed it, and nothing is stored.
+    """
+
+    script: bytes
+    flushes: Count
+
+
+@command("", log=221, level=11, frees_space=True)
+class ScriptsClear(NamedTuple):
+    """Empties the table in shard 0. Reply: the number of this flush."""
 
 
 @command("script|load", Order.ALONE)

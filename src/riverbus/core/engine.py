@@ -19,6 +19,7 @@ from riverbus.commands import MembershipSet, Transaction
 from riverbus.core.access.users import USERS_SHARD, Access
 from riverbus.core.cluster.changes import MEMBERSHIP_SHARD, Change, Changed, Edit, MemberFacts
 from riverbus.core.cluster.drain import ClientAddresses, Drain
+from riverbus.core.cluster.held_scripts import HeldScripts
 from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.regrouping import Regrouping
@@ -121,6 +122,7 @@ class Engine(CoreBase):
         self.forwarder = ScriptForwarder(self.registry, self.shards, self.members, links, self.turns, settings.origin)
         self.registry.script_scheduler.forwarder = self.forwarder
         self.guests = Guests(self.registry, links)
+        self.held_scripts = HeldScripts(self.registry, self._ask)
         self.feeds = Feeds(self, self._reservations, touch)
         self.maintenance.gateway_origins = self.feeds.liveness.origins
         self._cache = self.maintenance.history.cache
@@ -163,6 +165,7 @@ class Engine(CoreBase):
         now = self.timers.now
         self.turns.on_tick(self.flushed_batch, self.completed_batch)
         self.forwarder.on_tick()
+        self.held_scripts.on_tick()
         self.clocks.on_tick()
         self.disk.on_tick(now, self.flushed_batch, self.completed_batch, self.log.stalled())
         self.maintenance.on_tick(self.regrouping.is_caught_up and not self.disk.is_hanging)

@@ -17,6 +17,7 @@ from typing import NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
+from riverbus.commands.bounds import Count
 from riverbus.core.delivery.reports import NodeReport
 from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.loop.steps import Task, slices
@@ -72,11 +73,17 @@ class ScriptsOf(msgspec.Struct, tag=True, frozen=True):
     digests: list[bytes]
 
 
-class LearnScript(msgspec.Struct, tag=True, frozen=True):
+class LearnScript(msgspec.Struct, tag=True, frozen=True, omit_defaults=True):
+    """Has a node hold a loaded script that the log can't take yet. `flushes` is 0 below the level LOADED_SCRIPTS."""
+
     script: bytes
+    flushes: Count = 0
 
 
-class ForgetScripts(msgspec.Struct, tag=True, frozen=True): ...
+class ForgetScripts(msgspec.Struct, tag=True, frozen=True, omit_defaults=True):
+    """Tells a node of a SCRIPT FLUSH, which has a number from the level LOADED_SCRIPTS on."""
+
+    flushes: Count | None = None
 
 
 class StopScripts(msgspec.Struct, tag=True, frozen=True): ...
@@ -154,11 +161,11 @@ def answer(registry: Delivery, question: Question) -> Task[Names | Counts | Name
             return _bounded([script for digest in digests if (script := registry.scripts.get(digest)) is not None])
         case StopScripts():
             return Counts([int(registry.stop_scripts())])
-        case LearnScript(script):
-            registry.scripts.learn(script)
+        case LearnScript(script, flushes):
+            registry.scripts.hold(script, flushes)
             return Counts([1])
-        case ForgetScripts():
-            registry.scripts.clear()
+        case ForgetScripts(flushes):
+            registry.scripts.on_flush(flushes)
             return Counts([1])
         case About(report_name, given):
             return (yield from registry.reports.make(registry.backend.topology().node, report_name, given))

@@ -53,7 +53,7 @@ class Delivery:
         self.queue = RunQueue(reads)
         self.reads = self.queue.reads
         self.blocked = BlockedReads(self.queue, backend)
-        self.scripts = KnownScripts()
+        self.scripts = KnownScripts(lambda: backend.view.scripts)
         self.reports = Reports(self.reads.report)
         self.journal = Journal()
         self.fanout = Fanout(self.counters, self.blocked)

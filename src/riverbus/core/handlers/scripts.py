@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from riverbus.commands import Eval, ScriptExists, ScriptFlush, ScriptKill, ScriptLoad
 from riverbus.core.delivery import cluster_query
 from riverbus.core.handlers.reads import expect
 from riverbus.core.handlers.scripting.batches import run_scripts
-from riverbus.core.handlers.scripting.sources import fetch
+from riverbus.core.handlers.scripting.sources import fetch, flush_scripts
 from riverbus.core.loop.steps import NOTHING
 from riverbus.core.model.refusals import NO_SCRIPT_RUNS
 from riverbus.core.sessions.session import Session
@@ -20,28 +22,27 @@ def evaluate(session: Session, command: Eval | ScriptLoad) -> Reply:
 def exists(session: Session, command: ScriptExists) -> Reply:
     scripts = session.registry.scripts
     digests = [digest.lower() for digest in command.digests]
-    pending = expect(session)
 
-    def answer() -> None:
-        if not session.is_closed:
-            pending.resolve([int(scripts.get(digest) is not None) for digest in digests])
+    def found() -> Reply:
+        return [int(scripts.get(digest) is not None) for digest in digests]
 
     unknown = [digest for digest in digests if scripts.get(digest) is None]
-    if unknown:
-        fetch(session, unknown, answer)
-    else:
-        answer()
+    if not unknown:
+        return found()
+    answer = _answer_alone(session)
+    fetch(session, unknown, lambda: answer(found()), answer)
     return NOTHING
 
 
 def flush(session: Session, _: ScriptFlush) -> Reply:
-    session.registry.scripts.clear()
-    pending = expect(session)
-    session.backend.ask_peers(
-        cluster_query.encode(cluster_query.ForgetScripts()),
-        lambda _: None if session.is_closed else pending.resolve(OK),
-    )
+    flush_scripts(session, _answer_alone(session))
     return NOTHING
+
+
+def _answer_alone(session: Session) -> Callable[[Reply], None]:
+    """Returns the function that answers the present command. The connection's later commands wait for that."""
+    pending = expect(session, is_alone=True)
+    return lambda reply: None if session.is_closed else pending.resolve(reply)
 
 
 def kill(session: Session, _: ScriptKill) -> Reply:

@@ -15,6 +15,7 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.loop.cold_reads import waiting_for
 from riverbus.core.loop.steps import Made, Task
 from riverbus.core.model.glob import Glob
+from riverbus.core.model.known_scripts import SCRIPTS_SHARD
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports import queries
 from riverbus.core.ports.interfaces import ReadResult
@@ -56,6 +57,8 @@ class LocalState:
         if shard == USERS_SHARD:
             view.users, view.settings, view.revocations = keyspace.users, keyspace.settings, keyspace.revocations
             view.apps = keyspace.apps
+        if shard == SCRIPTS_SHARD:
+            view.scripts = keyspace.scripts
 
     def query(self, shard: int, query: Any) -> Any:
         return ANSWERS.get(type(query), StateMachine.query)(self.machines[shard], query, self.time_ms(shard))
@@ -85,6 +88,7 @@ class LocalState:
         assert view.rules == [machine.keyspace.store.rules for machine in self.machines]
         assert (view.users, view.settings, view.revocations) == (first.users, first.settings, first.revocations)
         assert view.apps is first.apps
+        assert view.scripts is self.machines[SCRIPTS_SHARD].keyspace.scripts
 
 
 def machine_of(registry: Registry, name: bytes) -> StateMachine:

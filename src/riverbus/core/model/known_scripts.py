@@ -1,37 +1,124 @@
-"""The scripts that a node knows by their digest, for EVALSHA.
+"""The scripts that a node knows by their digest, for EVALSHA. They are of three kinds:
 
-They are in memory only, as in Redis. A node that does not know a script asks the others, and SCRIPT LOAD sends it to
-all (delivery/cluster_query.py): so a script is known as long as any node that has it runs.
+- Loaded: the scripts of SCRIPT LOAD are a replicated table in shard 0, and stay until SCRIPT FLUSH.
+- Held: loaded scripts that the log can't take yet, during an upgrade or with a full disk. Every node keeps them in
+  memory until they are in the table (cluster/held_scripts.py).
+- Cached: the scripts of EVAL, and those fetched from other nodes. The least recently used ones make room.
+
+The table counts its flushes. A node drops its held and cached scripts when it learns of a higher count, from its
+replica or from another node, whichever is first.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from hashlib import sha1
 
-from riverbus.limits import SCRIPTS_BYTES_MAX
+from riverbus import limits
+from riverbus.messages import ErrorReply
+
+SCRIPTS_SHARD = 0
+TOO_MANY_LOADED = ErrorReply(
+    f"ERR the loaded scripts can have {limits.LOADED_SCRIPTS_BYTES_MAX >> 20} MiB together: "
+    "send generated scripts with EVAL, or remove all with SCRIPT FLUSH"
+)
+
+
+def script_digest(script: bytes) -> bytes:
+    return sha1(script, usedforsecurity=False).hexdigest().encode()
+
+
+def charged_bytes(script: bytes) -> int:
+    """Returns what a loaded script counts against the limit."""
+    return len(script) + limits.LOADED_SCRIPT_EXTRA_BYTES
+
+
+class ScriptTable:
+    """Scripts by digest, and their charged size. They were all loaded after SCRIPT FLUSH number `flushes`."""
+
+    def __init__(self) -> None:
+        self.sources: dict[bytes, bytes] = {}
+        self.size = 0
+        self.flushes = 0
+
+    def has_room(self, script: bytes, reserved_bytes: int = 0) -> bool:
+        return self.size + reserved_bytes + charged_bytes(script) <= limits.LOADED_SCRIPTS_BYTES_MAX
+
+    def add(self, digest: bytes, script: bytes) -> None:
+        if digest not in self.sources:
+            self.sources[digest] = script
+            self.size += charged_bytes(script)
+
+    def remove(self, digest: bytes) -> None:
+        self.size -= charged_bytes(self.sources.pop(digest))
+
+    def clear(self, flushes: int) -> None:
+        self.sources = {}
+        self.size = 0
+        self.flushes = flushes
 
 
 class KnownScripts:
-    def __init__(self) -> None:
-        self._scripts: dict[bytes, bytes] = {}  # by digest; the one that was used last is the last
-        self._bytes = 0
+    """`loaded` returns the table of this node's replica, which a snapshot may replace."""
+
+    def __init__(self, loaded: Callable[[], ScriptTable]) -> None:
+        self.loaded = loaded
+        self._held = ScriptTable()
+        self._cache: dict[bytes, bytes] = {}  # by digest; the one that was used last is the last
+        self._cache_bytes = 0
 
     def get(self, digest: bytes) -> bytes | None:
-        script = self._scripts.pop(digest, None)
-        if script is not None:
-            self._scripts[digest] = script
-        return script
+        """Returns the source of the script with this lower-case digest, if this node has it. It never waits."""
+        loaded = self.loaded()
+        if loaded.flushes > self._held.flushes:
+            self._forget(loaded.flushes)
+        has_applied_flushes = loaded.flushes == self._held.flushes
+        if has_applied_flushes and digest in loaded.sources:
+            return loaded.sources[digest]
+        if (script := self._cache.pop(digest, None)) is not None:
+            self._cache[digest] = script
+            return script
+        return self._held.sources.get(digest)
 
     def learn(self, script: bytes) -> bytes:
-        """Stores a script and returns its digest. The longest unused scripts may be forgotten to make room."""
-        digest = sha1(script, usedforsecurity=False).hexdigest().encode()
+        """Caches a script and returns its digest."""
+        digest = script_digest(script)
         if self.get(digest) is None:
-            self._scripts[digest] = script
-            self._bytes += len(script)
-            while self._bytes > SCRIPTS_BYTES_MAX:
-                self._bytes -= len(self._scripts.pop(next(iter(self._scripts))))
+            self._cache[digest] = script
+            self._cache_bytes += len(script)
+            while self._cache_bytes > limits.SCRIPTS_BYTES_MAX:
+                self._cache_bytes -= len(self._cache.pop(next(iter(self._cache))))
         return digest
 
-    def clear(self) -> None:
-        self._scripts.clear()
-        self._bytes = 0
+    def held(self) -> ScriptTable:
+        """Returns the held scripts that no flush has removed."""
+        self.on_flush(self.loaded().flushes)
+        return self._held
+
+    def has_room(self, digest: bytes, script: bytes) -> bool:
+        """True if the script may be loaded. Held scripts have their room in the table reserved."""
+        held = self.held()
+        return digest in held.sources or self.loaded().has_room(script, held.size)
+
+    def hold(self, script: bytes, flushes: int) -> None:
+        """Keeps a script that was loaded after so many flushes, unless another one has followed."""
+        self.on_flush(flushes)
+        if flushes < self.held().flushes:
+            return
+        digest = script_digest(script)
+        if self.has_room(digest, script):
+            self._held.add(digest, script)
+        else:
+            self.learn(script)  # a node of the release before has accepted it, which knows no limit
+
+    def on_flush(self, flushes: int | None) -> None:
+        """Acts on the flush with this number, once. Below the level LOADED_SCRIPTS a flush has no number."""
+        if flushes is None:
+            self._forget(self._held.flushes)
+        elif flushes > self._held.flushes:
+            self._forget(flushes)
+
+    def _forget(self, flushes: int) -> None:
+        self._held.clear(flushes)
+        self._cache.clear()
+        self._cache_bytes = 0

@@ -8,6 +8,7 @@ from riverbus._native import GlobIndex
 from riverbus.core.access.apps import AppTable
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.revocations import Revocations
+from riverbus.core.model.known_scripts import ScriptTable
 from riverbus.core.model.levels import LEVEL_MIN
 from riverbus.core.model.long_names import NameCache
 from riverbus.core.model.rules import QUORUM, ChannelRule, Rules
@@ -23,6 +24,7 @@ class ClusterView:
         self.users = AclState()
         self.revocations = Revocations()
         self.apps = AppTable()  # empty at a gateway
+        self.scripts = ScriptTable()  # empty at a gateway
         self.settings: Mapping[bytes, bytes] = {}  # changed by CONFIG SET
         self.has_special_rules = False  # some rule limits payloads, or has a durability other than quorum
         self.full_shards: set[int] = set()  # these take no more writes now (sessions/admission.py)

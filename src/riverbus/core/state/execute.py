@@ -18,7 +18,7 @@ from riverbus._native import size_of
 from riverbus.commands import Publish, Transaction, types_taken_by
 from riverbus.core.loop.steps import LazyArray, Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
-from riverbus.core.state import apps, cluster, legacy, pubsub, revocations, scanning, sweeping
+from riverbus.core.state import apps, cluster, legacy, pubsub, revocations, scanning, scripts, sweeping
 from riverbus.core.state.collections import algebra, common, hashes, lists, pops, sets, sorted_sets
 from riverbus.core.state.keys import bitmaps, hyperloglogs
 from riverbus.core.state.keys import commands as key_commands
@@ -31,7 +31,7 @@ from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 _STREAMS = (append, deliveries, done, groups, http_writes, inspection, stream, trimming)
 _COLLECTIONS = (algebra, common, hashes, lists, pops, sets, sorted_sets)
 _STRINGS = (bitmaps, hyperloglogs)
-_SHARD_0 = (apps, cluster, revocations)
+_SHARD_0 = (apps, cluster, revocations, scripts)
 _MODULES = (*_STREAMS, *_COLLECTIONS, *_STRINGS, *_SHARD_0, key_commands, legacy, pubsub, scanning, sweeping)
 _ITEM_BYTES = 8  # about the framing of a string in a reply
 

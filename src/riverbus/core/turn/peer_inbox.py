@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from riverbus._native import BadMessage
+from riverbus.core.cluster.held_scripts import HeldScripts
 from riverbus.core.cluster.interest import CountSender, CountWatcher
 from riverbus.core.cluster.maintenance import Maintenance
 from riverbus.core.cluster.relay import Relayer
@@ -48,6 +49,7 @@ class Receiving(Protocol):
     feeds: Feeds
     forwarder: ScriptForwarder
     guests: Guests
+    held_scripts: HeldScripts
     mark: Callable[[int], None]
     bad_messages: int
     last_bad_message: str | None
@@ -84,6 +86,7 @@ class PeerInbox:
             shard.memory_acks.on_link(peer)
         engine.turns.on_peer_up(peer)
         engine.forwarder.on_peer_up(peer)
+        engine.held_scripts.on_peer_up(peer)
         engine.maintenance.on_peer_up(peer)
         engine.feeds.has_news = True
         engine.count_watcher.poll()

@@ -57,6 +57,6 @@ SCRIPTS: list[CommandRow] = [
                    "Stop the script that this node runs; nothing of it is carried out.",
                    tips="request_policy:all_shards response_policy:one_succeeded"),
         _scripting(Arguments(commands.ScriptLoad, bytes), "noscript stale", "2.6.0", "O(N) over the script's bytes",
-                   "Let all nodes know a script, for EVALSHA.", "<script>", tips=ALL_NODES),
+                   "Store a script for EVALSHA, until SCRIPT FLUSH.", "<script>", tips=ALL_NODES),
     ]),
 ]

@@ -13,14 +13,13 @@ from typing import TYPE_CHECKING, Any
 from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Command, Eval, Order, Publish, ScriptLoad, XAdd, XTrim, in_database, touched_by
-from riverbus.core.delivery import cluster_query
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.atomic import PARTS, prepared_for_log
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import SEEDED, first_refusal
 from riverbus.core.handlers.scripting.commits import Effect
 from riverbus.core.handlers.scripting.jobs import SENT_BACK, Answer, Guest, Job
-from riverbus.core.handlers.scripting.sources import fetch, script_of
+from riverbus.core.handlers.scripting.sources import fetch, load_script, script_of
 from riverbus.core.model import refusals
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.writes import ack_of
@@ -99,7 +98,7 @@ class Attempt:
         registry = self._session.registry
         script = script_of(registry.scripts, command)
         if script is refusals.NO_SCRIPT and may_fetch:
-            fetch(self._session, [command.script.lower()], partial(self._run, command, False))
+            fetch(self._session, [command.script.lower()], partial(self._run, command, False), self._fail)
         elif isinstance(script, ErrorReply):
             self._on_reply(script)
         else:
@@ -111,9 +110,7 @@ class Attempt:
     def ended(self, reply: Reply) -> None:
         command = self.job.commands[len(self.replies)]
         if isinstance(command, ScriptLoad) and not isinstance(reply, ErrorReply):
-            digest = self._session.registry.scripts.learn(command.script)
-            question = cluster_query.encode(cluster_query.LearnScript(command.script))
-            self._session.backend.ask_peers(question, lambda _: self._on_reply(digest))
+            load_script(self._session, command.script, self._on_reply)
         else:
             self._on_reply(reply)
 
@@ -139,7 +136,7 @@ class Attempt:
         return _ENDED
 
     def _fail(self, error: ErrorReply) -> ErrorReply:
-        """A key can't be read. Nothing is committed, even if the script catches the error."""
+        """A key or a script can't be read. Nothing is committed, even if the script catches the error."""
         self.stopped(SENT_BACK if self.guest else error if self.job.watched is None else aborted(error.text))
         return error
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Mapping, Sequence
 
 from riverbus import limits
-from riverbus.commands import Command, Eval, Order, Publish, ScriptLoad, keys_of, stored_name
+from riverbus.commands import Command, Eval, Order, Publish, ScriptFlush, ScriptLoad, keys_of, stored_name
 from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.handlers.reads import has_changed
 from riverbus.core.handlers.scripting.attempts import Attempt
@@ -58,7 +58,9 @@ def run_scripts(session: Session, commands: Sequence[Command], watched: Mapping[
     job = new_job(session, line, session.id, commands)
     job.watched, job.pending, job.size = watched, PendingReply(pipeline, Order.FREE), sum(map(command_bytes, commands))
     if watched is not None or not isinstance(first, Eval):
-        job.lane, job.stays, job.reads_first = None, True, bool(watched)
+        # These commit entries of their own, so their batch must not hold the shard's writes.
+        changes_scripts = any(isinstance(each, ScriptLoad | ScriptFlush) for each in commands)
+        job.lane, job.stays, job.reads_first = None, True, bool(watched) or changes_scripts
     elif first.is_read_only:
         job.stays = job.reads_first = True
     line.add(job)

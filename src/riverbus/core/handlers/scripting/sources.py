@@ -1,17 +1,29 @@
-"""Finds the text of a script, and reads its first line, such as `#!lua flags=no-writes`."""
+"""The sources of scripts: finds, loads and flushes them, and reads a first line such as `#!lua flags=no-writes`.
+
+`KnownScripts.get` and `script_of` answer at once, from what this node has. The other functions begin with a
+read index, because the replica's table or its level may be out of date.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from riverbus.commands import Eval, ScriptLoad
+from riverbus import limits
+from riverbus.commands import Eval, ScriptLoad, ScriptsClear, ScriptStore
 from riverbus.core.delivery import cluster_query
-from riverbus.core.model.known_scripts import KnownScripts
+from riverbus.core.delivery.replies import error_reply
+from riverbus.core.loop.steps import Task
+from riverbus.core.model.known_scripts import SCRIPTS_SHARD, TOO_MANY_LOADED, KnownScripts, charged_bytes, script_digest
+from riverbus.core.model.levels import LOADED_SCRIPTS
 from riverbus.core.model.refusals import NO_SCRIPT
 from riverbus.core.ports.interfaces import Script
+from riverbus.core.ports.writes import Result, submit_one
 from riverbus.core.sessions.session import Session
-from riverbus.messages import ErrorReply
+from riverbus.messages import OK, BusError, DiskFull, ErrorReply, Reply
 
+Fail = Callable[[ErrorReply], object]
+
+_STEP_US = 20
 _FLAGS = frozenset({b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"})
 
 
@@ -28,16 +40,106 @@ def script_of(known: KnownScripts, command: Eval | ScriptLoad) -> Script | Error
     )
 
 
-def fetch(session: Session, digests: list[bytes], done: Callable[[], None]) -> None:
-    """Learns those of the scripts that other nodes know."""
+def fetch(session: Session, digests: list[bytes], done: Callable[[], None], fail: Fail) -> None:
+    """Learns those of the scripts that are loaded, or that other nodes know."""
+    known = session.registry.scripts
+
+    def ask() -> None:
+        if unknown := [digest for digest in digests if known.get(digest) is None]:
+            session.backend.ask_peers(cluster_query.encode(cluster_query.ScriptsOf(unknown)), on_answers)
+        else:
+            done()
 
     def on_answers(answers: list[bytes]) -> None:
-        for answer in cluster_query.decode_answers(answers, cluster_query.Names):
-            for script in answer.names:
-                session.registry.scripts.learn(script)
+        decoded = cluster_query.decode_answers(answers, cluster_query.Names)
+        for script in dict.fromkeys(script for answer in decoded for script in answer.names):
+            # A node of the release before can't list its scripts, nor say whether this one was loaded.
+            may_be_loaded = not _has_table(session)
+            if may_be_loaded and known.held().size + charged_bytes(script) <= limits.PRESUMED_LOADED_BYTES_MAX:
+                _hold_everywhere(session, script, lambda: None)
+            else:
+                known.learn(script)
         done()
 
-    session.backend.ask_peers(cluster_query.encode(cluster_query.ScriptsOf(digests)), on_answers)
+    _after_read_index(session, ask, fail)
+
+
+def load_script(session: Session, script: bytes, answer: Callable[[Reply], None]) -> None:
+    """Keeps a script that has compiled until SCRIPT FLUSH, and answers with its digest."""
+    known = session.registry.scripts
+    digest = script_digest(script)
+
+    def store() -> None:
+        loaded = known.loaded()
+        if digest in loaded.sources:
+            answer(digest)
+        elif _has_table(session) and known.has_room(digest, script):
+            submit_one(session.backend, SCRIPTS_SHARD, ScriptStore(script, loaded.flushes), on_stored)
+        else:
+            hold()
+
+    def on_stored(result: Result) -> None:
+        if isinstance(result, DiskFull):
+            hold()  # the script may be what frees the disk
+        else:
+            answer(_reply_of(result))
+
+    def hold() -> None:
+        if known.has_room(digest, script):
+            _hold_everywhere(session, script, lambda: answer(digest))
+        else:
+            answer(TOO_MANY_LOADED)
+
+    _after_read_index(session, store, answer)
+
+
+def flush_scripts(session: Session, answer: Callable[[Reply], None]) -> None:
+    """Removes all scripts. The nodes in reach are told before the answer, because their replicas may lag."""
+
+    def clear() -> None:
+        if _has_table(session):
+            submit_one(session.backend, SCRIPTS_SHARD, ScriptsClear(), on_cleared)
+        else:
+            forget_everywhere(None)
+
+    def on_cleared(result: Result) -> None:
+        if isinstance(result, int):
+            forget_everywhere(result)
+        else:
+            answer(_reply_of(result))
+
+    def forget_everywhere(flushes: int | None) -> None:
+        session.registry.scripts.on_flush(flushes)
+        session.backend.ask_peers(cluster_query.encode(cluster_query.ForgetScripts(flushes)), lambda _: answer(OK))
+
+    _after_read_index(session, clear, answer)
+
+
+def _has_table(session: Session) -> bool:
+    return session.backend.view.levels[SCRIPTS_SHARD] >= LOADED_SCRIPTS
+
+
+def _hold_everywhere(session: Session, script: bytes, done: Callable[[], None]) -> None:
+    flushes = session.registry.scripts.held().flushes
+    session.registry.scripts.hold(script, flushes)
+    session.backend.ask_peers(cluster_query.encode(cluster_query.LearnScript(script, flushes)), lambda _: done())
+
+
+def _after_read_index(session: Session, go_on: Callable[[], None], fail: Fail) -> None:
+    """Calls one of the two from the run queue, because a read index passes while an entry is being applied."""
+
+    def task(error: BusError | None) -> Task[None]:
+        if error is None:
+            go_on()
+        else:
+            fail(error_reply(error))
+        yield _STEP_US
+
+    session.backend.await_read_index([SCRIPTS_SHARD], lambda error: session.registry.spawn(task(error)))
+
+
+def _reply_of(result: Result) -> Reply:
+    return error_reply(result) if isinstance(result, BusError) else result
 
 
 def _flags_of(script: bytes) -> frozenset[bytes] | ErrorReply:

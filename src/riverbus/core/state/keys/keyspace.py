@@ -25,6 +25,7 @@ from riverbus.commands import APART_PREFIX, OTHERS, split_name
 from riverbus.core.access.apps import AppTable
 from riverbus.core.access.replicated import AclState
 from riverbus.core.access.revocations import Revocations
+from riverbus.core.model.known_scripts import ScriptTable
 from riverbus.core.model.levels import ALL_OR_NOTHING, HTTP_STREAMS, NAMED_DELETIONS, STAMPS
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.slots import PARTITIONS
@@ -72,6 +73,7 @@ class Keyspace:
         self.users = AclState()  # only in shard 0
         self.revocations = Revocations()  # only in shard 0
         self.apps = AppTable()  # only in shard 0
+        self.scripts = ScriptTable()  # only in shard 0
         self.settings: dict[bytes, bytes] = {}  # only in shard 0: the settings of CONFIG SET
         self.membership: Membership | None = None  # only in shard 0, once somebody has changed the members
         self.erased = 0  # the index of the last BUS.ERASE

@@ -1,7 +1,7 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
     KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
-    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*,
+    PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*, SCRIPT_FLUSHES?, SCRIPT*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
@@ -27,6 +27,7 @@ from riverbus.commands.bounds import Count
 from riverbus.core.access.apps import AppRow
 from riverbus.core.access.replicated import encode_users
 from riverbus.core.access.revocations import Row
+from riverbus.core.model.known_scripts import script_digest
 from riverbus.core.model.levels import LEVEL, fault_of
 from riverbus.core.model.membership import Membership
 from riverbus.core.model.presence import Mark
@@ -60,11 +61,12 @@ from riverbus.messages.http_streams import Marking
 KEYSPACE, PUBLISH_KEYS, STRING, STREAM, GROUP, CONSUMERS, PENDING, PRODUCER, USERS, SEQUENCES, CURSORS = range(16, 27)
 CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
 COLLECTION, ELEMENTS, DELETIONS = 60, 61, 62
+SCRIPT_FLUSHES, SCRIPT = 120, 121
 APPS, REVOCATIONS = 126, 127
 PRESENCE, HOOKS = 28, 29
 COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they occur only at levels that those refuse
 RECORDS = (*range(KEYSPACE, HOOKS + 1), COUNTED, SEEN, WEB_OFFSETS, SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS)
-RECORDS += (DELETIONS, REVOCATIONS, APPS)
+RECORDS += (DELETIONS, REVOCATIONS, APPS, SCRIPT_FLUSHES, SCRIPT)
 ITEMS_PER_RECORD = 512
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
 APPS_PER_RECORD = 64  # each may have some KiB of settings
@@ -201,6 +203,8 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         DELETIONS: (_encode(_Deletions(at, list(some), digests)) for at, some, digests in space.deletions.frozen()),
         REVOCATIONS: map(_encode, _parts(space.revocations.since())),
         APPS: map(_encode, _parts(list(space.apps.rows.values()), size=APPS_PER_RECORD)),
+        SCRIPT_FLUSHES: [_encode(space.scripts.flushes)] if space.scripts.flushes else [],
+        SCRIPT: list(space.scripts.sources.values()),  # the source as it is
     }
     return ((kind, payload) for kind, of_kind in payloads.items() for payload in of_kind)
 
@@ -307,6 +311,10 @@ class KeyspaceRestore:
             self._space.revocations.merge(decode(payload, type=list[Row]))
         elif kind == APPS:
             self._space.apps.restore(decode(payload, type=list[AppRow]))
+        elif kind == SCRIPT_FLUSHES:
+            self._space.scripts.flushes = decode(payload, type=Count)
+        elif kind == SCRIPT:
+            self._space.scripts.add(script_digest(payload), payload)
         elif kind == CLUSTER:
             self._space.store.level, self._space.membership = decode(payload, type=_Cluster)
             if self._space.level > LEVEL:

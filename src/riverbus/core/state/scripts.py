@@ -1,0 +1,28 @@
+"""Applies SCRIPT LOAD and SCRIPT FLUSH. The table is core/model/known_scripts.py.
+
+It is bounded, and is not charged to the shard's memory: a script that frees memory must be loadable when that is full.
+"""
+
+from __future__ import annotations
+
+from riverbus import commands
+from riverbus.core.model.known_scripts import TOO_MANY_LOADED, script_digest
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import Reply
+
+
+def script_store(space: Keyspace, command: commands.ScriptStore) -> Reply:
+    table = space.scripts
+    digest = script_digest(command.script)
+    is_flushed = command.flushes != table.flushes
+    if is_flushed or digest in table.sources:
+        return digest
+    if not table.has_room(command.script):
+        return TOO_MANY_LOADED
+    table.add(digest, command.script)
+    return digest
+
+
+def scripts_clear(space: Keyspace, command: commands.ScriptsClear) -> Reply:
+    space.scripts.clear(space.scripts.flushes + 1)
+    return space.scripts.flushes
