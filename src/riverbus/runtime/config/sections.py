@@ -18,7 +18,14 @@ from riverbus.core.model.glob import literal
 from riverbus.core.model.rules import APART, DISK, DURABILITIES, MEMORY, QUORUM, SHARED
 from riverbus.messages.credentials import trim_secret
 from riverbus.runtime.config.apps import AppSection, apps_of
-from riverbus.runtime.config.units import Address, Balanced, client_network, parse_address, parse_addresses, parse_cluster
+from riverbus.runtime.config.units import (
+    Address,
+    Balanced,
+    client_network,
+    parse_address,
+    parse_addresses,
+    parse_cluster,
+)
 from riverbus.runtime.config.users import ClientTls, GatewayTls, Section, Tls, User
 from riverbus.units import parse_bytes, parse_choice, parse_duration
 
