@@ -134,6 +134,7 @@ def test_a_client_whose_output_fits_no_frame_ends_alone(home, linked):
     client = linked.connect()
     client.do("CLIENT SETNAME durable:x", [b"PSUBSCRIBE", *(b"a" + b"*" * count for count in range(1, 41))])
     home.connect().do([b"PUBLISH", b"a", VALUE])
+    assert "at once" in str(client.read()[-1])
     assert (client.is_cut, linked.connect().do("GET k")) == (True, None)
 
 
@@ -142,3 +143,13 @@ def test_a_client_whose_subscriptions_fit_no_frame_ends_alone_if_they_have_to_mo
     client.do([b"SUBSCRIBE", *(b"%010000d" % number for number in range(300))])
     assert "too large to move" in str(client.do("CLIENT SETNAME durable:x"))
     assert (client.is_cut, linked.connect().do("GET k")) == (True, None)
+
+
+def test_replies_that_pile_up_behind_a_congested_link_take_several_records(home, linked):
+    home.connect().do([b"RPUSH", b"l", *[VALUE] * 60])
+    client = linked.connect()
+    linked.down.is_stalled = True
+    client.send(*["LPOP l"] * 60)
+    home.settle()
+    linked.down.is_stalled = False
+    assert replies(linked, [client]).count(VALUE) == 60

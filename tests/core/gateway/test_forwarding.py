@@ -165,9 +165,21 @@ def test_a_gateway_refuses_what_its_home_would_end_the_link_for(monkeypatch, hom
     monkeypatch.setattr(limits, "GATEWAY_SUBSCRIPTIONS_BYTES_MAX", 100)
     first, second, subscriber = linked.connect(), linked.connect(), linked.connect(3)
     first.do("MULTI")
-    second.send("GET k")
-    home.advance(0.9)
-    assert str(second.read()[0]).startswith("CLUSTERDOWN")
+    assert str(second.do("GET k")).startswith("ERR max number of clients reached: a worker or edge")
     subscriber.do("SUBSCRIBE a")
     assert "subscriptions" in str(subscriber.do("SUBSCRIBE b"))
     assert (first.do("EXEC"), len(linked.feed.watches)) == ([], 1)
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+@pytest.mark.parametrize("keys", ["a b c", "x" * (limits.CHANNEL_BYTES_MAX + 1)], ids=["too many", "too long"])
+def test_exec_aborts_after_a_refused_watch(monkeypatch, home, linked, is_direct, keys):
+    monkeypatch.setattr(limits, "WATCHED_MAX", 2)
+    client = home.connect() if is_direct else linked.connect()
+    increment = "MULTI", "INCR k", "EXEC"
+    assert str(client.do(f"WATCH {keys}")).startswith("ERR")
+    home.advance(4.1)  # an idle proxy would be gone
+    assert str(client.do("WATCH a", *increment)[-1]).startswith("EXECABORT")
+    assert client.do(*increment)[-1] == [1]
+    assert client.do(f"WATCH {keys}", "UNWATCH", *increment)[-1] == [2]
+    assert client.do("WATCH a b", "WATCH a b b", *increment)[-1] == [3]

@@ -125,3 +125,12 @@ def test_subscribers_are_told_of_another_master(node: FakeNode, client: FakeClie
     assert client.read() == [
         [b"message", b"+switch-master", name + b" 10.0.0.2 6380 10.0.0.1 6380"] for name in (b"mymaster", b"orders")
     ]
+
+
+def test_no_master_name_is_forgotten_while_somebody_listens(node: FakeNode, client: FakeClient, monkeypatch) -> None:
+    monkeypatch.setattr("riverbus.core.sessions.masters.MASTER_NAMES_MAX", 2)
+    address, *_ = [ask(client, f"SENTINEL get-master-addr-by-name {name}") for name in "abc"]
+    ask(node.connect(), "SUBSCRIBE +switch-master")
+    assert "CONFIG SET sentinel-masters" in str(ask(client, "SENTINEL get-master-addr-by-name d"))
+    assert ask(client, "SENTINEL get-master-addr-by-name mymaster") == address
+    assert node.registry.masters.names == [b"mymaster", b"b", b"c"]

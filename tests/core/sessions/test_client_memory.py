@@ -95,6 +95,24 @@ def test_who_does_not_finish_in_time_makes_room_for_others(clients: Clients) -> 
     assert not clients.settle()
 
 
+def test_who_works_through_input_that_was_read_ahead_gets_more_time(clients: Clients) -> None:
+    large = [clients.sending(9 * MIB) for _ in range(9)]
+    assert clients.settle() == []
+    [working] = [client.session for client in large if client.session.wants_read]
+    clients.client_memory.on_progress(working, CLIENT_MEMORY_FINISH_S - 1)
+    assert clients.settle(CLIENT_MEMORY_FINISH_S + 1) == []
+
+
+def test_a_write_under_way_does_not_protect_a_client_that_is_read_ahead(clients: Clients) -> None:
+    clients.sending(MIB)
+    writer = clients.node.connect()
+    writer.send(Publish(b"a", int(Kind.PUBLISH), [b"x"], "receivers"))
+    assert writer.session.is_writing
+    writer.session.has_waiting_input = True
+    clients.send(writer, BUDGET)
+    assert clients.settle() == [writer.session]
+
+
 def test_above_the_budget_the_largest_is_given_up_at_once(clients: Clients) -> None:
     sizes = [5 * MIB, 60 * MIB, 30 * MIB, 40 * MIB]
     large = [clients.sending(size) for size in sizes]

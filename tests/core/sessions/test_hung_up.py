@@ -50,6 +50,17 @@ def test_it_has_a_deadline(node: FakeNode, client: FakeClient) -> None:
     assert not client.session.is_closed
     node.advance(HUNG_UP_S / 2)
     assert client.session.is_closed
+    assert node.registry.counters.dropped["commands_abandoned"] == 1
+
+
+def test_progress_extends_the_deadline(node: FakeNode, client: FakeClient) -> None:
+    pause = f"CLIENT PAUSE {HUNG_UP_S * 600:.0f}"
+    client.session.handle([command_of(words_of(line)) for line in (pause, pause, pause, "SET k0 1")])
+    client.disconnect()
+    for _ in range(20):
+        node.advance(HUNG_UP_S / 10)
+    node.settle()
+    assert ask(node.connect(), "EXISTS k0") == 1
 
 
 def test_one_that_is_killed_meanwhile_is_forgotten(node: FakeNode, client: FakeClient) -> None:

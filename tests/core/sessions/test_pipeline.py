@@ -211,17 +211,21 @@ def test_large_replies_wait_until_the_ones_before_are_written(make_node, monkeyp
     assert len(client.read()) == 1
 
 
-def test_a_client_that_never_reads_its_replies_is_disconnected(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_wait_behind_unread_replies_but_plain_writes_go_on(make_node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "OUTBOX_UNREAD_BYTES", 10_000)
     monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 10_000)
     node = make_node()
     client = node.connect()
     client.session.on_blocked()
-    for _ in range(30):
-        if not client.session.is_closed:
-            client.send(Ping(b"x" * 1000))
-    assert client.output.is_aborted
-    assert client.output.written_bytes <= 11_000
-    assert node.registry.counters.dropped["replies_unread"] == 1
+    pings = [Ping(b"x" * 1000)] * 10
+    assert len(client.do(*pings)) == 10
+    assert client.do(publish(b"a", b"x")) == 0
+    client.send(*pings)
+    node.settle()
+    assert client.read() == []
+    client.session.on_writable()
+    node.settle()
+    assert len(client.read()) == 10
 
 
 def test_quit_in_a_pipeline_waits_for_a_blocked_read(make_node) -> None:

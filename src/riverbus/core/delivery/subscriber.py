@@ -101,18 +101,20 @@ class Subscriber(Connection):
     __slots__ = (
         "_has_task",
         "_party",
-        "_unread_bytes",
         "address",
         "backend",
         "catch_up",
         "counters",
         "durable",
+        "has_waiting_input",
         "is_resumable",
         "name",
         "registry",
         "subscribed",
+        "unread_bytes",
         "user",
     )
+    has_backpressure = False  # its commands wait while its replies are unread, so it need not be dropped for those
 
     def __init__(self, registry: Delivery, id_: int, output: Output, encoder: ReplyEncoder, address: str) -> None:
         self.registry = registry
@@ -129,7 +131,8 @@ class Subscriber(Connection):
         self.durable: DurableName | None = None
         self.is_resumable = False  # something has happened that its work waited for
         self._has_task = False
-        self._unread_bytes = 0
+        self.unread_bytes = 0  # the output since its socket became full
+        self.has_waiting_input = False  # the socket's owner has input that it read ahead, or that outlives the socket
         self._party: Party | None = None
 
     # --- called by the socket's owner ---------------------------------------------------------------------------------
@@ -140,8 +143,8 @@ class Subscriber(Connection):
         if self.durable is not None:
             self.durable.on_taken()
         if self.is_blocked:
-            self._unread_bytes += len(data)
-            if self._unread_bytes > limits.OUTBOX_REPLIES_BYTES_MAX:
+            self.unread_bytes += len(data)
+            if self.unread_bytes > limits.OUTBOX_REPLIES_BYTES_MAX and not self.has_backpressure:
                 self.disconnect(REPLIES_UNREAD)
                 return b""
         if self.wants_room:
@@ -161,7 +164,7 @@ class Subscriber(Connection):
     def on_writable(self) -> None:
         """The socket's buffer is below OUTBOX_LOW_BYTES. Its turn must be followed by `Registry.end_turn`."""
         self.is_blocked = False
-        self._unread_bytes = 0
+        self.unread_bytes = 0
         self.want_turn()
 
     def on_closed(self) -> None:
@@ -269,8 +272,8 @@ class Subscriber(Connection):
             self.output.abort()
 
     def refuse(self, reason: str, last_words: ErrorReply) -> None:
-        """Disconnects the client, and sends it the reason if it still reads."""
-        if self.is_blocked:
+        """Disconnects the client, and sends it the reason if it still reads, or will read once it has sent all."""
+        if self.is_blocked and not self.has_waiting_input:
             self.disconnect(reason)
             return
         self.count_drop(reason)

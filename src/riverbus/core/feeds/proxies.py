@@ -6,16 +6,18 @@ has settled. Its output waits here while the link is congested, and counts as me
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import accumulate
 from typing import TypeAlias
 
 from riverbus import limits
 from riverbus._native import BadMessage
 from riverbus.commands import Answered, Command
 from riverbus.core.access.rules import bytes_of, text_of
-from riverbus.core.model.counters import REPLIES_UNREAD
+from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
@@ -36,6 +38,10 @@ from riverbus.messages.feed import (
 
 Parse: TypeAlias = Callable[[list[bytes], bool, bool], Command]  # arguments; is the client logged in; is it monitored
 PROBE = 0  # other questions are numbered from 1
+_OUTPUT_TOO_LARGE = ErrorReply(
+    f"ERR a client of a worker or edge can get {limits.FEED_RECORD_BYTES_MAX >> 20} MiB at once: this one is "
+    "disconnected. Its unanswered commands may have been executed"
+)
 
 
 def state_of(session: Session) -> ClientState:
@@ -91,6 +97,7 @@ class ProxySession(Session):
         return bool(
             self.transaction is not None
             or self.watched
+            or self.is_watch_refused
             or self.tracking is not None
             or self.durable is not None
             or self.is_subscriber
@@ -165,20 +172,39 @@ class Proxy:
             session.registry.client_memory.weigh(session)
 
     def send(self, frame: Frame) -> None:
-        if self._unsent_bytes > limits.FEED_RECORD_BYTES_MAX:
-            self.session.disconnect(REPLIES_UNREAD)
-            self.abort()  # also if it was closed before
-        replies, session = Replies(self.client, b"".join(self._unsent)), self.session
-        self._unsent, self._unsent_bytes = [], 0
-        if self.is_busy and not session.is_closed and not session.is_closing and _has_settled(session):
+        """Adds one record of output to the frame. The proxy settles or closes only with its last output."""
+        replies, session = Replies(self.client, self._take_record()), self.session
+        if self._unsent:
+            self.mark_ready()
+        elif self.is_busy and not session.is_closed and not session.is_closing and _has_settled(session):
             self.is_busy, replies.is_settled, replies.is_pinned = False, True, session.is_pinned
             if (state := state_of(session)) != self.known:
                 self.known = replies.state = state
         if replies.data or replies.is_settled:
             frame.add(replies)
-        if self._is_aborted is not None:
+        if self._is_aborted is not None and not self._unsent:
             frame.add(ProxyClosed(self.client, self._is_aborted))
         self.pace()
+
+    def _take_record(self) -> bytes:
+        """Takes as many writes as fit a record. None is split: the gateway may put a message between two records."""
+        count = len(self._unsent)
+        if self._unsent_bytes > limits.FEED_RECORD_BYTES_MAX:
+            count = bisect_right(list(accumulate(map(len, self._unsent))), limits.FEED_RECORD_BYTES_MAX)
+            if not count:
+                return self._refuse_output()
+        data = b"".join(self._unsent[:count])
+        del self._unsent[:count]
+        self._unsent_bytes -= len(data)
+        return data
+
+    def _refuse_output(self) -> bytes:
+        """Drops the output, and ends the session. Returns the reason for its client."""
+        self.session.count_drop(CLIENTS_MEMORY)
+        self.session.on_closed()
+        self._unsent, self._unsent_bytes = [], 0
+        self._is_aborted = False
+        return self.session.encoder.encode(_OUTPUT_TOO_LARGE)
 
 
 def _has_settled(session: Session) -> bool:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from dataclasses import dataclass, field
-from math import inf
 from typing import TYPE_CHECKING, Any, Literal
 
 from riverbus import limits
@@ -102,12 +101,15 @@ class Forwarding:
         """Some connection would end with the link."""
         return any(each.needs_home for each in self.by_client.values())
 
+    def has_room_for(self, session: GatewaySession) -> bool:
+        """True if the session has a proxy, or may get one."""
+        return session.id in self.by_client or len(self.by_client) < limits.FEED_PROXIES_MAX
+
     def may_send(self, waiter: GatewaySession, now: float) -> bool:
         """If not, the waiter gets a turn when there is a home."""
-        has_room = waiter.id in self.by_client or len(self.by_client) < limits.FEED_PROXIES_MAX
-        if self._home.is_attached and not self.is_held and has_room:
+        if self._home.is_attached and not self.is_held:
             return True
-        self._homeless.setdefault(waiter, now if has_room else -inf)  # no use in waiting for room
+        self._homeless.setdefault(waiter, now)
         return False
 
     def send(self, session: GatewaySession, commands: list[Command], subscriptions: list[Any]) -> None:

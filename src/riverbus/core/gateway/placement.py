@@ -80,6 +80,8 @@ def runs_at_gateway(command: Command, serves_keys: bool) -> bool:
         return command.password is None and not _is_durable(command)
     if type(command) is commands.ClientSetName:
         return not _is_durable(command)
+    if type(command) is commands.Answered:
+        return command.command != "watch"  # the proxy has to abort the next EXEC
     return type(command) in _ALWAYS
 
 

@@ -52,6 +52,9 @@ if TYPE_CHECKING:
 _PUBLISHES = frozenset((Publish,))
 _NAMES_AT_ONCE = 4096  # of pipelined subscriptions
 _TOO_MANY_NAMES = ErrorReply("ERR the subscriptions are too large to move to a node: send this command before them")
+_TOO_MANY_PROXIES = ErrorReply(
+    f"ERR max number of clients reached: a worker or edge forwards the commands of {limits.FEED_PROXIES_MAX} at a time"
+)
 
 
 class GatewaySession(Session):
@@ -204,6 +207,9 @@ class GatewaySession(Session):
         moves = self.is_subscriber and needs_subscriptions(bare(self._line[0]))
         if moves and self.catch_up is not None and self.catch_up.has_work:
             return False
+        if not self.forwarding.has_room_for(self):
+            self._fail(_TOO_MANY_PROXIES)
+            return False
         if not self.forwarding.may_send(self, self.backend.time()):
             return False
         batch, size = next_batch(map(bare, self._line), is_pinned, self.is_subscriber and not moves)
@@ -233,10 +239,14 @@ class GatewaySession(Session):
             self.want_turn()
 
     def on_homeless(self) -> None:
-        """Its command has found no home, or no room there, in time. It ends, for later commands may depend on that."""
+        """Its command has found no home in time."""
         if self._line and not self.is_closed:
-            self._take(len(self._line))
-            Session.handle(self, [Malformed(ErrorReply(str(NotAccepted(NO_HOME))))])
+            self._fail(ErrorReply(str(NotAccepted(NO_HOME))))
+
+    def _fail(self, error: ErrorReply) -> None:
+        """Refuses the next command and ends the connection, because later commands may depend on that one."""
+        self._take(len(self._line))
+        Session.handle(self, [Malformed(error)])
 
     # --- as a session -----------------------------------------------------------------------------------------------
 

@@ -17,7 +17,9 @@ from riverbus.messages import OK, Reply, Status, Verbatim
 _PONG = Status("PONG")
 
 
-def answered(_: Session, command: commands.Answered) -> Reply:
+def answered(session: Session, command: commands.Answered) -> Reply:
+    if command.command == "watch" and session.pipeline.execution is None:  # the parser has refused it for its size
+        session.is_watch_refused = True
     return command.reply
 
 

@@ -15,6 +15,7 @@ from riverbus.commands import Cluster, ClusterKeys, ClusterKeySlot, Role, Sentin
 from riverbus.core.handlers.reads import read_shards
 from riverbus.core.local.state import keyspace_of, read_time_ms
 from riverbus.core.loop.steps import Steps
+from riverbus.core.model.refusals import TOO_MANY_MASTERS
 from riverbus.core.model.slots import slot_of, slots_of
 from riverbus.core.ports.interfaces import NodeAddress, Topology
 from riverbus.core.sessions.session import Session
@@ -177,8 +178,8 @@ def sentinel(session: Session, command: Sentinel) -> Reply:
     master, *others = topology.nodes
     sentinels = topology.sentinels if session.registry.is_sentinel else topology.nodes
     masters = session.registry.masters
-    if command.name:
-        masters.ask(command.name)
+    if command.name and not masters.admit(command.name):
+        return TOO_MANY_MASTERS
     match command.subcommand:
         case "get-master-addr-by-name":
             return [master.host.encode(), b"%d" % master.port]

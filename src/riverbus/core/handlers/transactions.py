@@ -41,7 +41,7 @@ def discard(session: Session, _: commands.Discard) -> Reply:
     if session.transaction is None:
         return refusals.DISCARD_WITHOUT_MULTI
     session.transaction = None
-    session.watched = {}
+    session.unwatch()
     session.pipeline.update_plain()
     return OK
 
@@ -50,18 +50,22 @@ def watch(session: Session, command: commands.Watch) -> Reply:
     """Notes the versions that this replica knows now. If it is behind, EXEC aborts once too often, never too seldom."""
     if session.transaction is not None:
         return refusals.WATCH_IN_MULTI
-    if len(session.watched) + len(command.keys) > limits.WATCHED_MAX:
-        return refusals.TOO_MANY_WATCHED
+    was_refused = session.is_watch_refused
+    session.is_watch_refused = True  # until the versions are noted: the disk may fail, too
     watched = session.watched
     if not watched:
         session.watched_bytes = 0
-    if session.watched_bytes + sum(map(len, command.keys)) > limits.WATCHED_BYTES_MAX:
+    new_keys = [key for key in dict.fromkeys(command.keys) if key not in watched]
+    if len(watched) + len(new_keys) > limits.WATCHED_MAX:
+        return refusals.TOO_MANY_WATCHED
+    if session.watched_bytes + sum(map(len, new_keys)) > limits.WATCHED_BYTES_MAX:
         return refusals.TOO_MANY_WATCHED
 
     def read() -> dict[bytes, int]:
-        return {key: version_of(session, key) for key in command.keys if key not in watched}
+        return {key: version_of(session, key) for key in new_keys}
 
     def note(versions: dict[bytes, int]) -> Reply:
+        session.is_watch_refused = was_refused
         watched.update(versions)
         session.watched_bytes += sum(map(len, versions)) + 128 * len(versions)
         return OK
@@ -70,7 +74,7 @@ def watch(session: Session, command: commands.Watch) -> Reply:
 
 
 def unwatch(session: Session, _: commands.Unwatch) -> Reply:
-    session.watched = {}
+    session.unwatch()
     return OK
 
 
@@ -80,10 +84,14 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
     transaction, watched = session.transaction, session.watched
     if transaction is None:
         return refusals.EXEC_WITHOUT_MULTI
-    session.transaction, session.watched = None, {}
+    is_watch_refused = session.is_watch_refused
+    session.transaction = None
+    session.unwatch()
     session.pipeline.update_plain()
     if transaction.is_failed:
         return refusals.EXEC_ABORTED
+    if is_watch_refused:
+        return refusals.EXEC_UNGUARDED
     if transaction.command_count > limits.STEP_WORK and _SCRIPTS.isdisjoint(map(type, transaction.commands)):
         return _begin_long(session, transaction, watched)
     queued = whole(_checked(session, transaction))

@@ -72,6 +72,7 @@ SSUBSCRIBE_IN_EXEC = ErrorReply("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKIN
 EXEC_WITHOUT_MULTI = ErrorReply("ERR EXEC without MULTI")
 DISCARD_WITHOUT_MULTI = ErrorReply("ERR DISCARD without MULTI")
 EXEC_ABORTED = ErrorReply("EXECABORT Transaction discarded because of previous errors.")
+EXEC_UNGUARDED = ErrorReply("EXECABORT Transaction discarded because an earlier WATCH of this connection was refused.")
 TRANSACTION_TOO_LARGE = ErrorReply(
     f"ERR transaction is too large: it can have {limits.TRANSACTION_COMMANDS_MAX} commands and "
     f"{limits.TRANSACTION_BYTES_MAX >> 20} MiB ({limits.OLD_TRANSACTION_COMMANDS_MAX} and "
@@ -88,7 +89,15 @@ CLIENTS_MEMORY_FULL = ErrorReply(
     "OOM the clients of this node have used up their memory (limits.client_memory), and this one uses the most: it is "
     "disconnected, and its unfinished commands are dropped"
 )
+PIPELINE_TOO_LARGE = ErrorReply(
+    "OOM what this client has sent without reading replies does not fit into limits.client_memory: it is disconnected. "
+    "This command and later ones may or may not have been executed. Send shorter pipelines"
+)
 
+TOO_MANY_MASTERS = ErrorReply(
+    f"ERR a node announces failovers for at most {limits.MASTER_NAMES_MAX} master names: add this one with CONFIG SET "
+    "sentinel-masters"
+)
 TOO_MANY_TARGETS = ErrorReply(f"ERR a durable name has at most {limits.DURABLE_TARGETS_MAX} subscriptions")
 SUBSCRIPTIONS_FULL = ErrorReply(
     "OOM the subscriptions of this node's clients take as much memory as they may (limits.client_memory)"

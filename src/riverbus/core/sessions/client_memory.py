@@ -8,6 +8,9 @@ Above half of the budget, the node does not read clients that use more than an e
 begun a large command may finish it, one after the other, while there is room for the largest possible command. A client
 that does not finish in time is disconnected if others wait. Above the whole budget, the largest client is disconnected
 at once, but never while a write of it is under way: it must learn how that write ends.
+
+The exception is a client whose input is read ahead (runtime/clients/read_ahead.py). To hold it back would make it hang,
+so it may fill the budget. Its writes may not end before it reads, so they don't keep it from being disconnected.
 """
 
 from __future__ import annotations
@@ -67,6 +70,11 @@ class ClientMemory:
             self._waiting[session] = None
             session.is_held_back = True
 
+    def on_progress(self, session: Subscriber, now: float) -> None:
+        """Extends the time to finish for a session that works through input that was read ahead."""
+        if session in self._finishing:
+            self._finishing[session] = now + CLIENT_MEMORY_FINISH_S
+
     def forget(self, session: Subscriber) -> None:
         """The session holds little, or is gone."""
         self.bytes -= self._sizes.pop(session, 0)
@@ -89,10 +97,10 @@ class ClientMemory:
             self.weigh(session)
         given_up = self._let_finish(now)
         while self.bytes > self.budget_bytes:
-            settled = [session for session in self._sizes if not session.is_writing]
-            if not settled:
+            candidates = [session for session in self._sizes if session.has_waiting_input or not session.is_writing]
+            if not candidates:
                 break
-            given_up.append(self._give_up(max(settled, key=self._sizes.__getitem__), now))
+            given_up.append(self._give_up(max(candidates, key=self._sizes.__getitem__), now))
         return given_up
 
     def _let_finish(self, now: float) -> list[Subscriber]:

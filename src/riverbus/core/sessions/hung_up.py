@@ -4,19 +4,30 @@ Programs often publish and exit without reading the reply. Some of their command
 behind a read, or the later shards of a transaction. Redis has done all that before it sees that the connection ended.
 
 But while a shard has no leader, the waiting commands are dropped: their client may be retrying at another node by now.
+They are also dropped, and counted, once they have made no progress for HUNG_UP_S.
 """
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from riverbus.core.delivery.subscriber import Subscriber
+from riverbus.core.model.counters import COMMANDS_ABANDONED
 from riverbus.core.ports.interfaces import Backend
 from riverbus.limits import HUNG_UP_S
+
+
+class _Progress(NamedTuple):
+    """The size of a session's output so far, and when it got there."""
+
+    taken_bytes: int
+    at: float
 
 
 class HungUp:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self.sessions: dict[Subscriber, float | None] = {}  # the deadline of each. None: the client may still read
+        self.sessions: dict[Subscriber, _Progress | None] = {}  # None: the client may still read
 
     def on_half_closed(self, session: Subscriber) -> None:
         """The client sends nothing more. Its socket is closed once all is answered."""
@@ -31,15 +42,26 @@ class HungUp:
                 session.unsubscribe_all()
         if session.is_blocked and not session.is_closed:
             session.on_writable()  # replies go nowhere, and must not wait for room
-        self.sessions[session] = self._backend.time() + HUNG_UP_S
+        self.sessions[session] = _Progress(session.taken_bytes, self._backend.time())
 
     def settle(self) -> None:
         """Ends the sessions that have nothing more to do. Call it at the end of a turn, before output is written."""
         now = self._backend.time()
-        for session, until in list(self.sessions.items()):
-            if session.is_closed or session.is_done or (until is not None and now >= until):
+        for session, progress in list(self.sessions.items()):
+            if session.is_closed or session.is_done:
                 del self.sessions[session]
-                if until is not None:
+                if progress is not None:
                     session.on_closed()
                 elif not session.is_closed:
                     session.finish()
+            elif progress is not None:
+                self._check_progress(session, progress, now)
+
+    def _check_progress(self, session: Subscriber, progress: _Progress, now: float) -> None:
+        """Ends a session that has neither made a reply nor taken a command for too long."""
+        if session.taken_bytes > progress.taken_bytes:
+            self.sessions[session] = _Progress(session.taken_bytes, now)
+        elif now >= max(progress.at, session.active_at) + HUNG_UP_S:
+            del self.sessions[session]
+            session.count_drop(COMMANDS_ABANDONED)
+            session.on_closed()

@@ -25,11 +25,17 @@ class Masters:
     def names(self) -> list[bytes]:
         return list(dict.fromkeys((*map(str.encode, self._settings.masters), *self._asked)))
 
-    def ask(self, name: bytes) -> None:
-        """A client wants the master of this name."""
+    def admit(self, name: bytes) -> bool:
+        """Notes a name that a client asks for. False if there is no room: the client would miss a failover.
+
+        The oldest name makes room only while nobody listens, because a client may have asked once and rely on it.
+        """
         if len(self._asked) >= MASTER_NAMES_MAX and name not in self._asked:
+            if any(self._fanout.receiving([b"+sdown", b"+switch-master"])):
+                return name in self.names
             del self._asked[next(iter(self._asked))]
         self._asked[name] = None
+        return True
 
     def poll(self, master: NodeAddress) -> None:
         """Call it at each tick. It notifies subscribers if the master has changed."""

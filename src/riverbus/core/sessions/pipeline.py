@@ -32,6 +32,7 @@ from riverbus.commands import (
     Reset,
     XRead,
     in_database,
+    is_plain,
     name_of,
     touched_by,
 )
@@ -183,6 +184,8 @@ class Pipeline:
         if session.reply_bytes > limits.OUTBOX_HIGH_BYTES:
             session.wants_room = True
             return 0
+        if session.unread_bytes > limits.OUTBOX_UNREAD_BYTES and not is_plain(asked):
+            return 0  # until `on_writable`
         facts, registry, queued = FACTS[type(asked)], session.registry, session.transaction
         if registry.warming is not None and (self._rights is not None or facts.is_plain is not True):
             self._warming = self._warming or registry.warming.for_command(session, asked, behind, at)

@@ -26,7 +26,7 @@ from riverbus.core.delivery.subscriber import Delivery, Subscriber
 from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import CLIENTS_MEMORY
-from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL
+from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL, PIPELINE_TOO_LARGE
 from riverbus.core.sessions.admission import Admission, Pause
 from riverbus.core.sessions.applied import Applied
 from riverbus.core.sessions.client_memory import ClientMemory
@@ -295,7 +295,7 @@ class Registry(Delivery):
                 self.ask_for_turn()
         if self.client_memory.bytes:
             for session in self.client_memory.settle(self.backend.time()):
-                session.refuse(CLIENTS_MEMORY, CLIENTS_MEMORY_FULL)
+                session.refuse(CLIENTS_MEMORY, PIPELINE_TOO_LARGE if session.has_waiting_input else CLIENTS_MEMORY_FULL)
 
     def _write_some(self, of_receivers: bool) -> None:
         outputs, pieces, size, closing = self.connections.take_output(of_receivers)

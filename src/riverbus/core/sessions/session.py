@@ -50,6 +50,7 @@ class Session(Subscriber):
         "database",
         "flags",
         "is_authenticated",
+        "is_watch_refused",
         "library",
         "local_address",
         "moving_endpoint",
@@ -64,6 +65,7 @@ class Session(Subscriber):
         "watched",
         "watched_bytes",
     )
+    has_backpressure = True
     is_proxy = False  # it runs commands for a gateway's client (core/feeds/proxies.py)
     may_be_direct = True  # False: all its commands have to pass `handle`
     registry: Registry
@@ -103,13 +105,17 @@ class Session(Subscriber):
         self.is_authenticated = self.registry.users.is_open()
         self.take_user("default")
         self.transaction: QueuedTransaction | None = None
-        self.watched: dict[bytes, int] = {}  # versions by key
+        self.unwatch()
         self.watched_bytes = 0  # about the memory that they take, while there are any
         self.moving_endpoint: str | None = None  # CLIENT MAINT_NOTIFICATIONS: set if the client wants news of a stop
         self.flags: set[str] = set()  # e: CLIENT NO-EVICT, T: CLIENT NO-TOUCH, r: READONLY
         self.track(None)
         self.pipeline.reply_mode = "on"
         self.pipeline.update_plain()
+
+    def unwatch(self) -> None:
+        self.watched: dict[bytes, int] = {}  # versions by key
+        self.is_watch_refused = False  # EXEC has to abort: it may have been sent before the client saw the refusal
 
     def track(self, mode: str | None) -> None:
         """CLIENT TRACKING. None: off"""
@@ -288,7 +294,8 @@ class Session(Subscriber):
         """
         if self.blocked_read is not None:
             return True
-        return self.pipeline.is_idle and not (self.is_writing and self.backend.topology().is_led)
+        has_work = self.is_writing or self.has_waiting_input
+        return self.pipeline.is_idle and not (has_work and self.backend.topology().is_led)
 
     @property
     def is_pinned(self) -> bool:

@@ -27,6 +27,7 @@ from riverbus.commands import (
     Exec,
     Order,
     Publish,
+    Watch,
     count_of,
     in_database,
     is_plain,
@@ -320,12 +321,15 @@ def refuse(session: Session, command: Command, refusal: ErrorReply) -> Reply:
     session.note_error(command, refusal)
     if session.transaction is not None:
         session.transaction.is_failed = True
+    elif type(command) is Watch and refusal is STUCK_REPLY:
+        session.is_watch_refused = True
     return Several((refusal,) * len(command.payloads)) if isinstance(command, Publish) else refusal
 
 
 def exec_refused(session: Session, refusal: str) -> ErrorReply:
     """EXEC itself is refused, in Redis' words: what was queued is forgotten, and no key is watched any more."""
-    session.transaction, session.watched = None, {}
+    session.transaction = None
+    session.unwatch()
     session.pipeline.update_plain()
     return aborted(refusal)
 

@@ -32,6 +32,13 @@ class Lingering:
         transport.set_protocol(sink)
         transport.linger(limits.LINGER_BYTES_MAX)
 
+    def has_room_for(self, unsent_bytes: int) -> bool:
+        """True if one more connection may keep so much output. It is outside of `limits.client_memory`."""
+        if unsent_bytes < limits.CLIENT_MEMORY_SMALL_BYTES:
+            return True
+        kept_bytes = sum(sink.transport.get_write_buffer_size() for sink in self._sinks)
+        return kept_bytes + unsent_bytes <= limits.LAST_OUTPUT_BYTES_MAX
+
     @property
     def count(self) -> int:
         return len(self._sinks)

@@ -7,6 +7,9 @@ measured, held back or read in another mode comes to `ClientConnection.data_rece
 
 When the transport's buffer passes OUTBOX_HIGH_BYTES, the session gets `on_blocked`, and keeps a cursor instead of
 bytes. Below OUTBOX_LOW_BYTES it gets `on_writable`.
+
+A socket is paused while its session has no room, unless the client is stuck in sending (read_ahead.py). Input that was
+received goes to the session piece by piece, at the end of each turn, even after the client has hung up.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ from riverbus.runtime.clients.lingering import Lingering
 from riverbus.runtime.clients.output import ClientSocket
 from riverbus.runtime.clients.ports import Port
 from riverbus.runtime.clients.rates import Budget, Rates
+from riverbus.runtime.clients.read_ahead import ReadAhead
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import Newcomers, are_short
 from riverbus.runtime.listening import listen_at_all
@@ -46,7 +50,6 @@ REASONS = (SESSIONS_FULL, NOT_AUTHENTICATED, ADDRESS_FULL, TLS_FAILED)
 
 ACCEPT_BACKLOG = 4096
 CLOSE_DEADLINE_S = 1.0
-_LAST_PIECES = 64  # so many pieces of a lost connection's input are read: more than its buffers hold
 LAST_READ_S = 0.1  # durable subscribers read their last messages: redis-py stops reading when TLS ends
 
 _FULL_REPLY = b"-ERR max number of clients reached\r\n"
@@ -58,12 +61,14 @@ class ClientConnection(ClientSocket):
     """One client's socket; its session's `Output`."""
 
     __slots__ = (
+        "_ahead",
         "_asked",
         "_budget",
         "_clients",
         "_cost_s",
         "_deadline",
         "_fresh_bytes",
+        "_is_lost",
         "_protocol",
         "host",
         "is_ending",
@@ -76,6 +81,8 @@ class ClientConnection(ClientSocket):
         self._clients = clients
         self._fresh_bytes = 0  # received since the session was weighed (core/sessions/client_memory.py)
         self._protocol = self.protocol_type()
+        self._ahead: ReadAhead | None = None  # while there is one, it gets all new input
+        self._is_lost = False  # the socket is gone; `session` stays until it has the rest of the input
         self._deadline: asyncio.TimerHandle | None = None
         self._budget: Budget | None = None
         self._cost_s = limits.COSTLY_S  # processor time for a large piece of input; a guess at first
@@ -109,12 +116,23 @@ class ClientConnection(ClientSocket):
         self._maybe_set_reader(session)
 
     def data_received(self, data: bytes) -> None:
+        """Takes new input. Without data, it goes on with the input that waits."""
         session = self.session
-        if session is None:
+        if session is None or session.is_closed:
             return
-        protocol, clients, size = self._protocol, self._clients, len(data)
+        protocol, clients = self._protocol, self._clients
         if not clients.turn.has_begun:
             clients.turn.enter()
+        if self._ahead is not None:
+            if data:
+                self._ahead.add(data)
+                session.has_waiting_input = True
+                session.registry.client_memory.weigh(session)
+                return
+            if not protocol.has_more:
+                data = self._ahead.take()
+                session.registry.client_memory.on_progress(session, session.backend.time())
+        size = len(data)
         protocol.authenticated = session.is_authenticated
         protocol.is_traced = session.registry.monitors.are_on
         session.registry.counters.bytes_read += size
@@ -140,7 +158,7 @@ class ClientConnection(ClientSocket):
         protocol, intake = self._protocol, self._clients.intake
         if self.socket is None or not intake.is_on or self.is_ending or protocol.has_more:
             return
-        if session.is_authenticated and not session.is_closed:
+        if session.is_authenticated and not session.is_closed and self._ahead is None:
             protocol.authenticated, protocol.is_traced = True, False
             self.socket.set_reader(protocol, session, intake, limits.CLIENT_MEMORY_SMALL_BYTES - self._fresh_bytes)
 
@@ -148,7 +166,7 @@ class ClientConnection(ClientSocket):
         """Stops reading if the session has no room. After RESET, the next input is a stranger's."""
         if not session.is_authenticated and self.socket is not None:
             self.socket.clear_reader()
-        if self._protocol.has_more or not session.wants_read:
+        if self._protocol.has_more or self._ahead is not None or not session.wants_read:
             self.transport.pause_reading()
             self._clients.on_read_paused(self)
 
@@ -171,7 +189,7 @@ class ClientConnection(ClientSocket):
     @property
     def has_more(self) -> bool:
         """Some of its input waits for a later turn."""
-        return self._protocol.has_more
+        return self._protocol.has_more or (self._ahead is not None and self._ahead.size > 0)
 
     @property
     def has_turn(self) -> bool:
@@ -184,11 +202,42 @@ class ClientConnection(ClientSocket):
             or self._clients.stranger_commands < limits.STRANGERS_COMMANDS_PER_TURN
         )
 
-    def read_again(self) -> None:
-        """Go on with input that was received already, and read the socket again."""
+    @property
+    def may_go_on(self) -> bool:
+        """False while its rate is used up, or its socket is being closed."""
+        return not self.is_throttled and (self._is_lost or not self.transport.is_closing())
+
+    def read_again(self, session: Session) -> None:
+        """Goes on with input that was received already, and then reads the socket again."""
+        if self._ahead is not None:
+            self._ahead.stop_watching()
+            if not self._ahead.size:
+                self._ahead = None
         self.transport.resume_reading()
         if self.has_more:
             self.data_received(b"")
+        if session.has_waiting_input and not self.has_more:
+            session.has_waiting_input = False
+            if self._is_lost:
+                self.drop_input()
+
+    def maybe_read_ahead(self, session: Session) -> None:
+        """Watches a client whose replies and input both wait: it may be stuck in sending."""
+        if not session.is_authenticated or self.transport.is_closing():
+            return
+        if self._ahead is None:
+            self._ahead = ReadAhead(session, self.transport)
+            if self.socket is not None:
+                self.socket.clear_reader()
+        self._ahead.watch()
+
+    def drop_input(self) -> None:
+        """Frees what was read ahead. A lost connection also lets go of its session."""
+        if self._ahead is not None:
+            self._ahead.stop_watching()
+            self._ahead = None
+        if self._is_lost:
+            self.session = None  # break the reference cycle, because nobody collects it (runtime/collector.py)
 
     def take_budget(self) -> None:
         """Get a new budget by the present rates."""
@@ -216,28 +265,28 @@ class ClientConnection(ClientSocket):
         if session is None or session.is_closed:
             return False
         self._clients.turn.enter()
+        session.has_waiting_input = self.has_more
         session.registry.hung_up.on_half_closed(session)
         return True
-
-    def _take_rest(self, session: Session) -> None:
-        """Carries out the input that waited for a later turn, because this client gets no more turns."""
-        pieces = _LAST_PIECES if session.is_authenticated else 1
-        while pieces and self._protocol.has_more and not session.is_closed:
-            pieces -= 1
-            self._protocol.authenticated = session.is_authenticated
-            session.handle(self._protocol.receive_data(b""))
 
     def connection_lost(self, error: Exception | None) -> None:
         session = self.session
         if self._deadline is not None:
             self._deadline.cancel()
-        if session is None:
+        if session is None or self._is_lost:
             return
+        self._is_lost = True
         self._clients.turn.enter()
-        self._take_rest(session)
+        if not session.is_authenticated and not session.is_closed and self._protocol.has_more:
+            self._protocol.authenticated = False
+            session.handle(self._protocol.receive_data(b""))  # a stranger gets no more turns
+        session.has_waiting_input = self.has_more and session.is_authenticated and not session.is_closing
         self._clients.strangers.leave(self)
         self._clients.on_lost(self, session)
-        self.session = None  # break the reference cycle, because nobody collects it (runtime/collector.py)
+        if session.has_waiting_input:
+            self._clients.on_read_paused(self)
+        else:
+            self.drop_input()
 
     def pause_writing(self) -> None:
         if self.session is not None:
@@ -298,7 +347,9 @@ class ClientConnection(ClientSocket):
             session.let_go()
 
     def close(self) -> None:
-        if (self._protocol.is_broken or self.is_ending) and self.socket is not None:
+        if self._is_lost:
+            return
+        if self.socket is not None and self._must_linger():
             self._clients.lingering.close(self.socket, self.host)
             self.connection_lost(None)
         else:
@@ -306,8 +357,23 @@ class ClientConnection(ClientSocket):
                 self._clients.loop.call_later(limits.CLOSE_LINGER_S, self.transport.abort)
             self.transport.close()
 
+    def _must_linger(self) -> bool:
+        """True if the client may still be sending, and so would miss its last replies."""
+        if self._protocol.is_broken or self.is_ending:
+            return True
+        if (session := self.session) is None:
+            return False
+        is_sent_away = session.is_closing or not session.is_authenticated
+        may_be_sending = session.is_closed or self.has_more or self.unsent_bytes() > 0
+        return is_sent_away and may_be_sending and self._clients.lingering.has_room_for(self.unsent_bytes())
+
+    def abort(self) -> None:
+        if not self._is_lost:  # else the socket may linger, with a deadline of its own
+            super().abort()
+
     def held_bytes(self) -> int:
-        return self._protocol.held_bytes + self.unsent_bytes()
+        ahead_bytes = 0 if self._ahead is None else self._ahead.size
+        return self._protocol.held_bytes + ahead_bytes + self.unsent_bytes()
 
 
 class ClientServer:
@@ -456,14 +522,15 @@ class ClientServer:
         """
         for connection in list(self._read_paused):
             session = connection.session
-            assert session is not None
-            if session.is_closed:
+            if session is None or session.is_closed:
+                self._read_paused.pop(connection, None)
+                connection.drop_input()
+            elif not session.wants_read:
+                if session.is_blocked:
+                    connection.maybe_read_ahead(session)
+            elif connection.may_go_on and (not connection.has_more or connection.has_turn):
                 del self._read_paused[connection]
-            elif session.wants_read and not connection.is_throttled and not connection.transport.is_closing():
-                if connection.has_more and not connection.has_turn:
-                    continue
-                del self._read_paused[connection]
-                connection.read_again()
+                connection.read_again(session)
 
     # --- connections ask ----------------------------------------------------------------------------------------------
 
