@@ -92,6 +92,7 @@ class StreamVerdict(IntEnum):
     SEQUENCE_GAP = 11  # 409
     STALE_SEQ = 12  # Stream-Seq is not above the last one: 409
     TOO_LARGE = 13  # 413
+    TOO_MANY_PRODUCERS = 14  # 413
 
 
 class StreamWritten(NamedTuple):

@@ -23,8 +23,9 @@ from riverbus.commands import (
     XLen,
     XReadGroup,
 )
+from riverbus.core.model.levels import LASTING_PRODUCERS
 from riverbus.core.state.idempotency import keys as idempotency_keys
-from riverbus.limits import IDMP_PRODUCERS_MAX, PUBLISH_KEYS_MS
+from riverbus.limits import OLD_IDMP_PRODUCERS_MAX, PUBLISH_KEYS_MS
 from riverbus.messages import ID_MIN, MessageId
 from tests.core.state.shard import Shard, body
 
@@ -86,8 +87,10 @@ def test_keys_are_forgotten_by_age_by_number_and_by_configuration(shard: Shard) 
     assert shard.do(XCfgSet(b"none", 5, 3)) == "ERR no such key"
 
 
-def test_producers_are_bounded_and_the_silent_ones_go_first(shard: Shard) -> None:
-    made = [shard.do(idmp(b"%d" % number, b"k")) for number in range(IDMP_PRODUCERS_MAX)]
+def test_an_old_level_forgets_the_producer_that_was_silent_longest() -> None:
+    shard = Shard(level=LASTING_PRODUCERS - 1)
+    made = shard.do(Transaction((), tuple(idmp(b"%d" % number, b"k") for number in range(OLD_IDMP_PRODUCERS_MAX))))
+    assert isinstance(made, list)
     shard.do(idmp(b"0", b"another"))
     shard.do(idmp(b"new", b"k"))
     assert shard.do(idmp(b"0", b"k")) == made[0]

@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from riverbus.commands import PublishRun, Transaction, XLen
+from riverbus.core.model.levels import LEVEL
 from riverbus.core.state.idempotency import sequences
 from riverbus.core.state.idempotency.sequences import FORGOTTEN, Sequences, Stretch
 from riverbus.core.state.restore import Restore
@@ -118,17 +119,15 @@ def test_each_number_has_one_id_or_is_refused(runs: list[tuple[bytes, int, int]]
                 numbers = range(first + offset, first + offset + some)
                 if isinstance(id_, MessageId):
                     assert [model[name, each] for each in numbers] == [id_.plus(at) for at in range(some)]
-                elif id_ is None and name in known.producers:
+                elif id_ is None:
                     assert not any((name, each) in model for each in numbers)
             for offset, some, id_ in spans:
                 if id_ is None:
                     made = MessageId(time_ms, offset)
                     model |= {(name, first + offset + at): made.plus(at) for at in range(some)}
-                    known.add(name, first + offset, some, made, time_ms, 1000, 0)
+                    known.add(name, first + offset, some, made, time_ms, 1000, 0, LEVEL)
                     known.invariants()
             assert known.count <= most
-            if not known.producers.keys() >= {b"a", b"b"}:
-                model = {key: id_ for key, id_ in model.items() if key[0] in known.producers}
 
 
 def test_a_snapshot_that_does_not_add_up_is_refused() -> None:

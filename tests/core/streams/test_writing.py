@@ -7,9 +7,11 @@ import pytest
 from riverbus.commands.http_streams import StreamDelete, StreamProducer, StreamWrite, StreamWritten, pack_written
 from riverbus.core.loop.timers import Timers
 from riverbus.core.model.counters import Counters
-from riverbus.core.model.levels import HTTP_STREAMS
+from riverbus.core.model.levels import HTTP_STREAMS, LONG_APPENDS
 from riverbus.core.streams.writing import Writes
+from riverbus.limits import OLD_STREAM_MESSAGES_MAX
 from riverbus.messages import DiskFull, ErrorReply, NotAccepted, OutcomeUnknown, OutOfMemory
+from riverbus.messages.pusher import BadRequest
 
 DONE, REFUSED, UNKNOWN = pack_written(1, False, 1, 0, 0, 0), NotAccepted("electing"), OutcomeUnknown("lost")
 PLAIN = StreamWrite(b"k", "append", (b"x",))
@@ -60,3 +62,10 @@ def test_a_write_is_repeated_only_if_it_cannot_take_effect_twice(command, result
 def test_no_write_is_submitted_during_an_upgrade():
     with pytest.raises(NotAccepted, match="upgrade"):
         outcome_of(PLAIN, [DONE], HTTP_STREAMS - 1)
+
+
+def test_an_append_that_older_nodes_could_not_decode_needs_its_level():
+    long = PLAIN._replace(bodies=PLAIN.bodies * (OLD_STREAM_MESSAGES_MAX + 1))
+    with pytest.raises(BadRequest, match="upgrade"):
+        outcome_of(long, [DONE], LONG_APPENDS - 1)
+    assert outcome_of(long, [DONE], LONG_APPENDS) is StreamWritten

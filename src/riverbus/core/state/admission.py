@@ -23,15 +23,17 @@ from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Transaction, split_name, touched_by
 from riverbus.core.loop.steps import Made, whole
-from riverbus.core.model.levels import COLLECTIONS, LAZY_FLUSHDB, STAMPS
+from riverbus.core.model.levels import COLLECTIONS, LASTING_PRODUCERS, LAZY_FLUSHDB, STAMPS
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.state import execute, legacy, replies
+from riverbus.core.state.idempotency.keys import PRODUCER_COST
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.flushing import memory_by_partition
 from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
+from riverbus.core.state.pubsub import refuses_producer
 from riverbus.core.state.rehearsal import Overlay, stamp_of
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply, reply_bytes
@@ -40,6 +42,7 @@ LIMIT_ERRORS = (
     replies.TOO_LONG,
     replies.TOO_MANY_GROUPS,
     replies.TOO_MANY_CONSUMERS,
+    replies.TOO_MANY_PRODUCERS,
     replies.TOO_MANY_ELEMENTS,
     replies.POP_TOO_LARGE,
     replies.STORE_TOO_LARGE,
@@ -179,6 +182,8 @@ def _freeing(overlay: Overlay) -> Lookups[None]:
 
 def _try(space: Keyspace, overlay: Overlay, command: AnyCommand) -> Outcome:
     """Carries a write out on the copies."""
+    if type(command) is commands.PublishRun and refuses_producer(space, command.producer):
+        return replies.TOO_MANY_PRODUCERS  # the overlay has no copy of the shard's producers
     if isinstance(command, commands.Publish | commands.PublishOnce | commands.PublishRun):
         overlay.take(command.channel)  # an expired key of that name frees its memory
     outcome = execute.execute(overlay, Transaction((), (command,)) if type(command) is commands.Publish else command)
@@ -246,6 +251,9 @@ def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
             growth += channel.memory()
     if growth and not transaction.ignores_memory and store.explicit_bytes + growth > store.memory_max:
         return True
+    may_have_many_producers = store.key_bytes + growth >= PRODUCER_COST * limits.IDMP_PRODUCERS_MAX
+    if (may_have_many_producers or space.sequences.count) and _may_refuse_a_producer(space, transaction):
+        return True
     has_limit = not _LIMITED.isdisjoint(map(type, transaction.commands))
     if has_limit and _is_near_a_limit(space, transaction, growth):
         return True
@@ -255,6 +263,22 @@ def needs_rehearsal(space: Keyspace, transaction: Transaction) -> bool:
         and store.level >= COLLECTIONS
         and _has_large_collection(space, transaction, growth, has_limit)
     )
+
+
+def _may_refuse_a_producer(space: Keyspace, transaction: Transaction) -> bool:
+    """Might a run, or an XADD with IDMP, find no room for its producer? Streams may be renamed on the way."""
+    if space.level < LASTING_PRODUCERS:
+        return False
+    added = 0
+    for command in transaction.commands:
+        if type(command) is commands.PublishRun and refuses_producer(space, command.producer):
+            return True
+        added += type(command) is commands.XAdd and command.producer is not None
+    if not added:
+        return False
+    keys = map(space.find, {name for command in transaction.commands for name in touched_by(command)})
+    most = max((len(key.producers.by_name) for key in keys if isinstance(key, StreamKey)), default=0)
+    return most + added > limits.IDMP_PRODUCERS_MAX
 
 
 def _has_large_collection(space: Keyspace, transaction: Transaction, growth: int, may_pop: bool) -> bool:

@@ -11,7 +11,7 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands import whole_ms
-from riverbus.core.model.levels import AT_HOME, DISTINCT_SOCKETS
+from riverbus.core.model.levels import AT_HOME, DISTINCT_SOCKETS, LASTING_PRODUCERS
 from riverbus.core.state import replies
 from riverbus.core.state.idempotency.keys import PublishKeys
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -46,6 +46,9 @@ def publish_once(space: Keyspace, command: commands.PublishOnce) -> Reply:
 
 def publish_run(space: Keyspace, command: commands.PublishRun) -> Deferred:
     channel, producer, sequence, payloads = command
+    is_new = producer not in space.sequences.producers
+    if is_new and not space.is_admitted and refuses_producer(space, producer):
+        return Deferred(partial(id_replies, [(len(payloads), replies.TOO_MANY_PRODUCERS)]), (len(payloads), 0))
     parts: list[tuple[int, MessageId | ErrorReply]] = []
     effect: list[int] = []
     for offset, count, known in space.sequences.split(producer, sequence, len(payloads)):
@@ -58,6 +61,13 @@ def publish_run(space: Keyspace, command: commands.PublishRun) -> Deferred:
         parts.append((count, first))
         effect += (count, first.ms, first.seq) if type(first) is MessageId else (count, 0)
     return Deferred(partial(id_replies, parts), tuple(effect))
+
+
+def refuses_producer(space: Keyspace, name: bytes) -> bool:
+    """True if the shard could remember this producer of runs only by forgetting another."""
+    if space.level < LASTING_PRODUCERS:
+        return False
+    return not space.sequences.has_room_for(name, space.time_ms - space.store.window_ms_max, space.store.room)
 
 
 def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Reply]:

@@ -50,6 +50,7 @@ OVERFLOW = ErrorReply("ERR increment or decrement would overflow")
 TOO_LONG = ErrorReply("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
 TOO_MANY_GROUPS = ErrorReply("ERR too many groups of one stream")
 TOO_MANY_CONSUMERS = ErrorReply("ERR too many consumers of one group: see XGROUP DELCONSUMER")
+TOO_MANY_PRODUCERS = ErrorReply("ERR too many producers within the idempotency window: reuse their names")
 TOO_MANY_ELEMENTS = ErrorReply(f"ERR too many elements in one key: the limit is {limits.COLLECTION_ELEMENTS_MAX}")
 _POP_TOO_LARGE = "ERR the count is too large: the limit is {} elements or {} bytes"
 POP_TOO_LARGE = ErrorReply(_POP_TOO_LARGE.format(limits.POPPED_ELEMENTS_MAX, limits.POPPED_BYTES_MAX))

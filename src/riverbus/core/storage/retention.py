@@ -143,6 +143,7 @@ class Retention:
         # By lack and shard: when it cut history last, and how many milliseconds the history then reached back.
         self._short: dict[str, dict[int, tuple[float, int]]] = {lack: {} for lack in LACKS}
         self._refused_at = dict.fromkeys(LACKS, -inf)  # when a write to a key or stream was refused last
+        self._short_keys: dict[int, tuple[float, int]] = {}  # like `_short`, for the idempotency keys of publishes
 
     def on_tick(self) -> None:
         self._balance([shard for shard in self._shards if shard.replica.is_leader])
@@ -209,12 +210,16 @@ class Retention:
     def _count(self, shard: Shard) -> None:
         replica = shard.replica
         machine, cut = replica.machine, replica.machine.store.cut
-        counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.disk, cut.refused, shard.store.disk_refusals)
+        keys = machine.keyspace.publish_keys
+        refusals = cut.refused, shard.store.disk_refusals
+        counts = (cut.count, cut.bytes, cut.age, cut.memory, cut.disk, *refusals, keys.pushed_out)
         seen = self._seen.get(shard.number)
         self._seen[shard.number] = machine, counts
         if seen is None or seen[0] is not machine or not replica.has_committed_in_term:
             return  # entries that a start replays were counted before the restart
-        *dropped, by_memory, by_disk = (now - before for now, before in zip(counts, seen[1], strict=True))
+        *dropped, by_memory, by_disk, pushed_out = (now - before for now, before in zip(counts, seen[1], strict=True))
+        if pushed_out:
+            self._short_keys[shard.number] = self._timers.now, keys.reach_ms
         newly = dict(zip(REASONS, dropped, strict=True))
         for reason, count in newly.items():
             self.cut[reason] += count
@@ -254,4 +259,9 @@ class Retention:
                     f"history is cut for want of {lack}: in some channels it reaches back {min(reaches) / 1000:g} s "
                     f"and no further, whatever their rules say; {advice}"
                 )
+        if reaches := [reach_ms for at, reach_ms in self._short_keys.values() if now - at < RECENT_S]:
+            found["idempotency keys"] = (
+                f"publishes are forgotten before their window ends, after {min(reaches) / 1000:g} s: a later retry "
+                "with the same key is stored twice; use BUS.PUBLISHRUN, or shorten the rules' window"
+            )
         return found

@@ -17,7 +17,7 @@ from riverbus import limits
 from riverbus._native import size_of
 from riverbus.commands.http_streams import StreamDelete, StreamWrite, StreamWritten, written_of
 from riverbus.core.delivery.subscriber import Delivery
-from riverbus.core.model.levels import HTTP_STREAMS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.levels import HTTP_STREAMS, LONG_APPENDS, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.rules import QUORUM
 from riverbus.core.ports.writes import Result, Write, ack_of
 from riverbus.messages import BusError, DiskFull, ErrorReply, NotAccepted, OutcomeUnknown, OutOfMemory, Unavailable
@@ -58,6 +58,9 @@ class Writes(Generic[Asker]):
         view = self._backend.view
         if view.level < HTTP_STREAMS:
             raise NotAccepted(UPGRADE_IS_UNDER_WAY)
+        if view.level < LONG_APPENDS and _is_long(command):
+            most = limits.OLD_STREAM_MESSAGES_MAX
+            raise BadRequest(413, f"a request may have {most} messages while {UPGRADE_IS_UNDER_WAY}")
         if view.has_special_rules and isinstance(ack_of(command, view.rule_of), ErrorReply):
             raise BadRequest(413, f"a message of this stream has at most {view.rule_of(command.key).payload} bytes")
         self._add(PendingWrite(command, asker, self._backend.time()))
@@ -122,6 +125,10 @@ class Writes(Generic[Asker]):
         for attempt in attempts:
             self._add(attempt)
         self.submit()
+
+
+def _is_long(command: Change) -> bool:
+    return type(command) is StreamWrite and len(command.bodies) > limits.OLD_STREAM_MESSAGES_MAX
 
 
 def _error_of(result: Result) -> BusError:

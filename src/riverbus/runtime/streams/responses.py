@@ -12,6 +12,7 @@ from hashlib import blake2b
 from riverbus._native import Request
 from riverbus.commands.http_streams import StreamVerdict, StreamWrite, StreamWritten
 from riverbus.core.streams.writing import Change
+from riverbus.limits import STREAM_PRODUCERS_MAX
 from riverbus.messages import BusError, DiskFull, OutcomeUnknown, OutOfMemory
 from riverbus.messages.http_streams import StreamFacts, StreamPage
 from riverbus.messages.pusher import BadRequest
@@ -52,6 +53,7 @@ _REFUSED = {
     StreamVerdict.SEQUENCE_GAP: (409, "Producer-Seq is not the next one"),
     StreamVerdict.STALE_SEQ: (409, "Stream-Seq is not above the last one, compared as bytes"),
     StreamVerdict.TOO_LARGE: (413, "the stream would be larger than this app's stream_bytes"),
+    StreamVerdict.TOO_MANY_PRODUCERS: (413, f"a stream may have {STREAM_PRODUCERS_MAX} producers: reuse a Producer-Id"),
 }
 _DONE = StreamVerdict.DONE  # an enum lookup takes as long as a call
 
@@ -103,13 +105,20 @@ def of_write(command: Change, written: StreamWritten) -> Response:
 
 
 def _details(command: StreamWrite, written: StreamWritten, position: tuple[str, ...]) -> tuple[str, ...]:
-    if written.verdict is StreamVerdict.CLOSED:
-        return position
-    if written.verdict is StreamVerdict.STALE_EPOCH:
+    """Returns the headers of a refusal.
+
+    The official JavaScript producer takes every 409 for a gap, and a missing Producer-Expected-Seq for 0. It would
+    repeat an append to a closed stream for ever. It stops if the number that it sent is the expected one.
+    """
+    verdict, producer = written.verdict, command.producer
+    if verdict is StreamVerdict.STALE_EPOCH:
         return (f"producer-epoch: {written.epoch}",)
-    if written.verdict is StreamVerdict.SEQUENCE_GAP and command.producer is not None:
-        return f"producer-expected-seq: {written.seq}", f"producer-received-seq: {command.producer.seq}"
-    return ()
+    headers = position if verdict is StreamVerdict.CLOSED else ()
+    status, _ = _REFUSED[verdict]
+    if producer is None or status != 409:
+        return headers
+    expected = written.seq if verdict is StreamVerdict.SEQUENCE_GAP else producer.seq
+    return *headers, f"producer-expected-seq: {expected}", f"producer-received-seq: {producer.seq}"
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------

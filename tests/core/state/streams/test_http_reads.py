@@ -43,6 +43,7 @@ def test_a_stream_of_xadd_is_json_and_has_no_ttl(shard):
     assert (shard.read(b"string"), shard.read(b"missing")) == ("other", "absent")
 
 
+@pytest.mark.full
 def test_the_largest_write_is_read_in_pages(shard):
     messages = [b"%d" % number for number in range(limits.STREAM_MESSAGES_MAX)]
     shard.send(put(b"s", *messages))

@@ -101,9 +101,10 @@ def test_producers_have_epochs_and_numbers(shard):
     assert len(shard.read(b"s")) == 4
 
 
-def test_the_producer_that_was_silent_longest_is_forgotten(shard):
+def test_an_old_level_forgets_the_producer_that_was_silent_longest(shard):
+    shard.machine.store.level = HTTP_STREAMS
     shard.send(put(b"s"))
-    for number in range(limits.STREAM_PRODUCERS_MAX):
+    for number in range(limits.STREAM_RECORD_PRODUCERS):
         shard.send(post(b"s", b"1", by=(b"%d" % number, 0, 0)))
     shard.send(post(b"s", b"1", by=(b"0", 0, 1)))
     shard.send(post(b"s", b"1", by=(b"new", 0, 0)))

@@ -2,7 +2,7 @@
 
 Which ones are resident differs among replicas, and must never affect a result. A resident channel takes precedence over
 its record, and `None` stands for a name that has no disk channel. A name stays resident while it is dirty (changed
-since the last flush began), while that flush runs, and while it is pinned (its key has groups or IDMP producers).
+since the last flush began), while that flush runs, and while it is pinned (its key has groups or producer tables).
 
 Each snapshot begins with a flush. A flush captures each dirty channel before that changes again, or else in steps.
 """

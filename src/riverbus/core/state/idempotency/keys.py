@@ -10,17 +10,15 @@ from hashlib import blake2b
 
 import msgspec
 
-from riverbus.limits import (
-    IDMP_DURATION_S_DEFAULT,
-    IDMP_PRODUCERS_MAX,
-    IDMP_SIZE_DEFAULT,
-    PUBLISH_KEYS_MAX,
-    PUBLISH_KEYS_MS,
-)
+from riverbus import limits
+from riverbus.core.model.levels import LASTING_PRODUCERS
+from riverbus.core.state.idempotency.recency import RecencyMap
+from riverbus.limits import IDMP_DURATION_S_DEFAULT, IDMP_SIZE_DEFAULT, PUBLISH_KEYS_MAX, PUBLISH_KEYS_MS
 from riverbus.messages import MessageId
 
 PRODUCER_COST = 300
 USED_COST = 250  # memory of a key, its value and their slot in the dict
+FORGET_STEPS = 1024  # silent producers that one append frees: all that a stream can have below LASTING_PRODUCERS
 BUCKETS = 64
 BUCKET_KEYS_MAX = PUBLISH_KEYS_MAX // BUCKETS
 PUBLISH_KEY_COST = 250
@@ -37,20 +35,29 @@ class Producer(msgspec.Struct, gc=False):
     used: dict[bytes, Used]  # the oldest first
     bytes: int = 0  # size of the keys
 
+    @property
+    def last_ms(self) -> int:
+        return self.used[next(reversed(self.used))].time_ms
+
+
+_NO_PRODUCERS: RecencyMap[Producer] = RecencyMap()  # most streams have none, and share this map, which stays empty
+
 
 class Producers(msgspec.Struct, gc=False):
     """The window of a stream (XADD IDMP, as in Redis 8.6).
 
     The newest `size` keys of a producer are known, each for `duration_s`. Producers are in the order of their last new
-    key, so those that have been silent for long are found at once.
+    key, so those that have been silent for long are found at once. No producer is forgotten to make room for another:
+    the caller asks `has_room_for` first.
     """
 
     duration_s: int = IDMP_DURATION_S_DEFAULT
     size: int = IDMP_SIZE_DEFAULT
     added: int = 0  # keys that were ever added
     duplicates: int = 0  # duplicates that were ever found
-    by_name: dict[bytes, Producer] = {}
+    by_name: RecencyMap[Producer] = _NO_PRODUCERS
     memory: int = 0
+    tracked: int = 0  # the keys of all producers
 
     @property
     def is_asked_for(self) -> bool:
@@ -58,7 +65,8 @@ class Producers(msgspec.Struct, gc=False):
         return bool(self.added) or (self.duration_s, self.size) != (IDMP_DURATION_S_DEFAULT, IDMP_SIZE_DEFAULT)
 
     def frozen(self) -> Producers:
-        return Producers(self.duration_s, self.size, self.added, self.duplicates, dict(self.by_name), self.memory)
+        by_name = self.by_name.frozen() if self.tracked else _NO_PRODUCERS
+        return Producers(self.duration_s, self.size, self.added, self.duplicates, by_name, self.memory, self.tracked)
 
     def find(self, producer: bytes, key: bytes, time_ms: int) -> MessageId | None:
         """The id that a key stands for."""
@@ -68,41 +76,54 @@ class Producers(msgspec.Struct, gc=False):
             return None
         return MessageId(used.ms, used.seq)
 
-    def add(self, name: bytes, key: bytes, id_: MessageId, time_ms: int, epoch: int) -> None:
+    def has_room_for(self, name: bytes, time_ms: int) -> bool:
+        """False if the producer is new, and the most that a stream may have are all within the window."""
+        if len(self.by_name) < limits.IDMP_PRODUCERS_MAX or self.by_name.get(name) is not None:
+            return True
+        _, oldest = self.by_name.oldest()
+        return oldest.last_ms <= time_ms - self.duration_s * 1000
+
+    def add(self, name: bytes, key: bytes, id_: MessageId, time_ms: int, epoch: int, level: int) -> None:
         """Adds a key, and forgets those that the window no longer holds."""
-        if (known := self.by_name.pop(name, None)) is not None:
-            self.by_name[name] = known if known.epoch == epoch else Producer(epoch, dict(known.used), known.bytes)
         producer = self.put(name, key, Used(time_ms, *id_), epoch)
         self.added += 1
         cut_ms = time_ms - self.duration_s * 1000
         while len(producer.used) > self.size or producer.used[next(iter(producer.used))].time_ms <= cut_ms:
             self._forget_key(producer, next(iter(producer.used)))
-        while len(self.by_name) > IDMP_PRODUCERS_MAX or self._is_silent(next(iter(self.by_name)), cut_ms):
-            self._forget_producer(next(iter(self.by_name)))
-
-    def _is_silent(self, name: bytes, cut_ms: int) -> bool:
-        used = self.by_name[name].used
-        return used[next(reversed(used))].time_ms <= cut_ms
+        for _ in range(FORGET_STEPS):
+            oldest_name, oldest = self.by_name.oldest()
+            is_pushed_out = level < LASTING_PRODUCERS and len(self.by_name) > limits.OLD_IDMP_PRODUCERS_MAX
+            if oldest.last_ms > cut_ms and not is_pushed_out:
+                break
+            self._forget_producer(oldest_name)
 
     def _forget_key(self, producer: Producer, key: bytes) -> None:
         if producer.used.pop(key, None) is not None:
             producer.bytes -= len(key)
             self.memory -= USED_COST + len(key)
+            self.tracked -= 1
 
     def _forget_producer(self, name: bytes) -> None:
         producer = self.by_name.pop(name)
         self.memory -= PRODUCER_COST + len(name) + USED_COST * len(producer.used) + producer.bytes
+        self.tracked -= len(producer.used)
 
     def put(self, name: bytes, key: bytes, used: Used, epoch: int = 0) -> Producer:
         """Stores a key, and forgets nothing else. A snapshot has producers and keys in the order to put them in."""
+        if self.by_name is _NO_PRODUCERS:
+            self.by_name = RecencyMap()
         producer = self.by_name.get(name)
         if producer is None:
-            producer = self.by_name[name] = Producer(epoch, {})
+            producer = Producer(epoch, {})
             self.memory += PRODUCER_COST + len(name)
+        elif producer.epoch != epoch:
+            producer = Producer(epoch, dict(producer.used), producer.bytes)
+        self.by_name.put(name, producer)
         self._forget_key(producer, key)
         producer.used[key] = used
         producer.bytes += len(key)
         self.memory += USED_COST + len(key)
+        self.tracked += 1
         return producer
 
     def configure(self, duration_s: int, size: int) -> None:
@@ -112,15 +133,15 @@ class Producers(msgspec.Struct, gc=False):
             self.clear()
 
     def clear(self) -> None:
-        self.by_name, self.memory = {}, 0
+        self.by_name = _NO_PRODUCERS
+        self.memory = self.tracked = 0
 
     def have_expired(self, time_ms: int) -> bool:
         """There are producers, but the window holds none of their keys."""
-        return bool(self.by_name) and self._is_silent(next(reversed(self.by_name)), time_ms - self.duration_s * 1000)
-
-    @property
-    def tracked(self) -> int:
-        return sum(len(producer.used) for producer in self.by_name.values())
+        if not self.tracked:
+            return False
+        _, newest = self.by_name.newest()
+        return newest.last_ms <= time_ms - self.duration_s * 1000
 
     def invariants(self) -> None:
         memory = 0
@@ -129,7 +150,8 @@ class Producers(msgspec.Struct, gc=False):
             assert producer.bytes == sum(map(len, producer.used))
             memory += PRODUCER_COST + len(name) + USED_COST * len(producer.used) + producer.bytes
         assert memory == self.memory
-        assert len(self.by_name) <= IDMP_PRODUCERS_MAX
+        assert self.tracked == sum(len(producer.used) for _, producer in self.by_name.items())
+        assert len(self.by_name) <= limits.IDMP_PRODUCERS_MAX
 
 
 class Bucket(msgspec.Struct, gc=False):
@@ -143,11 +165,16 @@ class PublishKeys:
     There may be about `PUBLISH_KEYS_MAX`; then the oldest are forgotten. Keys are spread over buckets by their digest,
     and each bucket forgets its own oldest keys. Only a cryptographic digest of channel and key is stored: it is small,
     and no client can make a key that hides another one.
+
+    To refuse new keys instead would limit a shard to some 400 keyed publishes a second. So a node warns when keys are
+    forgotten early (core/storage/retention.py).
     """
 
     def __init__(self) -> None:
         self.buckets = [Bucket(0, {}) for _ in range(BUCKETS)]
         self.count = 0
+        self.pushed_out = 0  # keys that were forgotten within the window; this and the next are not replicated
+        self.reach_ms = 0  # the age of the last of them
 
     @property
     def memory(self) -> int:
@@ -174,7 +201,10 @@ class PublishKeys:
         used.pop(digest, None)
         used[digest] = Used(time_ms, *id_)
         while (count := len(used)) > BUCKET_KEYS_MAX or used[next(iter(used))].time_ms <= cut_ms:
-            del used[next(iter(used))]
+            oldest = used.pop(next(iter(used)))
+            if oldest.time_ms > cut_ms:
+                self.pushed_out += 1
+                self.reach_ms = time_ms - oldest.time_ms
         self.count += count - before
         return PUBLISH_KEY_COST * (count - before)
 

@@ -5,6 +5,9 @@ all of it, whatever its size. Stretches are forgotten in the order in which they
 window or when there are too many. A number that is known is a duplicate. One below the forgotten ones of its producer
 may be a duplicate, so it is refused (`FORGOTTEN`), and not published again.
 
+A producer whose last stretch is pushed out within the window is *dormant* for the rest of it. Only its highest number
+is kept, so its retries are refused too. Below LASTING_PRODUCERS it is forgotten altogether.
+
 A producer's record is copied before its first change after a snapshot began, so that a snapshot copies only references.
 """
 
@@ -13,16 +16,18 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from itertools import pairwise
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
-from riverbus.limits import PUBLISH_PRODUCERS_MAX, PUBLISH_STRETCHES_MAX
+from riverbus.core.model.levels import LASTING_PRODUCERS
+from riverbus.core.state.idempotency.recency import RecencyMap
+from riverbus.limits import PUBLISH_PRODUCERS_MAX, PUBLISH_PRODUCERS_MIN, PUBLISH_STRETCHES_MAX
 from riverbus.messages import MessageId
 
 STRETCH_COST = 250
 PRODUCER_COST = 400
-FORGET_STEPS = 1024  # stretches that one run may make the shard forget
+FORGET_STEPS = 1024  # stretches that one run may make the shard forget, and as many dormant producers
 HEAD_MAX = 64  # the forgotten items at the front of a producer's lists are deleted once there are more
 
 FORGOTTEN = "forgotten"
@@ -52,6 +57,11 @@ class RunProducer(msgspec.Struct, gc=False):
         return RunProducer(epoch, self.firsts[self.head :], self.stretches[self.head :], 0, self.below)
 
 
+class Dormant(NamedTuple):
+    below: int  # the producer may have used every number under this one
+    time_ms: int  # of its last run
+
+
 # A part of a run: its offset, its size, and the id of its first message, or None if the part is new.
 Span = tuple[int, int, MessageId | Literal["forgotten"] | None]
 
@@ -59,6 +69,7 @@ Span = tuple[int, int, MessageId | Literal["forgotten"] | None]
 class Sequences:
     def __init__(self) -> None:
         self.producers: dict[bytes, RunProducer] = {}
+        self.dormant: RecencyMap[Dormant] = RecencyMap()
         self.count = 0  # stretches
         self.memory = 0
         self._next_number = 0
@@ -69,7 +80,10 @@ class Sequences:
     def split(self, name: bytes, first: int, count: int) -> list[Span]:
         """Splits a run into parts, each of which is known, forgotten, or new."""
         producer = self.producers.get(name)
-        if producer is None or producer.below <= first >= (last := producer.stretches[-1]).first + last.count:
+        if producer is None:
+            dormant = self.dormant.get(name)
+            return [(0, count, None)] if dormant is None else _unknown(0, count, first, dormant.below)
+        if producer.below <= first >= (last := producer.stretches[-1]).first + last.count:
             return [(0, count, None)]
         spans: list[Span] = []
         firsts, stretches = producer.firsts, producer.stretches
@@ -96,21 +110,40 @@ class Sequences:
 
     # --- what is new --------------------------------------------------------------------------------------------------
 
-    def add(self, name: bytes, first: int, count: int, id_: MessageId, time_ms: int, window_ms: int, epoch: int) -> int:
+    def has_room_for(self, name: bytes, cut_ms: int, free_bytes: int) -> bool:
+        """False if the producer is new, and there is no room for it. The window begins after `cut_ms`."""
+        if name in self.producers or self.dormant.get(name) is not None:
+            return True
+        fits_budget = PRODUCER_COST + len(name) + STRETCH_COST <= free_bytes
+        most = PUBLISH_PRODUCERS_MAX if fits_budget else PUBLISH_PRODUCERS_MIN
+        if len(self.producers) + len(self.dormant) < most:
+            return True
+        has_expired_stretch = self._made[0][2] <= cut_ms
+        return has_expired_stretch or self._expired_dormant(cut_ms) is not None
+
+    def add(
+        self, name: bytes, first: int, count: int, id_: MessageId, time_ms: int, window_ms: int, epoch: int, level: int
+    ) -> int:
         """Remembers the ids of a new part, and forgets what is older than `window_ms`. Returns how `memory` grew."""
         producer, before = self.producers.get(name), self.memory
         if producer is None:
-            producer = self.producers[name] = RunProducer(epoch, [], [])
+            below = 0 if self.dormant.get(name) is None else self._pop_dormant(name).below
+            producer = self.producers[name] = RunProducer(epoch, [], [], 0, below)
             self.memory += PRODUCER_COST + len(name)
         elif producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
         self._add(name, producer, first, count, id_, time_ms)
+        cut_ms = time_ms - window_ms
+        are_lasting = level >= LASTING_PRODUCERS
         kept = max(1, self.count - FORGET_STEPS)
         while self.count > kept:
-            is_full = self.count > PUBLISH_STRETCHES_MAX or len(self.producers) > PUBLISH_PRODUCERS_MAX
-            if not is_full and self._made[0][2] > time_ms - window_ms:
+            is_crowded = not are_lasting and len(self.producers) > PUBLISH_PRODUCERS_MIN
+            is_in_window = self._made[0][2] > cut_ms
+            if is_in_window and self.count <= PUBLISH_STRETCHES_MAX and not is_crowded:
                 break
-            self._forget(epoch)
+            self._forget(epoch, keeps_producer=are_lasting and is_in_window)
+        if self.dormant:
+            self._expire_dormant(cut_ms)
         return self.memory - before
 
     def _add(self, name: bytes, producer: RunProducer, first: int, count: int, id_: MessageId, time_ms: int) -> None:
@@ -130,7 +163,7 @@ class Sequences:
         self.count += 1
         self.memory += STRETCH_COST
 
-    def _forget(self, epoch: int) -> None:
+    def _forget(self, epoch: int, keeps_producer: bool) -> None:
         """Forgets the oldest stretch of the shard."""
         name, first, _ = self._made.popleft()
         producer = self.producers[name]
@@ -139,6 +172,9 @@ class Sequences:
         if len(producer.firsts) - producer.head == 1:
             del self.producers[name]
             self.memory -= PRODUCER_COST + len(name)
+            if keeps_producer:
+                last = producer.stretches[-1]
+                self.put_dormant(name, Dormant(max(producer.below, last.first + last.count), last.time_ms))
             return
         if producer.epoch != epoch:
             producer = self.producers[name] = producer.copied(epoch)
@@ -156,6 +192,30 @@ class Sequences:
             del producer.firsts[: producer.head]
             del producer.stretches[: producer.head]
             producer.head = 0
+
+    # --- dormant producers --------------------------------------------------------------------------------------------
+
+    def put_dormant(self, name: bytes, dormant: Dormant) -> None:
+        """Adds a dormant producer. They must come in the order of their last runs."""
+        self.dormant.put(name, dormant)
+        self.memory += PRODUCER_COST + len(name)
+
+    def _pop_dormant(self, name: bytes) -> Dormant:
+        self.memory -= PRODUCER_COST + len(name)
+        return self.dormant.pop(name)
+
+    def _expired_dormant(self, cut_ms: int) -> bytes | None:
+        """Returns the name of the oldest one, if the window has passed it."""
+        if not self.dormant:
+            return None
+        name, oldest = self.dormant.oldest()
+        return name if oldest.time_ms <= cut_ms else None
+
+    def _expire_dormant(self, cut_ms: int) -> None:
+        for _ in range(FORGET_STEPS):
+            if (name := self._expired_dormant(cut_ms)) is None:
+                return
+            self._pop_dormant(name)
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -192,7 +252,9 @@ class Sequences:
             known.update({each.number: (name, each.first, each.time_ms) for each in live})
         assert [known[number] for number in sorted(known)] == list(self._made)
         assert self.count == len(self._made)
-        assert self.memory == STRETCH_COST * self.count + sum(PRODUCER_COST + len(name) for name in self.producers)
+        names = [*self.producers, *(name for name, _ in self.dormant.items())]
+        assert len(names) == len(set(names))
+        assert self.memory == STRETCH_COST * self.count + sum(PRODUCER_COST + len(name) for name in names)
 
 
 def _unknown(offset: int, count: int, first: int, below: int) -> list[Span]:

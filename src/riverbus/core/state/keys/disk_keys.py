@@ -1,4 +1,4 @@
-"""The keys that are in the catalog, with their channels: those of disk streams without groups and IDMP producers.
+"""The keys that are in the catalog, with their channels: those of disk streams without groups and producer tables.
 
 They are in no partition of the keyspace, and count as no memory. The resident ones are in the heap of expiries.
 The others are loaded when they are due, by an index in the catalog, so keys expire in the same order on every replica.

@@ -8,6 +8,7 @@ costs, and `invariants` counts it anew.
 from __future__ import annotations
 
 from copy import copy
+from struct import Struct
 from typing import Any, ClassVar, Self, final
 
 import msgspec
@@ -33,6 +34,7 @@ NO_EXPIRY = -1
 UNKNOWN = -1  # `entries_read` of a group that cannot know it
 NOBODY = 2**32 - 1  # the consumer's number of an entry that XNACK gave back
 DELIVERIES_MAX = 2**63 - 1  # more are not counted
+EPOCH_AND_SEQ = Struct("<2Q")  # a value in a stream's `producer_table`
 
 
 def _pieces_of(data: bytes) -> tuple[bytes, ...]:
@@ -181,7 +183,7 @@ class HttpState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ttl_s: int | None = None  # a sliding TTL
     is_default_ttl: bool = False  # it is the app's, and the PUT has named none
     seq: bytes | None = None  # the last Stream-Seq
-    producers: tuple[StreamProducer, ...] = ()  # the longest silent first; a closed stream keeps only its closer
+    producers: tuple[StreamProducer, ...] = ()  # none if the key has a table; a closed stream keeps only its closer
 
     @property
     def memory(self) -> int:
@@ -192,6 +194,10 @@ class HttpState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 OF_XADD = HttpState(JSON)  # holds for a stream that has none of its own
+
+
+def new_producer_table() -> Table[bytes]:
+    return Table("hash", "hashtable")
 
 
 @final
@@ -215,20 +221,27 @@ class StreamKey(msgspec.Struct, gc=False):
     revision: int = 0  # if above `version`: the index of the entry that last changed its groups or settings
     log_name: bytes = b""  # of the channel that has its entries: `name`, unless it is apart (streams/stream.py)
     is_on_disk: bool = False  # as its channel is
-    is_cataloged: bool = False  # it is on disk, and has no groups or IDMP producers (disk_keys.py)
+    is_cataloged: bool = False  # it is on disk, and its record can hold all of it (disk_keys.py)
     created: int = 0  # the index of the entry that gave it this name; 0 if that was below level 10
     http: HttpState | None = None
+    producer_table: Table[bytes] | None = None  # if it has many producers over HTTP (streams/http_producers.py)
     marking: Marking | None = None  # see keys/succession.py
 
     def frozen(self) -> StreamKey:
         copied = copy(self)
         copied.groups = {name: group.frozen() for name, group in self.groups.items()}
         copied.producers = self.producers.frozen()
+        if self.producer_table is not None:
+            copied.producer_table = self.producer_table.frozen()
         return copied
 
     @property
     def http_memory(self) -> int:
         return 0 if self.http is None else self.http.memory
+
+    @property
+    def table_memory(self) -> int:
+        return 0 if self.producer_table is None else self.producer_table.memory
 
     def record_memory(self) -> int:
         """The memory of all that a record of the catalog can hold."""
@@ -236,7 +249,8 @@ class StreamKey(msgspec.Struct, gc=False):
 
     def counted(self) -> int:
         """The value that `memory` must have."""
-        return self.record_memory() + self.producers.memory + sum(group.memory for group in self.groups.values())
+        of_groups = sum(group.memory for group in self.groups.values())
+        return self.record_memory() + self.producers.memory + self.table_memory + of_groups
 
     def invariants(self) -> None:
         assert self.memory == self.counted()
@@ -244,6 +258,10 @@ class StreamKey(msgspec.Struct, gc=False):
             assert name == group.name
             group.invariants()
         self.producers.invariants()
+        if self.producer_table is not None:
+            assert self.http is not None
+            assert not self.http.producers
+            assert not self.http.is_closed
         assert self.http is None or self.http.ttl_s is None or self.expire_ms != NO_EXPIRY
 
 

@@ -500,7 +500,9 @@ class Keyspace:
 
     def remember_run(self, producer: bytes, first: int, count: int, id_: MessageId) -> None:
         store = self.store
-        growth = self.sequences.add(producer, first, count, id_, self.time_ms, store.window_ms_max, store.epoch)
+        growth = self.sequences.add(
+            producer, first, count, id_, self.time_ms, store.window_ms_max, store.epoch, store.level
+        )
         self._other_bytes += growth
         store.charge(growth)
 

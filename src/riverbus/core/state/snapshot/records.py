@@ -1,8 +1,8 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
-    KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
+    KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, DORMANT*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
     PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*, SCRIPT_FLUSHES?, SCRIPT*,
-    then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*
+    then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*, HTTP_TABLE*
 
 A record is the msgpack array of one of the structs below; only PENDING has the columns of a block as they are. What may
 be long comes in several records: pending entries, consumers, windows of idempotency, and the elements of a collection.
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -38,6 +38,7 @@ from riverbus.core.state.cursors import Cursor, FrozenCursor, Owner
 from riverbus.core.state.idempotency import sequences
 from riverbus.core.state.idempotency.keys import Producers, Used
 from riverbus.core.state.keys.key import (
+    EPOCH_AND_SEQ,
     NOBODY,
     CollectionKey,
     Consumer,
@@ -51,6 +52,7 @@ from riverbus.core.state.keys.key import (
     StreamKey,
     StringKey,
     new_pending,
+    new_producer_table,
 )
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.presence import FrozenRoom, frozen_rooms
@@ -63,10 +65,11 @@ CLUSTER, SETTINGS, ERASED, FLUSHES = 27, 50, 51, 58
 COLLECTION, ELEMENTS, DELETIONS = 60, 61, 62
 SCRIPT_FLUSHES, SCRIPT = 120, 121
 APPS, REVOCATIONS = 126, 127
+HTTP_TABLE, DORMANT = 63, 64
 PRESENCE, HOOKS = 28, 29
 COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they occur only at levels that those refuse
 RECORDS = (*range(KEYSPACE, HOOKS + 1), COUNTED, SEEN, WEB_OFFSETS, SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS)
-RECORDS += (DELETIONS, REVOCATIONS, APPS, SCRIPT_FLUSHES, SCRIPT)
+RECORDS += (DELETIONS, HTTP_TABLE, DORMANT, REVOCATIONS, APPS, SCRIPT_FLUSHES, SCRIPT)
 ITEMS_PER_RECORD = 512
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
 APPS_PER_RECORD = 64  # each may have some KiB of settings
@@ -188,7 +191,8 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
     payloads: dict[int, Iterable[bytes]] = {
         KEYSPACE: [_encode(_Keyspace(space.count, space.publish_keys.count, forgotten, space.sequences.count))],
         PUBLISH_KEYS: map(_encode, chain.from_iterable(map(_used_parts, space.publish_keys.frozen()))),
-        SEQUENCES: _sequence_payloads(list(space.sequences.producers.items())),
+        SEQUENCES: _sequence_payloads(space.sequences.producers.copy()),
+        DORMANT: _dormant_payloads(space.sequences.dormant.frozen().items()),
         CURSORS: _cursor_payloads(space.cursors.frozen()),
         USERS: map(encode_users, _parts(list(space.users.users.values()))),  # a user never changes: it is replaced
         CLUSTER: [_encode(cluster)] if cluster != _Cluster(1, None) else [],
@@ -220,10 +224,15 @@ def _used_parts(used: dict[bytes, Used]) -> Iterator[tuple[_UsedItem, ...]]:
         yield tuple([(key, each.time_ms, each.ms, each.seq) for key, each in some])
 
 
-def _sequence_payloads(producers: list[tuple[bytes, sequences.RunProducer]]) -> Iterator[bytes]:
-    for name, producer in producers:
+def _sequence_payloads(producers: dict[bytes, sequences.RunProducer]) -> Iterator[bytes]:
+    for name, producer in producers.items():
         for stretches in _parts(producer.stretches[producer.head :]):
             yield _encode(_Sequences(name, producer.below, list(map(astuple, stretches))))
+
+
+def _dormant_payloads(producers: Iterator[tuple[bytes, sequences.Dormant]]) -> Iterator[bytes]:
+    while some := list(islice(producers, ITEMS_PER_RECORD)):
+        yield _encode(some)
 
 
 def _cursor_payloads(owners: list[tuple[Owner, list[tuple[DurableTarget, Cursor]]]]) -> Iterator[bytes]:
@@ -268,6 +277,9 @@ def records_of(key: Key) -> Iterator[Record]:
     for name, producer in producers.by_name.items():
         for used in _used_parts(producer.used):
             yield PRODUCER, _encode(_Producer(name, used))
+    if (table := key.producer_table) is not None:
+        for at in range(0, len(table), ITEMS_PER_RECORD):
+            yield HTTP_TABLE, _encode(table.pairs(at, at + ITEMS_PER_RECORD))
 
 
 def _head_of(key: CollectionKey) -> _Collection:
@@ -303,6 +315,8 @@ class KeyspaceRestore:
         elif kind == SEQUENCES:
             name, below, stretches = decode(payload, type=_Sequences)
             self._space.sequences.restore(name, below, [sequences.Stretch(*fields) for fields in stretches])
+        elif kind == DORMANT:
+            self._take_dormant(payload)
         elif kind == CURSORS:
             self._space.cursors.restore(decode(payload, type=tuple[FrozenCursor, ...]))
         elif kind == USERS:
@@ -359,6 +373,8 @@ class KeyspaceRestore:
             self._take_group(payload, self._stream)
         elif kind == PRODUCER:
             self._take_producer(payload, self._stream.producers)
+        elif kind == HTTP_TABLE:
+            self._take_http_producers(payload, self._stream)
         elif self._group is None:
             raise ValueError("part of a group without it")
         elif kind == CONSUMERS:
@@ -388,6 +404,13 @@ class KeyspaceRestore:
             if not digest:
                 raise ValueError("an empty digest")
             self._space.publish_keys.restore(digest, Used(time_ms, ms, seq))
+
+    def _take_dormant(self, payload: bytes) -> None:
+        known = self._space.sequences
+        for name, dormant in decode(payload, type=list[tuple[bytes, sequences.Dormant]]):
+            if name in known.producers or known.dormant.get(name) is not None:
+                raise ValueError(f"producer {name!r} is there twice")
+            known.put_dormant(name, dormant)
 
     def _adopt(self, key: Key) -> None:
         if self._space.find(key.name) is not None:
@@ -487,6 +510,15 @@ class KeyspaceRestore:
         if any(number not in group.numbers for number in counts):
             raise ValueError("pending entries of nobody")
         self._pending_left -= sum(counts.values())
+
+    def _take_http_producers(self, payload: bytes, stream: StreamKey) -> None:
+        """Adds to the stream's table. Its announced memory shows later whether the table is complete."""
+        if stream.producer_table is None:
+            stream.producer_table = new_producer_table()
+        for id_, numbers in decode(payload, type=list[tuple[bytes, bytes]]):
+            if len(numbers) != EPOCH_AND_SEQ.size:
+                raise ValueError(f"producer {id_!r} has no epoch and number")
+            stream.producer_table.set(id_, numbers)
 
     def _take_producer(self, payload: bytes, producers: Producers) -> None:
         name, used = decode(payload, type=_Producer)

@@ -133,6 +133,8 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
             space.touch(key)
             key.producers.duplicates += 1
             return first.to_bytes()
+        if key is not None and not key.producers.has_room_for(producer, space.time_ms):
+            return replies.TOO_MANY_PRODUCERS
         if not space.admits(COST_MAX):  # producers are in memory, also those of a disk stream
             return replies.OUT_OF_MEMORY
     memory, floor = COST_MAX + len(name) + 4 + len(body), None
@@ -148,7 +150,7 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
     reply = store.append_entry(name, channel, body, space.time_ms if given is None else 0, floor)
     if producer is not None and iid is not None:
         before = key.producers.memory
-        key.producers.add(producer, iid, channel.last_id, space.time_ms, store.epoch)
+        key.producers.add(producer, iid, channel.last_id, space.time_ms, store.epoch, store.level)
         space.charge_stream(key, key.producers.memory - before)
     count = 0 if how is None else channel.count_to_trim(how, key.node_base, store.level >= DERIVED_NODES)
     if how is not None and count and trim(space, key, channel, how, count) and space.wants_events:

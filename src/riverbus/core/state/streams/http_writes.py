@@ -16,9 +16,9 @@ from riverbus.core.state import replies
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, OF_XADD, HttpState, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.streams import http_producers
 from riverbus.core.state.streams.append import append, note_entries
 from riverbus.core.state.streams.stream import COST_MAX, Found, create, find, lack_of_room, renew
-from riverbus.limits import STREAM_PRODUCERS_MAX
 from riverbus.messages import XADD, ErrorReply, MessageId, Reply
 
 _NO_PRODUCER = 0, 0
@@ -32,7 +32,7 @@ def stream_write(space: Keyspace, command: StreamWrite) -> Reply:
     key, channel = found
     state, verdict, numbers = key.http or OF_XADD, Verdict.DONE, _NO_PRODUCER
     if command.verb == "append":
-        verdict, numbers = _judge(state, channel, command)
+        verdict, numbers = _judge(key, state, channel, command)
         if verdict is Verdict.DONE and not state.is_closed and (error := _append(space, key, state, command)):
             return error
     elif command.verb == "create":
@@ -137,7 +137,7 @@ def _is_configured_as(key: StreamKey, state: HttpState, command: StreamWrite) ->
 # --- POST -------------------------------------------------------------------------------------------------------------
 
 
-def _judge(state: HttpState, channel: Channel, command: StreamWrite) -> _Judgement:
+def _judge(key: StreamKey, state: HttpState, channel: Channel, command: StreamWrite) -> _Judgement:
     bodies, producer, numbers = command.bodies, command.producer, _NO_PRODUCER
     if state.is_closed:
         if producer is not None and producer in state.producers:
@@ -147,7 +147,10 @@ def _judge(state: HttpState, channel: Channel, command: StreamWrite) -> _Judgeme
     if bodies and given != state.content_type and media_type(given) != media_type(state.content_type):
         return Verdict.OTHER_CONTENT_TYPE, numbers
     if producer is not None:
-        verdict, numbers = _judge_producer(state, producer)
+        # This precedes the 409 of a gap, on which a client would retry. The closer needs no room in the table.
+        if not command.closes and http_producers.is_over_limit(key, producer.id):
+            return Verdict.TOO_MANY_PRODUCERS, numbers
+        verdict, numbers = _judge_producer(key, producer)
         if verdict is not Verdict.DONE:
             return verdict, numbers
     if bodies and command.seq is not None and state.seq is not None and command.seq <= state.seq:
@@ -157,14 +160,10 @@ def _judge(state: HttpState, channel: Channel, command: StreamWrite) -> _Judgeme
     return Verdict.DONE, numbers
 
 
-def _judge_producer(state: HttpState, producer: StreamProducer) -> _Judgement:
+def _judge_producer(key: StreamKey, producer: StreamProducer) -> _Judgement:
     """Section 5.2.1. An unknown producer may have any epoch, and begins at 0."""
     id_, epoch, seq = producer
-    last_epoch, last_seq = epoch, -1
-    for known in reversed(state.producers):
-        if known.id == id_:
-            _, last_epoch, last_seq = known
-            break
+    last_epoch, last_seq = http_producers.last_write(key, id_) or (epoch, -1)
     if epoch < last_epoch:
         return Verdict.STALE_EPOCH, (last_epoch, last_seq)
     if epoch > last_epoch:
@@ -177,19 +176,21 @@ def _judge_producer(state: HttpState, producer: StreamProducer) -> _Judgement:
 def _append(space: Keyspace, key: StreamKey, state: HttpState, command: StreamWrite) -> ErrorReply | None:
     """Carries out a write that has passed its checks."""
     seq, producer = command.seq, command.producer
+    if producer is not None and not command.closes and not http_producers.has_memory_for(space, key, producer.id):
+        return replies.OUT_OF_MEMORY
     if command.bodies and isinstance(first := append(space, command.key, XADD, command.bodies), ErrorReply):
         return first
     if command.closes:
         _close(space, key, state, producer)
-    elif command.bodies and (seq is not None or producer is not None):
-        producers = state.producers
-        if producer is not None:
-            producers = (*[each for each in producers if each.id != producer.id], producer)[-STREAM_PRODUCERS_MAX:]
-        space.set_http(key, replace(state, seq=state.seq if seq is None else seq, producers=producers))
+    elif command.bodies and producer is not None:
+        http_producers.remember(space, key, state if seq is None else replace(state, seq=seq), producer)
+    elif command.bodies and seq is not None:
+        space.set_http(key, replace(state, seq=seq))
     return None
 
 
 def _close(space: Keyspace, key: StreamKey, state: HttpState, closer: StreamProducer | None) -> None:
     """It needs no room: the readers of a stream that a full shard has cut short must still learn of its end."""
     space.set_http(key, replace(state, is_closed=True, seq=None, producers=() if closer is None else (closer,)))
+    http_producers.drop_table(space, key)
     space.event("t", "xclose", key.name)

@@ -1,0 +1,82 @@
+"""Keeps the epoch and the last number of each producer of a stream over HTTP (Durable Streams, section 5.2.1).
+
+A stream keeps its producers until it is closed or deleted. It must forget none: a retry would be stored twice, and the
+next append would get a 409 on which the official client retries for ever.
+
+Up to STREAM_RECORD_PRODUCERS are in the key's `HttpState`, and so leave memory with an idle stream on disk. With one
+more, all move to a persistent table, in which neither an append nor a copy visits the others. That table counts as
+memory of the key, and pins it. Below LASTING_PRODUCERS there is no table, and the longest silent producer is forgotten.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from riverbus import limits
+from riverbus.commands import StreamProducer
+from riverbus.core.model.levels import LASTING_PRODUCERS
+from riverbus.core.state.keys.key import (
+    EPOCH_AND_SEQ,
+    HTTP_PRODUCER_COST,
+    OF_XADD,
+    HttpState,
+    StreamKey,
+    new_producer_table,
+)
+from riverbus.core.state.keys.keyspace import Keyspace
+
+
+def last_write(key: StreamKey, id_: bytes) -> tuple[int, int] | None:
+    """Returns the epoch and the number of a producer's last append, or None if it is new."""
+    if key.producer_table is not None:
+        packed = key.producer_table.get(id_)
+        return None if packed is None else EPOCH_AND_SEQ.unpack(packed)
+    for known in reversed((key.http or OF_XADD).producers):
+        if known.id == id_:
+            return known.epoch, known.seq
+    return None
+
+
+def is_over_limit(key: StreamKey, id_: bytes) -> bool:
+    """True if this producer is new, and the stream can keep no more."""
+    table = key.producer_table
+    return table is not None and len(table) >= limits.STREAM_PRODUCERS_MAX and id_ not in table
+
+
+def has_memory_for(space: Keyspace, key: StreamKey, id_: bytes) -> bool:
+    """False if a new producer does not fit the budget. The table is in memory even if the stream is on disk."""
+    memory = HTTP_PRODUCER_COST + len(id_)
+    if key.producer_table is not None:
+        return id_ in key.producer_table or space.admits(memory)
+    if _outgrows_record(space, key, id_):
+        return space.admits(memory + (key.memory if key.is_cataloged else 0))
+    return True
+
+
+def remember(space: Keyspace, key: StreamKey, state: HttpState, producer: StreamProducer) -> None:
+    """Stores `state` in the key, together with a producer's append."""
+    if key.producer_table is None and not _outgrows_record(space, key, producer.id):
+        others = [each for each in state.producers if each.id != producer.id]
+        space.set_http(key, replace(state, producers=(*others, producer)[-limits.STREAM_RECORD_PRODUCERS :]))
+        return
+    space.set_http(key, replace(state, producers=()))
+    before = key.table_memory
+    if key.producer_table is None:
+        key.producer_table = new_producer_table()
+    for id_, epoch, seq in (*state.producers, producer):
+        key.producer_table.set(id_, EPOCH_AND_SEQ.pack(epoch, seq))
+    space.digest += key.producer_table.digest
+    if growth := key.table_memory - before:
+        space.charge_stream(key, growth)
+
+
+def drop_table(space: Keyspace, key: StreamKey) -> None:
+    """Frees the table of a stream that takes no more appends. Its key was touched."""
+    if freed := key.table_memory:
+        key.producer_table = None
+        space.charge_stream(key, -freed)
+
+
+def _outgrows_record(space: Keyspace, key: StreamKey, id_: bytes) -> bool:
+    is_full = len((key.http or OF_XADD).producers) >= limits.STREAM_RECORD_PRODUCERS
+    return is_full and space.level >= LASTING_PRODUCERS and last_write(key, id_) is None
