@@ -6,10 +6,12 @@ Once this level is released, never change them: its stored set was made of them.
 from __future__ import annotations
 
 from riverbus.commands import LevelSet
+from tests.golden.lasting_producers import PRODUCER_ENTRIES
 from tests.golden.loaded_scripts import LOADED_SCRIPTS
 
 ENTRIES_OF_11 = [
     LevelSet(11),
+    *PRODUCER_ENTRIES,
     *LOADED_SCRIPTS,
 ]
 
