@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import redis.asyncio as redis
 
+from riverbus import limits
 from riverbus.bridge.streams import REDIS, RIVERBUS, TRIMMED, Stream, Streams
 from tests.bridge.scene import Scene
 from tests.kit.cluster import until
@@ -188,3 +189,14 @@ async def test_trimming_spares_what_the_other_side_has_and_is_not_copied_yet() -
         stream.read[RIVERBUS] = read
         await streams._trim(b"s", stream)
     assert trimmed == [(RIVERBUS, b"3-1"), (RIVERBUS, b"9-0")]
+
+
+async def test_entries_that_are_too_large_for_one_reply_are_mirrored(there: Scene) -> None:
+    value = bytes(limits.OUTBOX_REPLIES_BYTES_MAX // 10)
+    for _ in range(11):
+        await there.new.xadd("s.large", {"value": value})
+    await there.new.xadd("s.small", {"n": "1"})
+    async with there.bridge(streams=(b"s.*",)) as bridge:
+        await until(lambda: bridge.report()["streams"]["to_redis"] == 12, "all entries are mirrored")
+    assert [await there.old.xlen(key) for key in ("s.large", "s.small")] == [11, 1]
+    assert not bridge.report()["streams"]["refused"]

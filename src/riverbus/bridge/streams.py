@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from time import monotonic
@@ -23,6 +23,7 @@ from riverbus.bridge.verdict import Direction, name_as_text
 from riverbus.client.commander import Backoff
 from riverbus.client.connection import Connection, encode_command, reply_error
 from riverbus.client.dialer import Dialer
+from riverbus.client.history import is_too_large, smaller_count
 from riverbus.client.values import ConnectionLost, Refused, id_from_bytes
 from riverbus.messages import ID_MIN, BusError, MessageId
 
@@ -259,7 +260,7 @@ class Streams:
         count = 16
         while ends:
             for side, end in list(ends.items()):
-                page = await self._call(side, b"XREVRANGE", key, end, b"-", b"COUNT", b"%d" % count)
+                page = await self._page_before(side, key, end, count)
                 # Each side may have given the same id to an entry of its own.
                 seen[side].update((id_, hash(tuple(fields))) for id_, fields in page)
                 if page:
@@ -273,6 +274,14 @@ class Streams:
             count = min(count * 4, SCAN_COUNT)
         return b"0-0"
 
+    async def _page_before(self, side: int, key: bytes, end: bytes, count: int) -> Any:
+        """Reads `count` entries backwards from `end`, or fewer if they are too large for one reply."""
+        while True:
+            try:
+                return await self._call(side, b"XREVRANGE", key, end, b"-", b"COUNT", b"%d" % count)
+            except Refused as error:
+                count = smaller_count(count, error)
+
     # --- entries ------------------------------------------------------------------------------------------------------
 
     async def _follow(self, source: int, reader: Connection) -> None:
@@ -282,16 +291,37 @@ class Streams:
             if not streams:
                 await asyncio.sleep(POLL_S)
                 continue
-            offsets = [stream.read[source] for stream in streams.values()]
-            options = (b"COUNT", b"%d" % READ_COUNT, b"BLOCK", b"%d" % BLOCK_MS, b"STREAMS")
-            due: dict[bytes, list[Entry]] = {key: [] for key in streams if streams[key].tallies[source].on_ask()}
-            found = await reader.call(encode_command(b"XREAD", *options, *streams, *offsets))
-            for key, entries in (due | (found or {})).items():
-                try:
-                    await self._copy(key, streams[key], source, entries)
-                except Refused as error:
-                    self.refused[key] = str(error)
-                    self._streams.pop(key, None)
+            try:
+                await self._read(source, reader, streams, READ_COUNT, b"BLOCK", b"%d" % BLOCK_MS)
+            except Refused as error:
+                if not is_too_large(error):
+                    raise
+                for key, stream in streams.items():
+                    await self._read_alone(source, reader, key, stream)
+
+    async def _read_alone(self, source: int, reader: Connection, key: bytes, stream: Stream) -> None:
+        """Copies as many new entries of one stream as fit into a reply."""
+        count = READ_COUNT
+        while True:
+            try:
+                return await self._read(source, reader, {key: stream}, count)
+            except Refused as error:
+                count = smaller_count(count, error)
+
+    async def _read(
+        self, source: int, reader: Connection, streams: Mapping[bytes, Stream], count: int, *options: bytes
+    ) -> None:
+        """Sends one XREAD, and copies what it finds. Raises Refused only if that XREAD is refused."""
+        offsets = [stream.read[source] for stream in streams.values()]
+        due: dict[bytes, list[Entry]] = {key: [] for key in streams if streams[key].tallies[source].on_ask()}
+        command = encode_command(b"XREAD", b"COUNT", b"%d" % count, *options, b"STREAMS", *streams, *offsets)
+        found = await reader.call(command)
+        for key, entries in (due | (found or {})).items():
+            try:
+                await self._copy(key, streams[key], source, entries)
+            except Refused as error:
+                self.refused[key] = str(error)
+                self._streams.pop(key, None)
 
     async def _copy(self, key: bytes, stream: Stream, source: int, entries: list[Entry]) -> None:
         target = 1 - source

@@ -69,7 +69,7 @@ class Connection(asyncio.Protocol):
         """Send a command. The future has the reply, or raises BusError for an error reply, or ConnectionLost."""
         future = self._loop.create_future()
         if not self.is_usable:
-            future.set_exception(ConnectionLost("the connection is closed", is_sent=False))
+            future.set_exception(ConnectionLost(self.end_reason or "the connection is closed", is_sent=False))
             return future
         if not self._gathered:
             self._loop.call_soon(self._flush)
@@ -154,6 +154,8 @@ class Connection(asyncio.Protocol):
                 self._on_push(reply)
         elif self._waiting:
             self._answer(reply)
+        elif isinstance(reply, _ErrorText):  # the reason for which the node ends the connection
+            self.close(str(reply))
         else:
             self.close("the node answered what was not asked")
 

@@ -1,7 +1,7 @@
 """Connects to a node over a socket. (embedded.py has the dialers of nodes in the same process.)
 
 A dialer tries one node at each call, and returns a connection that has said HELLO. It raises ConnectionError if the
-node can't be reached, and BusError if the node refuses the credentials. The caller then tries again. Any other
+node is out of reach or full, and BusError if it refuses the credentials. The caller then tries again. Any other
 exception, such as Ended, is final: waiting would not help. Its `str` says where it connects to.
 """
 
@@ -25,10 +25,12 @@ from typing import Protocol
 
 from riverbus.client.address import Address
 from riverbus.client.connection import Connection, PushHandler, handshake
-from riverbus.client.values import ConnectionLost, Ended
+from riverbus.client.values import ConnectionLost, Ended, Refused
 
 CONNECT_TIMEOUT_S = 2.0  # for one node: a machine that is switched off never answers
 TLS_TIMEOUT_S = 1.5  # for the TLS handshake: a port without TLS may wait for more input
+# These refusals of a handshake say nothing about the credentials: another node, or a later try, may succeed.
+_CROWDED = ("max number of clients", "too many passwords are being checked")
 
 
 class Dialer(Protocol):
@@ -74,6 +76,11 @@ class SocketDialer:
         except OSError as error:
             connection.close("the handshake failed")
             raise self._refused(connection, _reason(error)) from error
+        except Refused as error:
+            connection.close("the handshake was refused")
+            if error.reason.startswith(_CROWDED):
+                raise self._refused(connection, error.reason) from None
+            raise
         except BaseException:
             connection.close("the handshake failed")
             raise

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import deque
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self, cast
 
@@ -36,6 +37,7 @@ from riverbus.client.values import (
     name_from_bytes,
     name_of,
 )
+from riverbus.limits import WRITE_ITEMS_MAX
 from riverbus.messages import BusError, MessageId, OutcomeUnknown, Unavailable
 
 if TYPE_CHECKING:
@@ -130,10 +132,10 @@ class Group(Items[Item]):
     async def ack(self, *messages: Message[Any]) -> None:
         """Marks messages as done: no consumer gets them again. They stay in the history as long as the rule says."""
         ids = [message.id for message in messages if message.id is not None]
-        if ids:
-            await self._say("BUS.ACK", *[id_.to_bytes() for id_ in ids])
-        for id_ in ids:
-            self._held.pop(id_, None)
+        for some in _parts(ids):
+            await self._say("BUS.ACK", *[id_.to_bytes() for id_ in some])
+            for id_ in some:
+                self._held.pop(id_, None)
 
     async def close(self) -> None:
         """Idempotent. Messages that are not acknowledged go to other consumers at once."""
@@ -209,11 +211,17 @@ class Group(Items[Item]):
         while True:
             await asyncio.sleep(self._lost_ms / 3000)
             with suppress(BusError):
-                if self._held:
-                    ids = [id_.to_bytes() for id_ in self._held]
+                for some in _parts(list(self._held)):
+                    ids = [id_.to_bytes() for id_ in some]
                     await self._say("XCLAIM", self._consumer, 0, *ids, "JUSTID")
                 await self._say("BUS.ACK")  # so finished messages leave a quiet channel too, when they are too old
 
     async def _say(self, verb: str, *words: str | bytes | int) -> Any:
         """A command about the group, which may be repeated."""
         return await self._bus.execute(*verb.split(), self._channel, self._group, *words, is_read=True)
+
+
+def _parts(ids: Sequence[MessageId]) -> Iterator[Sequence[MessageId]]:
+    """Splits ids into parts that one command can take."""
+    for at in range(0, len(ids), WRITE_ITEMS_MAX):
+        yield ids[at : at + WRITE_ITEMS_MAX]

@@ -15,6 +15,19 @@ Position: TypeAlias = MessageId | str | bytes
 PAGE_COUNT_FIRST = 16  # while the size of the messages is not known
 PAGE_COUNT_MAX = 4096
 RESTARTS_MAX = 8
+_SHRINK = 8  # a refused page has cost the node much work, so the next try asks for far less
+
+
+def is_too_large(error: Refused) -> bool:
+    """True if the node has refused a read because of the size of its reply."""
+    return error.reason.startswith("the reply would be too large")
+
+
+def smaller_count(count: int, error: Refused) -> int:
+    """Returns the COUNT with which a refused read is repeated. Raises the error if asking for less can't help."""
+    if count == 1 or not is_too_large(error):
+        raise error
+    return max(1, count // _SHRINK)
 
 
 async def read_channel(commander: Commander, words: tuple[bytes, ...], as_stream: tuple[bytes, ...]) -> Any:
@@ -53,14 +66,19 @@ async def _read_pages(
         wanted = count if limit is None else min(count, limit - len(found))
         overlap = 1 if found and not reverse else 0  # the last message again: if it is there, no later one is missing
         words = (verb, channel, start, end, b"COUNT", b"%d" % (wanted + overlap))
-        page = [message_of(name, entry) for entry in await read_channel(commander, (*words, b"CHANNEL"), words)]
+        try:
+            entries = await read_channel(commander, (*words, b"CHANNEL"), words)
+        except Refused as error:
+            count = smaller_count(wanted, error)
+            continue
+        page = [message_of(name, entry) for entry in entries]
         if overlap and (not page or page[0].id != found[-1].id):
             return None
         found += page[overlap:]
         if len(page) < wanted + overlap or len(found) == limit:
             return found
         start = (b"(" if reverse else b"") + cast(MessageId, found[-1].id).to_bytes()
-        count = _next_count(count, page)
+        count = _next_count(count, entries)
 
 
 def _end(position: Position) -> bytes:
@@ -81,7 +99,7 @@ def message_of(channel: str, entry: list[Any]) -> Message:
     return Message(channel, id_, b"", fields=dict(zip(flat[::2], flat[1::2], strict=True)))
 
 
-def _next_count(count: int, page: list[Message]) -> int:
+def _next_count(count: int, entries: list[list[Any]]) -> int:
     """Pages grow until they reach the wanted size, which is estimated from the last page."""
-    size = sum(len(message.payload) + 64 for message in page)
+    size = sum(sum(map(len, fields)) + 64 for _, fields in entries)
     return max(1, min(PAGE_COUNT_MAX, count * 4, count * CLIENT_PAGE_BYTES_TARGET // max(size, 1)))

@@ -43,6 +43,7 @@ from riverbus.messages import ID_MIN, MessageId, Unavailable
 HEARTBEAT_S = 1.0  # how often the node must show that it can reach a majority
 OUTAGE_WARNING_S = 60.0  # time between two warnings while no node serves a subscription
 ITEM_OVERHEAD_BYTES = 256  # memory of a buffered message besides its payload
+_GAP_CHANNEL = b"__riverbus__:gap"  # docs/reference/protocol-extensions.md
 
 _Weather = (ConnectionError, ConnectionLost, Unavailable)
 
@@ -389,8 +390,7 @@ class Subscription(Items[Item]):
             elif kind == b"bus.gap":
                 self._on_gap_push(items)
             elif kind == b"pmessage":
-                pattern, channel, payload = (push_text(items, at) for at in (1, 2, 3))
-                self._take_in(Message(name_from_bytes(channel), None, payload, name_from_bytes(pattern)))
+                self._on_pattern_message(items)
         except (ValueError, KeyError) as error:
             if self._connection is not None:
                 self._connection.close(f"the node broke the protocol: {error}")
@@ -411,6 +411,16 @@ class Subscription(Items[Item]):
             return
         self._positions[channel] = id_
         self._take_in(Message(self._names[channel], id_, payload))
+
+    def _on_pattern_message(self, items: list[Any]) -> None:
+        """Takes in a message that a pattern has matched, or the gap that it stands for."""
+        pattern = name_from_bytes(push_text(items, 1))
+        channel, payload = push_text(items, 2), push_text(items, 3)
+        if channel == _GAP_CHANNEL:
+            name, after, until = payload.rsplit(b" ", 2)
+            self._take_in(Gap(name_from_bytes(name), id_from_bytes(after), id_from_bytes(until), pattern))
+        else:
+            self._take_in(Message(name_from_bytes(channel), None, payload, pattern))
 
     def _on_gap_push(self, items: list[Any]) -> None:
         channel = push_text(items, 1)

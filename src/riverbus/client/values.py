@@ -63,7 +63,7 @@ class Gap(NamedTuple):
     """A subscription has missed some messages of `channel` for ever. Their ids are in (after, until].
 
     A pattern, or a channel of durability none, has no ids. Its gap has only the name, and means that the connection was
-    lost and messages may have been missed.
+    lost and messages may have been missed. But if a pattern is read too slowly, its gap has the channel and ids too.
     """
 
     channel: str | None

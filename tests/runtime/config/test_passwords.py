@@ -68,6 +68,16 @@ async def test_checks_go_on_in_a_thread_and_what_was_right_is_remembered(monkeyp
     known.close()
 
 
+async def test_the_logins_of_a_pool_share_one_check() -> None:
+    known = Passwords({"ann": read_slow(hash_slowly(b"pw"))}, lambda: None)
+    tried = [b"pw", b"no"] * 2 * passwords.PASSWORD_CHECKS_MAX
+    answers = [asyncio.get_running_loop().create_future() for _ in tried]
+    for password, answer in zip(tried, answers, strict=True):
+        known.check("ann", password, (), answer.set_result)
+    assert await asyncio.gather(*answers) == [password == b"pw" for password in tried]
+    known.close()
+
+
 def config(user: str) -> str:
     return f"[[user]]\n{user}\n"
 

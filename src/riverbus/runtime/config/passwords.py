@@ -2,6 +2,7 @@
 
 A long random password is safe as a SHA-256 digest. A password that a person made up needs scrypt, which is slow on
 purpose: a check takes about 50 ms and 16 MiB. It runs in a thread, and at most PASSWORD_CHECKS_MAX checks may wait.
+Logins with the same user and password share one check, as the connections of a pool all come at once.
 A password that was right once is remembered as a keyed digest, so that the next login is quick.
 
 A wrong password costs the same work for every user name, so nobody can find out which names exist.
@@ -109,7 +110,7 @@ class Passwords:
         self._known: dict[str, bytes] = {}  # keyed digests of right passwords, by user
         self._wrong: OrderedDict[bytes, None] = OrderedDict()  # keyed digests of wrong passwords
         self._thread: ThreadPoolExecutor | None = None
-        self._waiting = 0
+        self._waiting: dict[bytes, list[Callable[[bool | None], None]]] = {}  # the logins, by keyed digest
 
     def check(self, user: str, password: bytes, hashes: Sequence[str], done: Callable[[bool | None], None]) -> None:
         digest = hashlib.sha256(password).hexdigest()
@@ -127,7 +128,9 @@ class Passwords:
             done(True)
         elif keyed in self._wrong:
             done(False)
-        elif self._waiting >= PASSWORD_CHECKS_MAX:
+        elif keyed in self._waiting:
+            self._waiting[keyed].append(done)
+        elif len(self._waiting) >= PASSWORD_CHECKS_MAX:
             done(None)
         else:
             self._check_slowly(user, password, keyed, done)
@@ -136,12 +139,12 @@ class Passwords:
         loop = asyncio.get_running_loop()
         if self._thread is None:
             self._thread = ThreadPoolExecutor(1, "passwords")
-        self._waiting += 1
+        self._waiting[keyed] = [done]
         known = self.slow.get(user)
         future = loop.run_in_executor(self._thread, (known or _NOBODY).matches, password)
 
         def checked(ended: asyncio.Future[bool]) -> None:
-            self._waiting -= 1
+            logins = self._waiting.pop(keyed)
             if ended.cancelled():
                 return
             is_right = ended.result() and known is not None and known == self.slow.get(user)  # it may have changed
@@ -152,7 +155,8 @@ class Passwords:
                 if len(self._wrong) > _WRONG_MAX:
                     self._wrong.popitem(last=False)
             self._enter()
-            done(is_right)
+            for answer in logins:
+                answer(is_right)
 
         future.add_done_callback(checked)
 
