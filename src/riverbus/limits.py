@@ -335,6 +335,7 @@ DURABLE_NAMES_MAX = 16_384  # the names with a cursor in a shard; the longest un
 DURABLE_CURSORS_MAX = 65_536  # for a shard: a snapshot copies references to them at once, in a millisecond or two
 DURABLE_BYTES_MAX = 64 * MIB  # the memory of a shard's cursors, with the exact offsets of patterns
 DURABLE_CURSORS_PER_NAME_MAX = 1024  # in one shard
+DURABLE_LAPSED_MAX = 65_536  # expired or evicted cursors of a shard that still cause a gap: 16 MiB, in no budget
 DURABLE_TARGETS_MAX = 1024  # channels, patterns and shard channels of one connection with a durable name
 DURABLE_CONNECTIONS_MAX = 8  # below level 3, the offsets of so many connections of one name are remembered
 DURABLE_EXACT_MAX = 256  # a pattern saves the exact offset of so many channels a shard; with more, some come twice
@@ -450,6 +451,9 @@ APP_SPREAD_S = 2.0  # a change waits so long for nodes and gateways that are beh
 
 # Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
 WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it
+WEB_START_S = 10.0  # a client has signed in and subscribed by then, as it does after each reconnect
+WEB_OVERSIZED_STARTS_MAX = 2  # such starts of one address with an oversized message; the next is told not to reconnect
+WEB_OVERSIZED_APART_S = 60.0  # after such a pause they are counted anew. pusher-js comes back each second
 WEB_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own
 WEB_EVENT_LENGTH_MAX = 200
 WEB_EVENT_BYTES_MAX = 10 * KIB  # an app may set another limit

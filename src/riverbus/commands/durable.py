@@ -47,7 +47,8 @@ class DurableOffset(NamedTuple):
 class DurableOpen(NamedTuple):
     """A connection of this name begins. Reply: for each target [its DurableOffset, is it an old cursor?].
 
-    A target without a cursor gets one at the shard's current offset.
+    A target without a cursor gets one at the shard's current offset. If an earlier cursor has lapsed, and the
+    subscriber has not been told yet, the id of that cursor is a third element (core/state/cursors.py).
     """
 
     user: Name

@@ -116,7 +116,15 @@ class Engine(CoreBase):
         self.mark, self._dirty, self._group_commit = self.turns.mark, self.turns.dirty, self.turns.group_commit
         self.deadline, self._rounds = self.turns.deadline, self.turns.rounds
         self.maintenance = Maintenance(
-            settings, self.shards, links, self.timers, self.clocks, self.disk, self._ask, self.unready
+            settings,
+            self.shards,
+            links,
+            self.timers,
+            self.clocks,
+            self.disk,
+            self._ask,
+            self.unready,
+            self.registry.counters,
         )
         self.intake = Intake(self.shards, self.turns, self.disk)
         self.forwarder = ScriptForwarder(self.registry, self.shards, self.members, links, self.turns, settings.origin)

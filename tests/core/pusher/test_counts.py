@@ -112,3 +112,17 @@ def test_channels_that_a_stranger_joins_and_leaves_do_not_pile_up(make_node, mon
     node.advance(1.0)
     node.settle()
     assert counts(page) == [1]
+
+
+def test_a_client_whose_socket_was_full_gets_the_count_afterwards(make_node) -> None:
+    node = make_node()
+    page = Page(edge_of(node), COUNTED)
+    page.join("chat", "ann")
+    node.settle()
+    page.session.on_blocked()
+    node.advance(1.0)
+    node.settle()
+    assert counts(page) == []
+    page.session.on_writable()
+    node.settle()
+    assert counts(page) == [1]

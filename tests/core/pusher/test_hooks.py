@@ -359,3 +359,50 @@ def test_whatever_a_webhook_answers_it_gets_each_hook_in_order(shape, steps: lis
                 came.setdefault(event["channel"], []).append(event["name"].removeprefix("channel_"))
             seen.add(name)
     assert came == made
+
+
+def test_a_stuck_webhook_loses_its_own_oldest_hooks_and_none_of_another(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(presence, "HOOKS_MAX", 6)
+    pusher, poster, app = edge_with(node, *[Webhook(url=url, events=("client_event",)) for url in (URL, OTHER)])
+    page = Page(pusher, app)
+    page.join_as("private-room", None)
+    taken, stuck = [], []
+    for number in range(9):
+        page.session.handle([ClientEvent(f"client-{number}", "private-room", msgspec.Raw(b"{}"))])
+        node.settle()
+        for (url, _, body), done in zip(poster.requests, poster.waiting, strict=True):
+            if url == URL:
+                stuck.append(done)
+            else:
+                taken += msgspec.json.decode(body)["events"]
+                done(TAKEN)
+        poster.requests, poster.waiting = [], []
+    assert [event["event"] for event in taken] == [f"client-{number}" for number in range(9)]
+    poster.waiting = stuck
+    poster.answer(is_taken=False)
+    assert [event["event"] for event in settle_all(node, poster)] == ["client-6", "client-7", "client-8"]
+    assert node.registry.counters.dropped[HOOK_REFUSED] == 6
+    assert node.registry.counters.last_dropped[HOOK_REFUSED] == URL
+    assert not waiting(node)
+
+
+def test_a_hook_is_still_tried_after_most_of_a_day(node: FakeNode) -> None:
+    pusher, poster, app = edge_with(node, Webhook(url=URL, retry_s=86_400.0))
+    Page(pusher, app).join("chat", "ann")
+    node.settle()
+    [job] = pusher.hooks._receivers[0].lines[b"1:chat"]
+    job.tries = 1200
+    poster.answer(is_taken=False)
+    node.advance(limits.HOOK_RETRY_S_MAX)
+    assert len(poster.take()) == 2
+
+
+def test_a_cache_miss_beyond_the_rate_of_hooks_is_counted(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "HOOKS_SEEN_PER_SECOND", 1)
+    pusher, poster, app = edge_with(node, Webhook(url=URL, events=("cache_miss",)))
+    for channel in ("cache-a", "cache-b"):
+        Page(pusher, app).join_as(channel, None)
+    assert len(settle_all(node, poster)) == 1
+    assert node.registry.counters.dropped[HOOK_REFUSED] == 1

@@ -347,3 +347,15 @@ def test_a_client_that_answers_only_ping_frames_stays_on_a_busy_channel(node, na
     assert not client.output.is_closed
     assert len(client.heard) == 300
     assert not name or len(client.session.asked) <= 4
+
+
+def test_a_client_for_whose_name_there_is_no_room_is_told(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("riverbus.core.state.web_offsets.WEB_OFFSETS_MAX", 1)
+    pusher = attending.edge_of(node)
+    codes = []
+    for name in ("first", "second"):
+        page = attending.Page(pusher, name=name)
+        page.session.greet({})
+        node.settle()
+        codes.append([data["code"] for event, data in page.take() if event == "pusher:error"])
+    assert codes == [[], [4302]]

@@ -15,7 +15,7 @@ from riverbus.commands import (
     further,
     whole_ms,
 )
-from riverbus.core.model.levels import LEVEL
+from riverbus.core.model.levels import LAPSED_CURSORS, LEVEL
 from riverbus.core.state import cursors
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.core.state.restore import Restore
@@ -63,7 +63,8 @@ def test_a_cursor_lasts_from_its_last_save_and_ends_with_the_subscription(shard:
     shard.do(save(1, C, at(50)))
     shard.tick(KEEP_MS - 1)
     now = [[*whole_ms(shard.at_ms - 1)], []]
-    assert shard.do(opening(2, C, P)) == [[[[50, 0], []], True], [now, False]]
+    lapsed = [[*whole_ms(START_MS - 1)]] if shard.machine.level >= LAPSED_CURSORS else []
+    assert shard.do(opening(2, C, P)) == [[[[50, 0], []], True], [now, False, *lapsed]]
     shard.do(save(2, C, None))
     assert shard.do(opening(3, C)) == [[[[0, 0], []], False]]
 
@@ -195,3 +196,20 @@ def test_a_cursor_of_the_level_before_goes_on_with_one_place() -> None:
     shard.do(LevelSet(LEVEL))
     shard.do(save(1, C, at(55)))
     assert shard.machine.keyspace.cursors.names[b"default", b"n"][C].offsets == {1: at(70)}
+
+
+@pytest.mark.parametrize(("at_level", "remembered"), [(LAPSED_CURSORS - 1, 0), (LAPSED_CURSORS, 2)])
+def test_the_newest_lapses_are_kept_and_are_in_a_snapshot(
+    at_level: int, remembered: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cursors, "DURABLE_CURSORS_PER_NAME_MAX", 1)
+    monkeypatch.setattr(cursors, "DURABLE_LAPSED_MAX", 2)
+    shard = Shard(level=at_level)
+    for number in range(5):
+        shard.do(save(1, DurableTarget("channel", b"%d" % number), at(number)))
+    lapsed = shard.machine.keyspace.cursors.lapsed
+    assert [id_.ms for id_ in lapsed.values()] == [2, 3][:remembered]
+    writer, restore = shard.machine.begin_snapshot(), Restore(FOREVER)
+    while (piece := writer.next_slice(300)) is not None:
+        restore.feed(piece)
+    assert restore.finish().keyspace.cursors.lapsed == lapsed

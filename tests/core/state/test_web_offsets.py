@@ -15,11 +15,13 @@ from riverbus.commands import (
     HooksSeen,
     PresenceMember,
     PresenceUpdate,
+    QueueHooks,
     WebClientLeft,
     WebClientOpen,
     WebClientsAt,
     WebClientsLost,
 )
+from riverbus.core.model.levels import NEWEST_HOOKS
 from riverbus.core.model.presence import WebOffset
 from riverbus.core.model.rules import Rules
 from riverbus.core.state import presence, web_offsets
@@ -96,13 +98,22 @@ def test_hooks_that_are_written_again_are_queued_once_and_leave_half_of_the_room
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(presence, "HOOKS_MAX", 6)
-    shard = Shard()
+    shard = Shard(level=NEWEST_HOOKS - 1)
     hooks = (Hook("client_event", b"c"),) * 2
     assert [shard.do(HooksSeen(1, 1, hooks)) for _ in range(2)] == [2, 0]
     assert shard.do(HooksSeen(1, 2, hooks)) == 0
     assert shard.do(HooksSeen(2, 1, hooks[:1])) == 1
     assert shard.do(HooksSeen(1, 1, hooks)) == 0
     assert (len(shard.machine.keyspace.hooks.waiting), shard.machine.keyspace.hooks.dropped) == (3, 2)
+
+
+def test_new_client_events_evict_older_ones_and_no_hook_about_presence(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(presence, "HOOKS_MAX", 6)
+    shard = Shard()
+    shard.do(QueueHooks((Hook("member_added", b"c"),) * 3))
+    hooks = (Hook("client_event", b"c"),) * 2
+    assert [shard.do(HooksSeen(1, sequence, hooks)) for sequence in (1, 1, 2, 3)] == [2, 0, 2, 2]
+    assert list(shard.machine.keyspace.hooks.waiting) == [1, 2, 3, 7, 8, 9]
 
 
 def test_a_new_number_of_subscribers_is_a_hook_and_so_is_none_when_the_last_page_has_gone(shard: Shard) -> None:

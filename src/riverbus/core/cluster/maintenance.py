@@ -26,6 +26,7 @@ from riverbus.core.consensus.conf_change import read_group
 from riverbus.core.consensus.disk_watch import DiskWatch
 from riverbus.core.consensus.shard import Settings, Shard
 from riverbus.core.loop.timers import Timers
+from riverbus.core.model.counters import CURSORS_EVICTED, Counters
 from riverbus.core.model.levels import ADDED_APPS, LINKS, MEMBERSHIP
 from riverbus.core.model.presence import notified_count
 from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
@@ -53,6 +54,7 @@ class Maintenance:
     _disk: DiskWatch
     _ask: AskNodes
     _unready: Callable[[], list[str]]  # why this node can't serve now
+    _counters: Counters
 
     def __post_init__(self) -> None:
         self._next_at = self._unstalled_at = 0.0
@@ -70,6 +72,7 @@ class Maintenance:
         self.sweeper = Sweeper(self._shards, self._settings.storage, self._timers, self._clocks)
         self._departed = Departed()
         self._rules_proposed: dict[int, int] = {}  # by shard: the term in which this leader proposed its rules
+        self._evicted: dict[int, int] = {}  # by shard: how many cursors its replica had evicted a period ago
         self._clock_entry_at: dict[int, float] = {}  # by shard
         self._resting: dict[int, int] = {}  # by shard: an applied index at which nothing expires in this period
         self._snapshot_since: dict[tuple[int, int], tuple[int, float]] = {}  # by shard and peer: index, first seen
@@ -203,6 +206,7 @@ class Maintenance:
         self._say(self._health._replace(is_writable=is_writable))
         has_moved = self._health.stage == Stage.LEAVES  # then drain.py hands over
         for shard in self._shards:
+            self._count_evictions(shard)
             if not shard.replica.is_leader:
                 self._leads_since.pop(shard.number, None)
                 self._departed.forget(shard)
@@ -218,6 +222,13 @@ class Maintenance:
                 self._maybe_raise_level(shard)
             has_moved = has_moved or self._maybe_transfer(shard, is_writable)
             self._maybe_send_snapshot_again(shard)
+
+    def _count_evictions(self, shard: Shard) -> None:
+        """Counts the durable cursors evicted in the last period. Only the leader does, so each counts once."""
+        evicted = shard.replica.machine.keyspace.cursors.dropped  # it begins anew with a snapshot
+        if shard.replica.is_leader:
+            self._counters.dropped[CURSORS_EVICTED] += max(evicted - self._evicted.get(shard.number, 0), 0)
+        self._evicted[shard.number] = evicted
 
     def _maybe_propose_clock(self, shard: Shard) -> None:
         now, machine = self._timers.now, shard.replica.machine

@@ -271,6 +271,7 @@ ANSWERS: dict[type, Callable[[StateMachine, Any, int], object]] = {
         machine.keyspace.hooks.after(query.after),
         machine.keyspace.hooks.dropped,
     ),
+    queries.EvictedHooks: lambda machine, query, _: machine.keyspace.hooks.last_evicted(query.count),
     queries.SubscriberLag: _subscriber_lag,
     queries.ChangedChannels: _changed_channels,
 }

@@ -60,6 +60,8 @@ LOADED_SCRIPTS = 11  # adds the table of the scripts of SCRIPT LOAD
 MARKED_OFFSETS = 11  # from this level on, an HTTP offset names its stream if an earlier one may have had its id
 LONG_APPENDS = 11  # from this level on, an append over HTTP may have more than OLD_STREAM_MESSAGES_MAX messages
 LASTING_PRODUCERS = 11  # from this level on, producers over HTTP, of XADD IDMP and of runs don't push each other out
+LAPSED_CURSORS = 11  # from this level on, a durable cursor that expires or is evicted leaves its id, for a gap
+NEWEST_HOOKS = 11  # from this level on, a new hook for a client event or a cache miss evicts the oldest
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"
 

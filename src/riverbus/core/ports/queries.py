@@ -138,6 +138,12 @@ class QueuedHooks(Query[tuple[list[tuple[int, Hook]], int]]):
     after: int
 
 
+class EvictedHooks(Query[list[int]]):
+    """The numbers of the last `count` webhook events that made room for newer ones."""
+
+    count: int
+
+
 class SubscriberLag(Query[tuple[float, float | None] | None]):
     """How many seconds a subscriber is behind, and in how many it loses messages, if ever. None: it is not behind."""
 

@@ -15,7 +15,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus.commands import Hook, HooksSeen, Publish, QueueHooks
-from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE
+from riverbus.core.model.counters import CLIENT_EVENTS_FAST, EVENT_LARGE, HOOK_REFUSED, Counters
 from riverbus.core.model.levels import AT_HOME
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Backend
@@ -114,9 +114,10 @@ class Sightings:
     take it in time, or if it exceeds the rate that webhooks could take. Then no client sees its event either.
     """
 
-    def __init__(self, backend: Backend, origin: int) -> None:
+    def __init__(self, backend: Backend, counters: Counters, origin: int) -> None:
         """`origin` is this process's boot id, which names it in the log."""
         self._backend = backend
+        self._counters = counters
         self._origin = origin
         self._gathered: defaultdict[int, deque[_Sighting]] = defaultdict(deque)  # by shard
         self._writing: dict[int, tuple[int, list[_Sighting]]] = {}  # by shard: the write's number and its hooks
@@ -165,6 +166,8 @@ class Sightings:
         if is_known:
             self._missed = {name: until for name, until in self._missed.items() if until > now}
             self._missed[channel] = now + limits.CACHE_MISS_S
+        else:
+            self._counters.dropped[HOOK_REFUSED] += 1
         for notify in self._missing.pop(channel):
             notify()
 

@@ -87,13 +87,22 @@ class SubscriberCounts:
         frames: dict[str, bytes] = {}
         for (space, _, _), sessions in self._registry.fanout.receiving([channel]):
             for session in sessions if space == "bus" else ():
-                if not isinstance(session, WebSession) or session.is_blocked:
+                if not isinstance(session, WebSession):
+                    continue
+                if session.is_blocked:
+                    session.missed_counts[channel] = None
                     continue
                 if (frame := frames.get(session.encoder.key)) is None:
-                    name = channel[len(session.app.prefix) :].decode()
-                    frame = session.encoder.notice(Notice(COUNT, {"subscription_count": count}, name))
-                    frames[session.encoder.key] = frame
+                    frame = frames[session.encoder.key] = _frame(session, channel, count)
                 session.send(frame)
+
+    def on_writable(self, session: WebSession) -> None:
+        """Sends the latest counts to a client that missed some while its socket was full."""
+        missed, session.missed_counts = session.missed_counts, {}
+        for channel in missed:
+            count, _ = self._sent.get(channel, (0, 0.0))  # 0: the next poll sends it to all
+            if count and channel in session.subscribed["bus"]:
+                session.send(_frame(session, channel, count))
 
     # --- webhooks -----------------------------------------------------------------------------------------------------
 
@@ -125,3 +134,8 @@ class SubscriberCounts:
             for at in range(0, len(some), limits.PRESENCE_UPDATE_MAX):
                 command = CountSubscribers(tuple(some[at : at + limits.PRESENCE_UPDATE_MAX]))
                 write(self._backend, shard, command, level=AT_HOME)
+
+
+def _frame(session: WebSession, channel: bytes, count: int) -> bytes:
+    name = channel[len(session.app.prefix) :].decode()
+    return session.encoder.notice(Notice(COUNT, {"subscription_count": count}, name))

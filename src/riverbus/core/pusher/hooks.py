@@ -30,7 +30,7 @@ from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.model.counters import HOOK_REFUSED
 from riverbus.core.model.glob import Glob, literal
 from riverbus.core.ports.interfaces import Done
-from riverbus.core.ports.queries import QueuedHooks
+from riverbus.core.ports.queries import EvictedHooks, QueuedHooks
 from riverbus.core.pusher.debug_log import DebugLog
 from riverbus.core.pusher.ports import HookAnswer, Poster, write
 from riverbus.core.pusher.redaction import redacted_answer
@@ -49,7 +49,7 @@ EVENTS = (
     "subscription_count",
 )
 _POLL_S = 1.0
-_NO_EPOCH = -1  # the `epoch` of a hook whose webhook was removed
+_NO_EPOCH = -1  # the `epoch` of a hook that was evicted, or whose webhook was removed
 _SENT_S = 0.25  # the time between two entries that say which hooks have arrived
 
 
@@ -70,6 +70,7 @@ class _Job(msgspec.Struct, eq=False):
     event: bytes
     began_at: float
     tries: int = 0
+    is_in_flight: bool = False
 
 
 class _Posted(msgspec.Struct):
@@ -96,6 +97,7 @@ class _Receiver:
     """A webhook, and what waits for it by channel.
 
     A channel has a line while it has hooks. It is in a queue unless its first hooks are in flight or await a retry.
+    A line that evictions have emptied stays until its turn.
     """
 
     def __init__(self, app: App, webhook: Webhook) -> None:
@@ -127,7 +129,7 @@ class Hooks:
         self._checking: set[int] = set()
         self._seen: dict[int, int] = {}  # by shard that this node leads: the number of the last hook read
         self._epochs: dict[int, int] = {}
-        self._open: dict[tuple[int, int], int] = {}  # by shard and number: how many webhooks still want it
+        self._open: dict[tuple[int, int], dict[_Receiver, _Job]] = {}  # by shard and number: its unfinished jobs
         self._sent: dict[int, list[int]] = {}  # by shard: finished hooks that the log still has
         self._dropped: dict[int, int] = {}  # by shard: how many hooks its log had no room for, as last counted
         self._is_polling = self._is_flush_due = False
@@ -154,9 +156,10 @@ class Hooks:
             self._poll_again()
 
     def _hand_over(self, gone: Sequence[_Receiver], new: Sequence[_Receiver]) -> None:
-        for job in [job for receiver in gone for line in receiver.lines.values() for job in line if self._is_ours(job)]:
-            self._open[job.shard, job.number] -= 1
-            job.epoch = _NO_EPOCH
+        for receiver in gone:
+            for job in filter(self._is_ours, chain.from_iterable(receiver.lines.values())):
+                del self._open[job.shard, job.number][receiver]
+                job.epoch = _NO_EPOCH
         for shard, seen in self._seen.items():
             for number, hook in self._backend.query(shard, QueuedHooks(0))[0]:
                 if number <= seen and (shard, number) in self._open:
@@ -179,7 +182,8 @@ class Hooks:
                 self._forget(shard)
                 continue
             hooks, dropped = self._backend.query(shard, QueuedHooks(self._seen.get(shard, 0)))
-            self._counters.dropped[HOOK_REFUSED] += max(dropped - self._dropped.get(shard, dropped), 0)
+            if (more := dropped - self._dropped.get(shard, dropped)) > 0:
+                self._on_dropped(shard, more)
             self._dropped[shard] = dropped
             for number, hook in hooks:
                 if self._may_lack_app(shard, number, hook):
@@ -190,6 +194,16 @@ class Hooks:
         due, self._due = self._due, {}
         for receiver in due:
             self._pump(receiver)
+
+    def _on_dropped(self, shard: int, count: int) -> None:
+        """Counts hooks for which the log had no room, and gives up their jobs: so its limits hold here too."""
+        self._counters.dropped[HOOK_REFUSED] += count
+        for number in self._backend.query(shard, EvictedHooks(count)):
+            for receiver, job in self._open.pop((shard, number), {}).items():
+                self._counters.last_dropped[HOOK_REFUSED] = redacted_url(receiver.webhook.url)
+                job.epoch = _NO_EPOCH
+                if not job.is_in_flight:
+                    receiver.lines[job.channel].remove(job)
 
     def _may_lack_app(self, shard: int, number: int, hook: Hook) -> bool:
         """A hook without a webhook is dropped. But this node may lead its shard, and be behind in the one with apps."""
@@ -223,19 +237,19 @@ class Hooks:
         """Queues a hook for all webhooks that want it, or only for those in `some`."""
         of_app = chain.from_iterable(self._by_prefix.matching(hook.channel))
         receivers = [each for each in of_app if (some is None or each in some) and each.is_for(hook)]
-        self._open[shard, number] = self._open.get((shard, number), 0) + len(receivers)
+        jobs = self._open.setdefault((shard, number), {})
         for receiver in receivers:
             name = hook.channel[len(receiver.app.prefix) :].decode(errors="replace")
             event = b'{"name":%b,"channel":%b' % (msgspec.json.encode(hook.name), msgspec.json.encode(name))
             event += b"," * (len(hook.more) > 2) + hook.more[1:]
             job = _Job(hook.channel, shard, number, self._epochs.get(shard, 0), event, self._backend.time())
-            line = receiver.lines.setdefault(hook.channel, deque())
-            if not line:
+            if hook.channel not in receiver.lines:
+                receiver.lines[hook.channel] = deque()
                 receiver.ready.channels.append(hook.channel)
-            line.append(job)
+            receiver.lines[hook.channel].append(job)
+            jobs[receiver] = job
             self._due[receiver] = None
-        if not self._open[shard, number]:
-            self._settle(shard, number)
+        self._maybe_settle(shard, number)
 
     # --- posting ------------------------------------------------------------------------------------------------------
 
@@ -263,6 +277,7 @@ class Hooks:
             if not line:
                 del receiver.lines[channel]
             for job in islice(line, most - len(jobs)):
+                job.is_in_flight = True
                 jobs.append(job)
                 size += len(job.event)
                 if size >= limits.HOOK_BODY_BYTES_MAX:
@@ -301,6 +316,7 @@ class Hooks:
             receiver.refusals += 1
         waiting: dict[bytes, int] = {}  # channels whose first hook must be tried again, with its tries so far
         for job in jobs:
+            job.is_in_flight = False
             job.tries += 1
             is_late = now - job.began_at >= receiver.webhook.retry_s
             if job.channel in waiting or not (is_taken or is_late or not self._is_ours(job)):
@@ -308,7 +324,8 @@ class Hooks:
                 continue
             receiver.lines[job.channel].popleft()
             if self._is_ours(job):
-                self._settle(job.shard, job.number)
+                del self._open[job.shard, job.number][receiver]
+                self._maybe_settle(job.shard, job.number)
                 if not is_taken:
                     self._counters.drop(HOOK_REFUSED, redacted_url(receiver.webhook.url))
         for channel in dict.fromkeys([job.channel for job in jobs]):
@@ -317,7 +334,7 @@ class Hooks:
             elif (tries := waiting.get(channel)) is None:
                 queue.channels.append(channel)
             else:
-                pause_s = min(2.0 ** (tries - 1), limits.HOOK_RETRY_S_MAX)
+                pause_s = min(1 << (tries - 1), limits.HOOK_RETRY_S_MAX)  # a float would overflow within a day
                 self._backend.schedule(now + pause_s, partial(self._retry, receiver, queue, channel))
         self._pump(receiver)
 
@@ -346,11 +363,11 @@ class Hooks:
 
     # --- what need not be posted any more -----------------------------------------------------------------------------
 
-    def _settle(self, shard: int, number: int) -> None:
-        left = self._open.pop((shard, number)) - 1
-        if left > 0:
-            self._open[shard, number] = left
+    def _maybe_settle(self, shard: int, number: int) -> None:
+        """Lets the log remove a hook, unless a webhook still wants it."""
+        if self._open[shard, number]:
             return
+        del self._open[shard, number]
         self._sent.setdefault(shard, []).append(number)
         self._flush_later()
 

@@ -34,6 +34,7 @@ from riverbus.messages.pusher import Failure
 _RETRY_MS = 1000
 _OPEN_PINGS_MAX = 4  # a client may stay for ever by answering ping frames alone
 _AWAY_S = limits.WEB_AWAY_MS / 1000
+_NO_ROOM = Failure(4302, "this client won't resume: too many clients resume by name")
 
 
 class NamedSession(WebSession):
@@ -217,6 +218,8 @@ class Returns(Checkpoints[NamedSession]):
             self._try_again(session, greet)  # an earlier connection of the client came to the log later than this one
             return
         greet()
+        if offset is None:
+            session.fail(_NO_ROOM)
 
     def _offset_of(self, session: NamedSession) -> WebOffset | None:
         """The client's offset in the log. None if the log had no room, or the client has connected elsewhere since."""

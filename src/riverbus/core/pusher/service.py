@@ -63,7 +63,7 @@ class PusherService:
         self.tokens = Tokens(lambda: registry.backend.view.revocations)
         self.debug = DebugLog(registry, origin, lambda app_id: self.by_id.get(app_id))
         self.hooks = Hooks(registry, self.catch_up, self.debug)
-        self.sightings = Sightings(registry.backend, origin)
+        self.sightings = Sightings(registry.backend, registry.counters, origin)
         self.presence = Presence(registry, origin)
         self.users = SignedIn(self.presence, registry.backend)
         self.counts = SubscriberCounts(registry)
@@ -272,6 +272,8 @@ class PusherService:
         if session.missed_members:
             self.users.on_writable(session)
             self.presence.on_writable(session)
+        if session.missed_counts:
+            self.counts.on_writable(session)
 
     def on_subscribed(self, session: WebSession, channel: bytes) -> None:
         """A client has subscribed to a channel without members."""

@@ -42,6 +42,7 @@ class WebSession(Subscriber):
         "is_pinged",
         "joining",
         "member_of",
+        "missed_counts",
         "missed_members",
         "postponed",
         "pusher",
@@ -87,6 +88,7 @@ class WebSession(Subscriber):
         # Channels in which the client missed a change of members, as its socket was full. An empty name stands for the
         # watchlist.
         self.missed_members: dict[bytes, None] = {}
+        self.missed_counts: dict[bytes, None] = {}  # likewise, those in which it missed a count of subscribers
         self.second = NOTHING  # counts its client events
 
     @property

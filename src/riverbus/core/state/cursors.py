@@ -9,24 +9,32 @@ opens the cursor begins at the earliest offset, and the others are forgotten.
 
 A cursor expires `keep_ms` after the last report, by the time of the entries. If a limit is exceeded, the user whose
 cursors take the most memory loses those that were untouched for longest. They are counted.
+
+From level LAPSED_CURSORS on, a cursor that expires or is evicted leaves its id behind, under a digest of its names. So
+a subscriber that comes back is told of the gap. The id stays until a report beyond it shows that the gap has arrived.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from functools import reduce
+from hashlib import blake2b
 from typing import NamedTuple
 
 import msgspec
 
 from riverbus.commands import DurableCursor, DurableOffset, DurableOpen, DurableSave, DurableTarget, earlier, further
+from riverbus.core.model.levels import AT_HOME, LAPSED_CURSORS
 from riverbus.limits import (
     DURABLE_BYTES_MAX,
     DURABLE_CONNECTIONS_MAX,
     DURABLE_CURSORS_MAX,
     DURABLE_CURSORS_PER_NAME_MAX,
+    DURABLE_LAPSED_MAX,
     DURABLE_NAMES_MAX,
 )
+from riverbus.messages import MessageId
 
 NAME_COST, CURSOR_COST, OFFSET_COST, EXACT_COST = 300, 300, 200, 150
 SWEEP_NAMES = 4  # names that each write checks for expired cursors, the longest untouched ones
@@ -72,32 +80,44 @@ class Cursors:
     def __init__(self) -> None:
         self.names: dict[Owner, dict[DurableTarget, Cursor]] = {}  # in both, the longest untouched comes first
         self._users: dict[bytes, UserCursors] = {}
+        self.lapsed = OrderedDict[bytes, MessageId]()  # by `_digest`, the oldest first; outside of `memory`
         self.count = 0
         self.dropped = 0
         self.memory = 0
 
-    def open(self, command: DurableOpen, time_ms: int, now: Callable[[DurableTarget], DurableOffset]) -> list[object]:
+    def open(
+        self, command: DurableOpen, time_ms: int, level: int, now: Callable[[DurableTarget], DurableOffset]
+    ) -> list[object]:
         """See DurableOpen. `now` gives the offset of a subscriber that has received everything."""
         owner = (command.user, command.durable)
         replies: list[object] = []
         for target in command.targets:
             offsets = self._offsets(owner, target, time_ms)
+            has_expired = not offsets and target in self.names.get(owner, ())
+            if has_expired:
+                self._note_lapse(owner, target, level)
             offset = reduce(earlier, offsets.values()) if offsets else now(target)
             self._put(owner, target, Cursor(time_ms + command.keep_ms, {command.token: offset}))
-            replies.append([offset, bool(offsets)])
-        self._tidy(time_ms)
+            self._trim_name(owner, level)
+            reply: list[object] = [offset, bool(offsets)]
+            if (lapsed_at := self.lapsed.get(_digest(owner, target))) is not None:
+                reply.append(lapsed_at)
+            replies.append(reply)
+        self._tidy(time_ms, level)
         return replies
 
-    def save(self, command: DurableSave, time_ms: int, has_one_offset: bool) -> int:
-        """`has_one_offset`: the log is at level AT_HOME."""
+    def save(self, command: DurableSave, time_ms: int, level: int) -> int:
         for cursor in command.cursors:
-            self._save(cursor, time_ms, has_one_offset)
-        self._tidy(time_ms)
+            self._save(cursor, time_ms, level)
+        self._tidy(time_ms, level)
         return self.count
 
-    def _save(self, command: DurableCursor, time_ms: int, has_one_offset: bool) -> None:
+    def _save(self, command: DurableCursor, time_ms: int, level: int) -> None:
         user, durable, token, keep_ms, target, offset = command
         owner = (user, durable)
+        has_one_offset = level >= AT_HOME
+        if self.lapsed:
+            self._maybe_forget_lapse(_digest(owner, target), offset)
         if offset is None:
             cursor = self.names.get(owner, {}).get(target)
             if cursor is not None and (token in cursor.offsets or not has_one_offset):
@@ -113,6 +133,7 @@ class Cursors:
             del offsets[next(iter(offsets))]
             self.dropped += 1
         self._put(owner, target, Cursor(time_ms + keep_ms, offsets))
+        self._trim_name(owner, level)
 
     def _offsets(self, owner: Owner, target: DurableTarget, time_ms: int) -> Mapping[int, DurableOffset]:
         """Empty if the cursor is missing or has expired."""
@@ -124,6 +145,27 @@ class Cursors:
         for held in self.names.values():
             for target, cursor in held.items():
                 held[target] = Cursor(cursor.expire_ms + pause_ms, cursor.offsets)
+
+    # --- cursors that have lapsed -------------------------------------------------------------------------------------
+
+    def _lapse(self, owner: Owner, target: DurableTarget, level: int) -> None:
+        """Removes a cursor that its subscriber has not given up."""
+        self._note_lapse(owner, target, level)
+        self._remove(owner, target)
+
+    def _note_lapse(self, owner: Owner, target: DurableTarget, level: int) -> None:
+        """Remembers the id of a cursor, unless an earlier gap is still to be reported."""
+        if level < LAPSED_CURSORS:
+            return
+        offsets = self.names[owner][target].offsets.values()
+        self.lapsed.setdefault(_digest(owner, target), min(offset.id for offset in offsets))
+        if len(self.lapsed) > DURABLE_LAPSED_MAX:
+            self.lapsed.popitem(last=False)
+
+    def _maybe_forget_lapse(self, digest: bytes, reported: DurableOffset | None) -> None:
+        """Forgets a lapse if its subscriber has unsubscribed, or has come further."""
+        if digest in self.lapsed and (reported is None or reported.id > self.lapsed[digest]):
+            del self.lapsed[digest]
 
     # --- the table ----------------------------------------------------------------------------------------------------
 
@@ -147,9 +189,13 @@ class Cursors:
             self._charge(user, -old.memory)
         held[target] = cursor
         self._charge(user, cursor.memory)
+
+    def _trim_name(self, owner: Owner, level: int) -> None:
+        """Evicts the longest untouched cursor of a name that has too many."""
+        held = self.names[owner]
         if len(held) > DURABLE_CURSORS_PER_NAME_MAX:
             self.dropped += 1
-            self._remove(owner, next(iter(held)))
+            self._lapse(owner, next(iter(held)), level)
 
     def _remove(self, owner: Owner, target: DurableTarget) -> None:
         user = self._users[owner[0]]
@@ -168,18 +214,18 @@ class Cursors:
         user.memory += size
         self.memory += size
 
-    def _tidy(self, time_ms: int) -> None:
+    def _tidy(self, time_ms: int, level: int) -> None:
         """Removes expired cursors, and then the first ones of the largest user while there are too many."""
         names = self.names
         for owner in [name for name, _ in zip(names, range(SWEEP_NAMES), strict=False)]:
             held = names[owner]
             for target in [target for target, cursor in held.items() if cursor.expire_ms <= time_ms]:
-                self._remove(owner, target)
+                self._lapse(owner, target, level)
         while names and self._is_too_much():
             largest = max(self._users, key=lambda user: (self._users[user].memory, user))
             owner = next(iter(self._users[largest].owners))
             self.dropped += 1
-            self._remove(owner, next(iter(names[owner])))
+            self._lapse(owner, next(iter(names[owner])), level)
 
     def _is_too_much(self) -> bool:
         is_too_many = len(self.names) > DURABLE_NAMES_MAX or self.count > DURABLE_CURSORS_MAX
@@ -198,6 +244,8 @@ class Cursors:
             if not offsets or any(token in before for token, _ in offsets):
                 raise ValueError(f"an offset of {durable!r} is there twice, or there is none")
             self._put((user, durable), target, Cursor(expire_ms, {**before, **dict(offsets)}))
+            if len(self.names[user, durable]) > DURABLE_CURSORS_PER_NAME_MAX:
+                raise ValueError(f"{durable!r} has too many cursors")
 
     def invariants(self) -> None:
         memory = 0
@@ -213,3 +261,8 @@ class Cursors:
             assert list(user.owners) == [owner for owner in self.names if owner[0] == name]
         assert self.count == sum(map(len, self.names.values())) <= DURABLE_CURSORS_MAX
         assert not self._is_too_much()
+        assert len(self.lapsed) <= DURABLE_LAPSED_MAX
+
+
+def _digest(owner: Owner, target: DurableTarget) -> bytes:
+    return blake2b(msgspec.msgpack.encode((owner, target)), digest_size=12).digest()

@@ -11,8 +11,9 @@ A channel's members are copied before their first change after a snapshot began.
 
 from __future__ import annotations
 
+from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import NamedTuple
 
 import msgspec
@@ -27,7 +28,7 @@ from riverbus.commands import (
     PresenceMember,
     PresenceUpdate,
 )
-from riverbus.core.model.levels import LEVEL_MIN, PRESENCE_BYTES
+from riverbus.core.model.levels import LEVEL_MIN, NEWEST_HOOKS, PRESENCE_BYTES
 from riverbus.core.model.presence import MemberChange, Pair, Present
 from riverbus.limits import HOOKS_BYTES_MAX, HOOKS_MAX, PRESENCE_BYTES_MAX, PRESENCE_MEMBERS_MAX
 
@@ -216,6 +217,7 @@ def frozen_rooms(rooms: Iterable[tuple[bytes, dict[bytes, Present], int]], most:
 # --- hooks ------------------------------------------------------------------------------------------------------------
 
 HOOK_COST = 300
+SIGHTINGS = frozenset({"client_event", "cache_miss"})  # the hooks of `HooksSeen`
 ORIGINS_MAX = 64  # boot ids whose last number is remembered; a node repeats a number for some seconds only
 
 
@@ -224,7 +226,10 @@ class HookQueue:
 
     The entry that changes presence also queues its hooks, so each is queued once, whoever made the change. The shard's
     leader posts them (core/pusher/hooks.py), and logs which ones have arrived. If there are too many, the oldest go
-    first. Events that web clients send to each other take at most half of the room, so hooks about presence still fit.
+    first: those of a webhook that is stuck, and not those of the others. Sightings, which web clients cause at will,
+    take at most half of the room, so hooks about presence still fit.
+
+    Below level NEWEST_HOOKS, a queue that is half full refuses all new sightings.
     """
 
     def __init__(self) -> None:
@@ -233,8 +238,11 @@ class HookQueue:
         self.memory = 0
         self.dropped = 0
         self.sequences: dict[int, int] = {}  # the last `HooksSeen` number of each boot id, the latest last
+        self._sightings = OrderedDict[int, None]()  # the numbers of those that wait
+        self._sightings_memory = 0
+        self._evicted = deque[int](maxlen=HOOKS_MAX)  # numbers; like `dropped`, they are in no snapshot
 
-    def add_seen(self, command: HooksSeen) -> int:
+    def add_seen(self, command: HooksSeen, level: int) -> int:
         """Returns how many were queued."""
         last = self.sequences.pop(command.origin, 0)
         self.sequences[command.origin] = max(last, command.sequence)
@@ -242,20 +250,43 @@ class HookQueue:
             return 0
         if len(self.sequences) > ORIGINS_MAX:
             del self.sequences[next(iter(self.sequences))]
-        if len(self.waiting) + len(command.hooks) > HOOKS_MAX // 2 or self.memory > HOOKS_BYTES_MAX // 2:
+        if level < NEWEST_HOOKS and _is_above_half(len(self.waiting) + len(command.hooks), self.memory):
             self.dropped += len(command.hooks)
             return 0
-        self.add(command.hooks)
+        self._append(command.hooks)
+        while level >= NEWEST_HOOKS and _is_above_half(len(self._sightings), self._sightings_memory):
+            self._evict(next(iter(self._sightings)))
+        self._trim()
         return len(command.hooks)
 
     def add(self, hooks: Iterable[Hook]) -> None:
+        self._append(hooks)
+        self._trim()
+
+    def _append(self, hooks: Iterable[Hook]) -> None:
         for hook in hooks:
-            self.waiting[self.next_number] = hook
-            self.next_number += 1
-            self.memory += _size(hook)
+            self._put(self.next_number, hook)
+
+    def _put(self, number: int, hook: Hook) -> None:
+        self.waiting[number] = hook
+        self.next_number = number + 1
+        self.memory += _size(hook)
+        if hook.name in SIGHTINGS:
+            self._sightings[number] = None
+            self._sightings_memory += _size(hook)
+
+    def _trim(self) -> None:
         while len(self.waiting) > HOOKS_MAX or self.memory > HOOKS_BYTES_MAX:
-            self._remove(next(iter(self.waiting)))
-            self.dropped += 1
+            self._evict(next(iter(self.waiting)))
+
+    def _evict(self, number: int) -> None:
+        self._remove(number)
+        self._evicted.append(number)
+        self.dropped += 1
+
+    def last_evicted(self, count: int) -> list[int]:
+        """Returns the numbers of the last hooks that made room for newer ones."""
+        return list(islice(reversed(self._evicted), count))[::-1]
 
     def remove(self, numbers: Sequence[int]) -> int:
         """Returns how many of them were there."""
@@ -265,7 +296,11 @@ class HookQueue:
         return len(there)
 
     def _remove(self, number: int) -> None:
-        self.memory -= _size(self.waiting.pop(number))
+        hook = self.waiting.pop(number)
+        self.memory -= _size(hook)
+        if hook.name in SIGHTINGS:
+            del self._sightings[number]
+            self._sightings_memory -= _size(hook)
 
     def after(self, number: int) -> list[tuple[int, Hook]]:
         """The hooks that were queued after the one with this number."""
@@ -276,9 +311,7 @@ class HookQueue:
         for number, hook in hooks:
             if not self.next_number <= number < next_number:
                 raise ValueError(f"hook {number} is out of place")
-            self.waiting[number] = hook
-            self.next_number = number + 1
-            self.memory += _size(hook)
+            self._put(number, hook)
         self.next_number = next_number
 
     def invariants(self) -> None:
@@ -286,6 +319,8 @@ class HookQueue:
         assert all(number < self.next_number for number in self.waiting)
         assert self.memory == sum(map(_size, self.waiting.values())) <= HOOKS_BYTES_MAX
         assert len(self.waiting) <= HOOKS_MAX
+        assert list(self._sightings) == [number for number, hook in self.waiting.items() if hook.name in SIGHTINGS]
+        assert self._sightings_memory == sum(_size(self.waiting[number]) for number in self._sightings)
 
 
 def member_hooks(names: Iterable[str], channel: bytes, member: bytes) -> list[Hook]:
@@ -296,6 +331,10 @@ def member_hooks(names: Iterable[str], channel: bytes, member: bytes) -> list[Ho
 
 def count_of(subscribers: int) -> bytes:
     return b'{"subscription_count":%d}' % subscribers
+
+
+def _is_above_half(count: int, memory: int) -> bool:
+    return count > HOOKS_MAX // 2 or memory > HOOKS_BYTES_MAX // 2
 
 
 def _size(hook: Hook) -> int:

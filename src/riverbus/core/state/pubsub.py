@@ -11,7 +11,7 @@ from functools import partial
 
 from riverbus import commands
 from riverbus.commands import whole_ms
-from riverbus.core.model.levels import AT_HOME, DISTINCT_SOCKETS, LASTING_PRODUCERS
+from riverbus.core.model.levels import DISTINCT_SOCKETS, LASTING_PRODUCERS
 from riverbus.core.state import replies
 from riverbus.core.state.idempotency.keys import PublishKeys
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -86,11 +86,11 @@ def id_replies(parts: Sequence[tuple[int, MessageId | ErrorReply]]) -> list[Repl
 
 
 def open_cursors(space: Keyspace, command: commands.DurableOpen) -> Reply:
-    return _charged(space, space.cursors.open(command, space.time_ms, partial(_offset_now, space)))
+    return _charged(space, space.cursors.open(command, space.time_ms, space.level, partial(_offset_now, space)))
 
 
 def save_cursors(space: Keyspace, command: commands.DurableSave) -> Reply:
-    return _charged(space, space.cursors.save(command, space.time_ms, space.level >= AT_HOME))
+    return _charged(space, space.cursors.save(command, space.time_ms, space.level))
 
 
 def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
@@ -105,7 +105,7 @@ def queue_hooks(space: Keyspace, command: commands.QueueHooks) -> Reply:
 
 
 def see_hooks(space: Keyspace, command: commands.HooksSeen) -> Reply:
-    return _charged(space, space.hooks.add_seen(command))
+    return _charged(space, space.hooks.add_seen(command, space.level))
 
 
 def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Reply:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from riverbus import limits
 from riverbus._native import Answer, WebSocketReader
+from riverbus.core.model.counters import WEB_OVERSIZED
 from riverbus.core.pusher.listeners import Admitted, Start, WebListener
 from riverbus.core.pusher.session import WebSession
 from riverbus.messages.pusher import App, Failure
@@ -25,6 +26,7 @@ from riverbus.wire.pusher.reading import read
 if TYPE_CHECKING:
     from riverbus.runtime.pusher.server import PusherServer
 
+_TOO_LARGE = 1009  # a close code
 _RESUME_NAME = re.compile(r"[A-Za-z0-9_\-]{1,64}")
 _NO_RESUME = Failure(4302, "this client won't resume: the name after /page/ has up to 64 letters, digits, - and _")
 
@@ -114,17 +116,31 @@ class WebConnection(ClientSocket):
             registry.client_memory.weigh(session)
         if reader.allows_deflate:  # inflating counts toward the pace here, and a piece has one compressed message
             items = inflated(items, reader)
-        self.write(answers := b"".join([item.frames for item in items if isinstance(item, Answer)]))
+        answers = b"".join([item.frames for item in items if isinstance(item, Answer)])
+        if not reader.is_over:
+            self.write(answers)
         session.handle([read(item) for item in items if isinstance(item, (str, bytes))])
         self.update_limit()
         if reader.is_over:
-            session.on_close_frame(*_closing(answers))
             self._reader = None
-            self.close()
+            self._close_with(session, answers)
         elif reader.has_more:
             self._unheard = reader.receive_data(b"")
             return True
         return False
+
+    def _close_with(self, session: WebSession, frames: bytes) -> None:
+        """Ends the WebSocket with the reader's last frames, or with an error that stops a loop of reconnects."""
+        code, reason = _closing(frames)
+        if code == _TOO_LARGE:
+            session.count_drop(WEB_OVERSIZED)
+            is_looping = self._server.oversized.note(session.address, session.began_at, session.backend.time())
+            if is_looping:
+                session.fail(Failure(4009, f"{reason}, and each connection begins with a longer one"), "message")
+                return
+        self.write(frames)
+        session.on_close_frame(code, reason)
+        self.close()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._server.pace.hear(self.transport, self._end)

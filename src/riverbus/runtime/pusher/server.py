@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from riverbus import limits
 from riverbus._native import Intake, Request
 from riverbus.core.access.tokens import bearer_of
-from riverbus.core.model.counters import API_CROWDED, CLIENTS_MEMORY, WEB_FULL, WEB_REFUSED
+from riverbus.core.model.counters import API_CROWDED, CLIENTS_MEMORY, WEB_FULL, WEB_OVERSIZED, WEB_REFUSED
 from riverbus.core.model.membership import name_of
 from riverbus.core.pusher import grants, listeners
 from riverbus.core.pusher.listeners import Credentials
@@ -39,6 +39,7 @@ from riverbus.runtime.pusher import demo, dispatch, handshake, origins, refusals
 from riverbus.runtime.pusher.api import Api
 from riverbus.runtime.pusher.connection import WebConnection, receive
 from riverbus.runtime.pusher.dispatch import GET, PROBE, Exchange, Route, Router, Target, one_by_one
+from riverbus.runtime.pusher.oversized import OversizedStarts
 from riverbus.runtime.pusher.pace import Pace
 from riverbus.runtime.pusher.responses import EVENT_STREAM, HEALTHY, UNCACHED, Response, json, preflight, text
 from riverbus.runtime.security.tls import Certificates
@@ -64,6 +65,7 @@ _SETTINGS = Settings(
 _NO_ROUTE = "no such path: clients connect to /app/KEY or /sse/KEY/CHANNEL, and backends use /apps/ID/events and others"
 _MISSING = Route("", (), one_by_one(lambda _: text(404, _NO_ROUTE)))
 _STOPS = Failure(4200, "this node stops")
+_HEAD_TOO_LONG = (414, 431)
 _ABOUT_S = 1.0
 _SLICE_S = 0.1  # a draining node disconnects its clients in slices, so far apart
 _IDLE_S = 1.0  # a draining node then closes idle HTTP connections; until then, it closes each after a response
@@ -87,6 +89,7 @@ class PusherServer:
         self.pusher = core.pusher
         self.loop = asyncio.get_running_loop()
         self.pace = Pace(self.loop)
+        self.oversized = OversizedStarts()
         self.intake = Intake(receive, sys.maxsize)  # of the WebSockets
         self.web_clients_max = web_clients_max
         self.proxies = proxies
@@ -174,6 +177,8 @@ class PusherServer:
     def on_refused(self, exchange: Exchange, response: Response) -> None:
         if not self.turn.has_begun:
             self.turn.enter()  # for the time
+        if response.status in _HEAD_TOO_LONG:
+            self.pusher.registry.counters.drop(WEB_OVERSIZED, self.address_of(exchange).host)
         refusals.note(exchange, response.status, response.body.decode(errors="replace").strip())
 
     def weigh(self, exchange: Exchange) -> None:

@@ -293,7 +293,8 @@ def test_a_cursor_expires(make_node) -> None:
     publisher.do(publish(b"c", b"1"))
     node.now += node.registry.durable.keep_ms / 1000 + 1
     client = come_back(node)
-    assert messages([client.do(Subscribe("channel", (b"c",)))]) == []
+    client.send(Subscribe("channel", (b"c",)))
+    assert b"1" not in received(client)
 
 
 def test_a_closed_connection_leaves_nothing_for_a_garbage_collector(make_node) -> None:

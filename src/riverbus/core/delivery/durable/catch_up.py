@@ -4,6 +4,8 @@ It adds two things to `CatchUp`. It reports each delivery, with its ids, to the 
 pattern that resumes read what it missed: `PatternScan` searches a shard for matching channels with new messages, one
 part at a time, and no faster than they are read. Live messages of a part that is not scanned yet are left to the scan,
 which finds them in the history. So no message is missed or delivered twice between the two.
+
+If the name's cursor has lapsed, a gap comes before the first message.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from zlib import crc32
 
-from riverbus.commands import DurableOffset
+from riverbus.commands import DurableOffset, DurableTarget
 from riverbus.core.delivery.catch_up import CatchUp
 from riverbus.core.journal.journal import Key
 from riverbus.core.loop.cold_reads import fetching
@@ -52,12 +54,13 @@ class PatternScan:
 
 
 class DurableCatchUp(CatchUp):
-    __slots__ = ("__weakref__", "_durable", "_scans")
+    __slots__ = ("__weakref__", "_durable", "_gaps", "_scans")
 
     def __init__(self, session: Subscriber, durable: DurableConnection) -> None:
         super().__init__(session)
         self._durable = durable
         self._scans: dict[tuple[bytes, int], PatternScan] = {}
+        self._gaps: list[tuple[DurableTarget, int, MessageId, MessageId]] = []  # see `owe_gap`
 
     # --- as CatchUp -------------------------------------------------------------------------------------------------
 
@@ -92,11 +95,13 @@ class DurableCatchUp(CatchUp):
         if space == "pattern":
             for key in [key for key in self._scans if key[0] in names]:
                 del self._scans[key]
+        self._gaps = [gap for gap in self._gaps if gap[0].space != space or gap[0].name not in names]
         super().forget(space, names)
 
     def clear(self) -> None:
         super().clear()
         self._scans.clear()
+        self._gaps.clear()
 
     def _round(self) -> Task[None]:
         budget, backend = DURABLE_SCAN_CHANNELS, self._session.backend
@@ -111,6 +116,10 @@ class DurableCatchUp(CatchUp):
             budget -= changes.scanned
         yield from super()._round()
 
+    def _serve_one(self, key: Key, result: ReadResult) -> int:
+        self._write_owed_gaps()
+        return super()._serve_one(key, result)
+
     def _on_served(self, key: Key, after: MessageId, result: ReadResult) -> None:
         if result.runs or result.gap_until is not None:
             first = after if result.gap_until is not None else result.runs[0][1]
@@ -124,6 +133,19 @@ class DurableCatchUp(CatchUp):
         space, channel, pattern = key
         text = b"%b %b %b" % (marker, after.to_bytes(), until.to_bytes())
         self._session.deliver(self._session.encoder.deliver(space, channel, pattern, until, [text]))
+
+    # --- cursors that have lapsed -------------------------------------------------------------------------------------
+
+    def owe_gap(self, target: DurableTarget, shard: int, after: MessageId, until: MessageId) -> None:
+        """Notes a gap, which is written after the subscription's confirmation and before its first message."""
+        self._gaps.append((target, shard, after, until))
+
+    def _write_owed_gaps(self) -> None:
+        for (space, name), shard, after, until in self._gaps:
+            key = (space, name, name if space == "pattern" else None)
+            self._write_gap(key, after, until)
+            self._durable.on_delivered(key, after, until, shard)
+        self._gaps.clear()
 
     # --- patterns that come back --------------------------------------------------------------------------------------
 
@@ -146,6 +168,7 @@ class DurableCatchUp(CatchUp):
 
         From here on the part's live messages are not left to the scan.
         """
+        self._write_owed_gaps()
         scan.position = changes.end
         for name, last_id in changes.last_ids:
             after = scan.after(name)

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from riverbus.commands import DurableCursor, DurableOffset, DurableOpen, DurableTarget, whole_ms
 from riverbus.core.delivery.durable.catch_up import DurableCatchUp
@@ -37,7 +37,16 @@ if TYPE_CHECKING:
     from riverbus.core.delivery.subscriber import Subscriber
 
 Where = tuple[int, Key]  # a shard, and the key of a delivery in it
-Begin = tuple[DurableOffset, bool]  # where a target's subscriber goes on in a shard, and if the shard knew the name
+
+
+class Begin(NamedTuple):
+    """Where a target's subscriber goes on in a shard."""
+
+    offset: DurableOffset
+    is_known: bool  # the shard had a cursor
+    lapsed_at: MessageId | None = None  # the id of an earlier cursor that has expired, or was evicted
+
+
 Opened = Callable[[dict[DurableTarget, dict[int, Begin]]], Reply]  # by shard
 
 
@@ -173,13 +182,16 @@ class DurableConnection:
         A pattern has a cursor in each shard. If only some shards knew the name, the others begin where it began there.
         This happens in a backup that was taken while the name was opened, and after an opening that was broken off.
         """
-        known = [offset.id for offset, is_known in begins.values() if is_known]
+        known = [begin.offset.id for begin in begins.values() if begin.is_known]
         shards = self._progress[target] = {}
-        for shard, (offset, is_known) in begins.items():
+        for shard, (offset, is_known, lapsed_at) in begins.items():
             if is_set_back := bool(known) and not is_known:
                 offset = DurableOffset(min(known))
             progress = DurableProgress(self.owner, self.token, target, shard, offset.id, dict(offset.exact))
             shards[shard] = progress
+            if lapsed_at is not None and lapsed_at < offset.id:
+                progress.whole = lapsed_at  # until the gap has arrived
+                self.catch_up.owe_gap(target, shard, lapsed_at, offset.id)
             if is_set_back:
                 progress.is_set_back = True
                 self.names.want_saved(progress)
@@ -279,7 +291,7 @@ class Opening:
         else:
             assert isinstance(result, list)
             for target, begin in zip(targets, result, strict=True):
-                self._begins[target][shard] = begin
+                self._begins[target][shard] = Begin(*begin)
             self._unanswered -= 1
             if not self._unanswered:
                 self._end(self._opened(self._begins))

@@ -5,7 +5,7 @@ DurableSave a shard, for all names together. When a connection ends, all of its 
 does not move is saved again in time before it would expire. UNSUBSCRIBE gives one up, but only some seconds later.
 
 If a node dies, the messages after its last save can come twice. If a connection breaks, the messages that the client's
-kernel had not acknowledged can come twice. Nothing can be skipped (docs/use/durable-subscriptions.md has the promise).
+kernel had not acknowledged can come twice. Nothing can be skipped (docs/reference/durable-names.md has the promise).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The records of the keyspace in a snapshot: how keys are written, and how they are read again.
 
-    KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, DORMANT*, CURSORS*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
+    KEYSPACE, PUBLISH_KEYS*, SEQUENCES*, DORMANT*, CURSORS*, LAPSED*, USERS*, CLUSTER?, SETTINGS?, ERASED?, FLUSHES?,
     PRESENCE*, HOOKS*, COUNTED*, SEEN?, WEB_OFFSETS*, DELETIONS*, REVOCATIONS*, APPS*, SCRIPT_FLUSHES?, SCRIPT*,
     then for each key: STRING | COLLECTION, ELEMENTS+ | STREAM, (GROUP, CONSUMERS*, PENDING*)*, PRODUCER*, HTTP_TABLE*
 
@@ -67,9 +67,10 @@ SCRIPT_FLUSHES, SCRIPT = 120, 121
 APPS, REVOCATIONS = 126, 127
 HTTP_TABLE, DORMANT = 63, 64
 PRESENCE, HOOKS = 28, 29
+LAPSED = 47
 COUNTED, SEEN, WEB_OFFSETS = range(40, 43)  # older releases lack these: they occur only at levels that those refuse
 RECORDS = (*range(KEYSPACE, HOOKS + 1), COUNTED, SEEN, WEB_OFFSETS, SETTINGS, ERASED, FLUSHES, COLLECTION, ELEMENTS)
-RECORDS += (DELETIONS, HTTP_TABLE, DORMANT, REVOCATIONS, APPS, SCRIPT_FLUSHES, SCRIPT)
+RECORDS += (DELETIONS, LAPSED, HTTP_TABLE, DORMANT, REVOCATIONS, APPS, SCRIPT_FLUSHES, SCRIPT)
 ITEMS_PER_RECORD = 512
 CURSORS_PER_RECORD = 16  # each may have some hundred KiB of exact offsets
 APPS_PER_RECORD = 64  # each may have some KiB of settings
@@ -194,6 +195,7 @@ def keyspace_records(space: Keyspace) -> Iterator[Record]:
         SEQUENCES: _sequence_payloads(space.sequences.producers.copy()),
         DORMANT: _dormant_payloads(space.sequences.dormant.frozen().items()),
         CURSORS: _cursor_payloads(space.cursors.frozen()),
+        LAPSED: map(_encode, _parts(tuple(space.cursors.lapsed.items()))),
         USERS: map(encode_users, _parts(list(space.users.users.values()))),  # a user never changes: it is replaced
         CLUSTER: [_encode(cluster)] if cluster != _Cluster(1, None) else [],
         SETTINGS: [_encode(space.settings)] if space.settings else [],
@@ -319,6 +321,8 @@ class KeyspaceRestore:
             self._take_dormant(payload)
         elif kind == CURSORS:
             self._space.cursors.restore(decode(payload, type=tuple[FrozenCursor, ...]))
+        elif kind == LAPSED:
+            self._space.cursors.lapsed.update(decode(payload, type=tuple[tuple[bytes, MessageId], ...]))
         elif kind == USERS:
             self._space.users.restore(payload)
         elif kind == REVOCATIONS:
