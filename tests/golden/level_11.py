@@ -6,11 +6,13 @@ Once this level is released, never change them: its stored set was made of them.
 from __future__ import annotations
 
 from riverbus.commands import LevelSet
+from tests.golden.lapses import LAPSES
 from tests.golden.lasting_producers import PRODUCER_ENTRIES
 from tests.golden.loaded_scripts import LOADED_SCRIPTS
 
 ENTRIES_OF_11 = [
     LevelSet(11),
+    *LAPSES,
     *PRODUCER_ENTRIES,
     *LOADED_SCRIPTS,
 ]
