@@ -13,7 +13,7 @@ FIELDS_BYTES_MAX = VALUE_BYTES_MAX + MIB  # the fields of a stream's entry: the 
 CHANNEL_BYTES_MAX = 16 * KIB  # a channel's or key's name may hold a GraphQL query; each entry of the log repeats it
 # The limit below level 8; tables count a longer name several times (core/model/long_names.py).
 SHORT_NAME_BYTES_MAX = 1024
-MASTER_NAMES_MAX = 64  # master names that clients of Sentinel have asked a node for; a change is sent for each
+MASTER_NAMES_MAX = 1024  # master names that clients of Sentinel have asked a node for; a change is sent for each
 DATABASES = 16  # SELECT knows so many, like Redis by default
 STORED_PREFIX_BYTES = 18  # the prefix of keys in databases other than 0 (commands/databases.py)
 PATTERN_BYTES_MAX = CHANNEL_BYTES_MAX
@@ -122,7 +122,7 @@ OUTBOX_HIGH_BYTES = 1 * MIB  # a subscriber's socket buffer above which it is se
 OUTBOX_LOW_BYTES = 256 * KIB  # below this the subscriber is served again
 OUTBOX_REPLIES_BYTES_MAX = 80 * MIB  # one reply: 64 MiB and their framing. Also a web client's unread output
 OUTBOX_UNREAD_BYTES = 8 * MIB  # after so much output to a full socket, only plain writes start: their replies are small
-LAST_OUTPUT_BYTES_MAX = 4 * MIB  # a dropped client gets the reason, unless more unread output is in front of it
+LAST_OUTPUT_BYTES_MAX = 96 * MIB  # unread output kept for all dropped clients, as their reason is behind it: any reply
 READ_AHEAD_AFTER_S = 0.25  # a client that reads nothing for so long may be stuck in sending; above most round trips
 BEHIND_READ_BYTES = 256 * KIB  # read from a window for one lagging subscriber in one turn
 BEHIND_CURSORS_MAX = 16_384  # channels of its patterns in which one slow subscriber may lag; then it is disconnected
