@@ -49,6 +49,26 @@ def test_without_faults_no_publish_waits_for_a_tick(seed: int) -> None:
 
 
 @pytest.mark.full
+@pytest.mark.full
+def test_without_faults_clients_begin_when_the_last_link_is_up() -> None:
+    changes = {"weather": Weather(), "has_upgrade": False, "has_operator": False, "publishers": 9, "browsers": 0}
+    world = World(Options(1, nodes=3, chaos_s=2.0, has_faults=False, changes=changes))
+    world.begin()
+    leader = world.leader_of(0, world.nodes)
+    assert leader is not None
+    late = leader.id, leader.id % 3 + 1
+    world.network.cut([late])
+    world.network.reset(late)
+    world.clock.after(0.7, lambda: world.network.mend([late]))
+    assert not world.live().violations
+
+
+@pytest.mark.full
+def test_without_faults_the_restarts_of_an_upgrade_may_delay_commands() -> None:
+    changes = {"weather": Weather(), "has_upgrade": True, "old_level": 1, "browsers": 0}
+    assert not run(Options(1, nodes=3, chaos_s=10.0, has_faults=False, changes=changes)).violations
+
+
 def test_a_burst_that_takes_seconds_is_held_back_and_not_refused() -> None:
     """The links between the nodes carry a third of it in the time that a command has."""
     changes = {

@@ -32,7 +32,7 @@ def finished_without_asking() -> Iterator[None]:
         yield
 
 
-_UPGRADE = {"has_upgrade": True, "nodes": 3, "fault_kinds": ("crash", "leave"), "fault_pace_s": 3.0}
+_UPGRADE = {"has_upgrade": True, "old_level": 1, "nodes": 3, "fault_kinds": ("crash", "leave"), "fault_pace_s": 3.0}
 
 UPGRADE_MUTANTS: dict[str, Mutant] = {
     "roster before its level": Mutant(roster_before_its_level, ("M8",), _UPGRADE),

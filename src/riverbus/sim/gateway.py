@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from riverbus import limits
 from riverbus.core.delivery.subscriber import Subscriber
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.model.levels import OURS
+from riverbus.core.model.levels import RESENDS
 from riverbus.core.sessions.registry import Registry
 from riverbus.messages import MessageId
 from riverbus.sim.clock import EPOCH_MS
@@ -247,7 +247,7 @@ class SimGateway(SimProcess):
 
 def _takes_gateways(node: SimNode) -> bool:
     """The first release has no feeds."""
-    return node.takes_clients and node.runs == OURS
+    return node.takes_clients and node.runs.high >= RESENDS
 
 
 # --- its link ---------------------------------------------------------------------------------------------------------

@@ -22,7 +22,7 @@ from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.engine import Engine
 from riverbus.core.gateway.gateway import Gateway
-from riverbus.core.model.levels import CLUSTER_COUNTS, MEMBERSHIP, OURS
+from riverbus.core.model.levels import CLUSTER_COUNTS, LEVEL, MEMBERSHIP, OURS
 from riverbus.core.model.membership import NodeFacts
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.results import AppliedEntry
@@ -338,7 +338,7 @@ class ObservedEngine(Engine):
         self.checker = HistoryChecker(node, observer.reference, observer.violations) if node.has_history else None
         self._blocking_reads = 0  # before the entry that is being applied
         self._observer = observer
-        self._is_old = settings.facts.levels.high < MEMBERSHIP
+        self._level = settings.facts.levels.high  # the highest that its release knows
         self._groups: dict[int, Electorate] = {}  # by shard: the group after the last applied entry
         self._held: dict[int, int] = {}  # by shard: see MemoryAcks
         links = SimLinks(node.network, node.id)
@@ -378,7 +378,7 @@ class ObservedEngine(Engine):
             self.checker.on_committed(replica, index)
         term = replica.raft.term_of(index)
         self._observer.on_applied(self.settings.node, replica.shard, index, term, replica.running_hash, applied)
-        if self._is_old and any(_is_after_first_release(op) for batch in applied.results for op in batch.ops):
+        if self._level < LEVEL and any(_is_beyond(self._level, op) for batch in applied.results for op in batch.ops):
             self._observer.on_newer(self.settings.node, f"entry {index} of shard {replica.shard}")
         if (now := replica.electorate) is not (before := self._groups.get(replica.shard)):
             self._groups[replica.shard] = now
@@ -395,7 +395,7 @@ class ObservedEngine(Engine):
     def on_snapshot_installed(self, replica: Replica, old: StateMachine) -> None:
         self._observer.snapshots_installed += 1
         self._groups.pop(replica.shard, None)
-        if self._is_old and replica.machine.level > 1:
+        if replica.machine.level > self._level:
             self._observer.on_newer(self.settings.node, f"a snapshot of shard {replica.shard}")
         super().on_snapshot_installed(replica, old)
 
@@ -416,8 +416,13 @@ class ObservedEngine(Engine):
                     self._observer.on_flushed(self.settings.node, shard.number, log_state(shard.replica, batch))
 
 
-def _is_after_first_release(op: object) -> bool:
-    return type(op) in (LevelSet, MembershipSet) or (type(op) in CODES and refusal_at(1, op) is not None)
+def _is_beyond(level: int, op: object) -> bool:
+    """True if a release that knows only this level can't apply the operation."""
+    if type(op) in (LevelSet, MembershipSet) and level < MEMBERSHIP:
+        return True
+    if type(op) is LevelSet:
+        return op.level > level
+    return type(op) in CODES and refusal_at(level, op) is not None
 
 
 def log_state(replica: Replica, batch: int) -> LogState:

@@ -224,7 +224,7 @@ class Observer:
 
     def on_newer(self, node: int, what: str) -> None:
         """A node has met what its release can't read."""
-        self.violations.append(Violation("M8", f"node {node}", f"{what} came to a node of the first release"))
+        self.violations.append(Violation("M8", f"node {node}", f"{what} came to a node of the old release"))
 
     def on_unwaited(self, node: int, what: str) -> None:
         """A reader got an error where it should have waited for the rest of an entry."""

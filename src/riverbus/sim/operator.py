@@ -25,8 +25,8 @@ _PACE_S = (2.0, 12.0)
 _POLL_S = 0.5
 _NODES_MAX = 7
 _REPAIRED_PER_POLL = 0.1
-FIRST = Levels(1, 1)
 _UPGRADE_PACE_S = (1.0, 8.0)
+_QUICK_PACE_S = (0.3, 1.5)  # even a short run raises the level while clients work
 _HASTE_S = 1.0
 _BACK_AFTER_S = 15.0  # a request to finish that seemed to fail may still be on its way for some seconds
 
@@ -111,6 +111,7 @@ class Operator:
         for node in self._nodes:
             node.wall_offset_ms = 0  # else those with wrong clocks might become the majority
         if (serving := self._serving()) is not None:
+            self._world.waits.expect_failovers()
             self._ask(serving, careful, changed)
 
     def _ask(self, member: SimNode, edit: Edit, changed: Changed) -> None:
@@ -231,10 +232,10 @@ def _is_outlived(voters: Collection[int], lost: Set[int]) -> bool:
 
 
 class Upgrader:
-    """Upgrades the cluster, whose nodes begin with the first release.
+    """Upgrades the cluster, whose nodes begin with an old release.
 
     One after the other gets the present one, and some go back. In between it asks to finish, and is refused until all
-    nodes are able. In the end all are upgraded, and the new level is in force. M8: a node of the first release never
+    nodes are able. In the end all are upgraded, and the new level is in force. M8: a node of the old release never
     meets what it can't read, in the log, in a snapshot, or from another node.
     """
 
@@ -245,10 +246,13 @@ class Upgrader:
         self._restart = restart
         self._asked_at = -_BACK_AFTER_S
         self._is_in_haste = False
+        self._old = Levels(1, world.swarm.old_level)
+        is_quick = self._old.high > 1 and random.random() < 0.7
+        self._pace_s = _QUICK_PACE_S if is_quick else _UPGRADE_PACE_S
         self.returns = 0
         for node in world.nodes:
-            node.levels = FIRST
-            node.disk.identity.level = 1
+            node.levels = self._old
+            node.disk.identity.level = self._old.high
         self._schedule()
 
     def finish(self) -> None:
@@ -263,11 +267,11 @@ class Upgrader:
         )
 
     def _schedule(self) -> None:
-        self._world.clock.after(_HASTE_S if self._is_in_haste else self._random.uniform(*_UPGRADE_PACE_S), self._act)
+        self._world.clock.after(_HASTE_S if self._is_in_haste else self._random.uniform(*self._pace_s), self._act)
 
     def _act(self) -> None:
         self._schedule()
-        older = [node for node in self._world.fit_nodes() if node.levels == FIRST or node.runs != node.levels]
+        older = [node for node in self._world.fit_nodes() if node.levels == self._old or node.runs != node.levels]
         newer = [node for node in self._world.fit_nodes() if node not in older]
         if newer and not self._is_in_haste and self._random.random() < 0.2:
             self._go_back(self._random.choice(newer))
@@ -278,15 +282,17 @@ class Upgrader:
 
     def _go_back(self, node: SimNode) -> None:
         memberships = [each.engine.members.membership for each in self._world.nodes if each.engine is not None]
-        is_possible = all(membership.level == 1 for membership in memberships) and node.disk.membership is None
+        memberships += [each.disk.membership for each in self._world.nodes if each.disk.membership is not None]
+        is_possible = all(membership.level == self._old.high for membership in memberships)
         if is_possible and self._world.clock.now - self._asked_at > _BACK_AFTER_S:
             self.returns += 1
-            self._install(node, FIRST)
+            self._install(node, self._old)
 
     def _install(self, node: SimNode, levels: Levels) -> None:
         """Installs a release. It counts from the node's next start on."""
         node.levels = levels
         if node.takes_clients and (self._is_in_haste or not node.is_draining):
+            self._world.waits.expect_failovers()
             self._restart(node, self._is_in_haste)
 
     def _ask_to_finish(self) -> None:

@@ -22,6 +22,7 @@ from riverbus.commands import StreamVerdict, StreamWritten, written_of
 from riverbus.commands.fields import decode_fields
 from riverbus.core.ports.results import AppliedEntry
 from riverbus.messages import ErrorReply, MessageId
+from riverbus.messages.http_streams import NO_MARK
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.process import SimProcess
 
@@ -64,6 +65,7 @@ class Page(NamedTuple):
     offset: MessageId
     is_up_to_date: bool
     is_end: bool
+    mark: int = NO_MARK  # of the offset
 
 
 class _Operation(NamedTuple):

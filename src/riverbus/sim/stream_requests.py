@@ -24,6 +24,7 @@ from riverbus.sim.cluster import SimCluster
 from riverbus.sim.process import SimProcess
 from riverbus.sim.stream_checker import Page
 from riverbus.wire.streams.pages import PageEncoder, body_of
+from riverbus.wire.streams.requests import offset_in, read_offset
 
 Mode = Literal["page", "long-poll", "sse"]
 _ENCODER = PageEncoder("streams")
@@ -77,8 +78,8 @@ class Exchange(SimSocket):
             elif b"event" in fields and self.is_open:
                 assert fields[b"event"] == b" control", f"a reader got {event!r}"
                 control, values, self._values = msgspec.json.decode(fields[b"data"]), self._values, []
-                offset = MessageId(*[int(part, 16) for part in control["streamNextOffset"].split("_")])
-                self._on_response(Page(values, offset, "upToDate" in control, "streamClosed" in control))
+                offset = control["streamNextOffset"]
+                self._on_response(_page(values, offset, "upToDate" in control, "streamClosed" in control))
 
     # --- the server's side --------------------------------------------------------------------------------------------
 
@@ -105,7 +106,8 @@ class Exchange(SimSocket):
             self._respond(page.status)
         else:
             is_last = page.cursor == facts.tail
-            self._respond(Page(msgspec.json.decode(body_of(page)), page.cursor, is_last, is_last and facts.is_closed))
+            values = msgspec.json.decode(body_of(page))
+            self._respond(_page(values, offset_in(facts, page.cursor), is_last, is_last and facts.is_closed))
 
     def fail(self, error: Exception) -> None:
         self._respond(error)
@@ -144,3 +146,9 @@ class Exchange(SimSocket):
             self.node.on_hang_up(self.session)
         elif self._reader is not None:
             self._reader.hurry()
+
+
+def _page(values: list[int], offset: str, is_up_to_date: bool, is_end: bool) -> Page:
+    id_, mark = read_offset(offset, "the next offset")
+    assert isinstance(id_, MessageId)
+    return Page(values, id_, is_up_to_date, is_end, mark)

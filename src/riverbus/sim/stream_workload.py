@@ -22,7 +22,7 @@ from riverbus.commands import StreamDelete, StreamVerdict, StreamWritten
 from riverbus.core.streams.reading import StreamRead
 from riverbus.core.streams.writing import Change
 from riverbus.messages import NotAccepted
-from riverbus.messages.http_streams import JSON, NOW, OLDEST, Start
+from riverbus.messages.http_streams import JSON, NO_MARK, NOW, OLDEST, Start
 from riverbus.sim.browsers import OTHER_APP as APP
 from riverbus.sim.browsers import WebClients
 from riverbus.sim.reconnecting import PATIENCE_S, Asking, ignore
@@ -247,6 +247,7 @@ class _Reader(_Client):
         super().__init__(clients, name, seeds)
         self.stream = stream
         self._after: Start = OLDEST
+        self._mark = NO_MARK
         self._cursor: Cursor | None = None
         self._ended: Cursor | None = None  # the last end that it got
         self._mode: Mode = "page"
@@ -271,13 +272,13 @@ class _Reader(_Client):
             self._mode = random.choice(_MODES)
         self.patience_s = random.choice(_READER_PATIENCE_S)
         self._due, self._listens_since = self.stream.due(), self.world.clock.now
-        self.connect(self._on_response).read(StreamRead(APP, self.stream.key, self._after), self._mode)
+        self.connect(self._on_response).read(StreamRead(APP, self.stream.key, self._after, mark=self._mark), self._mode)
 
     def _on_response(self, response: Page | str | Exception) -> None:
         stream, tally = self.stream, self.world.tally
         if isinstance(response, Page):
             self._cursor = stream.on_page(self.name, self._cursor, self._after == NOW, self._due, response)
-            self._after = response.offset
+            self._after, self._mark = response.offset, response.mark
             tally.stream_messages += len(response.values)
             if response.is_end:
                 tally.stream_ends += 1
@@ -294,6 +295,7 @@ class _Reader(_Client):
 
     def _begin_again(self) -> None:
         self._cursor, self._after = None, NOW if self.random.random() < 0.2 else OLDEST
+        self._mark = NO_MARK
 
     def poll(self, exchange: Exchange) -> None:
         if exchange.is_reading and exchange.is_open and self._cursor is not None:

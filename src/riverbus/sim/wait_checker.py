@@ -131,6 +131,15 @@ class WaitChecker:
         self._cut_off_at: dict[int, float] = {}  # by node that surely lacks one now: since when
         self._heard_at: dict[tuple[int, int], float] = {}  # by node and peer
 
+    @property
+    def is_strict(self) -> bool:
+        """True while the bound is that of a cluster in which no link or leader changes."""
+        return self.answer_s < ANSWER_S
+
+    def expect_failovers(self) -> None:
+        """Applies the usual bounds from now on, because nodes come or go."""
+        self.answer_s = ANSWER_S
+
     def poll(self) -> None:
         """Call it once. It goes on by itself."""
         now, network, sound = self._world.clock.now, self._world.network, []
@@ -181,7 +190,7 @@ class WaitChecker:
         self.longest_wait_s = max(self.longest_wait_s, waited_s)
         if waited_s <= self.answer_s:
             return
-        if self.answer_s < ANSWER_S:
+        if self.is_strict:
             why = "without any fault"
         elif waited_s > max(self._wait_s, limits.RELINK_S) + _SLACK_S:
             why = f"though the wait is {self._wait_s:g} s"

@@ -12,6 +12,7 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
+from itertools import combinations
 from random import Random
 
 from riverbus import limits
@@ -137,6 +138,8 @@ class World(SimCluster):
                 gc.enable()
 
     def live(self) -> Report:
+        if self.waits.is_strict:  # a majority elects leaders while other links are still down, as after a fault
+            self._demand(FOUNDING_S, self._is_formed, "not all nodes were linked and knew their leaders")
         self._add_clients()
         until = self.clock.now + self.options.chaos_s
         if self.options.has_faults:
@@ -179,6 +182,12 @@ class World(SimCluster):
             fault_log=self.faults.log,
             struck=self.faults.struck,
         )
+
+    def _is_formed(self) -> bool:
+        """True if all nodes are linked, and each replica has applied an entry of its leader."""
+        are_linked = all(self.network.is_up(one.id, other.id) for one, other in combinations(self.nodes, 2))
+        replicas = [shard.replica for engine in self._engines() for shard in engine.shards]
+        return are_linked and all(replica.leader and replica.applied_term == replica.term for replica in replicas)
 
     def observed(self) -> list[Violation]:
         """What the checkers that watch the run have found so far. The others judge the history at its end."""
@@ -264,7 +273,7 @@ class World(SimCluster):
 
     def _make_peace(self) -> None:
         """C15: let a majority recover, then all, and demand liveness."""
-        self.waits.answer_s = ANSWER_S
+        self.waits.expect_failovers()
         self._has_only_drains = False
         for node in self.nodes:
             node.give_up_if_rotten()
