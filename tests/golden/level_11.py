@@ -9,12 +9,14 @@ from riverbus.commands import LevelSet
 from tests.golden.lapses import LAPSES
 from tests.golden.lasting_producers import PRODUCER_ENTRIES
 from tests.golden.loaded_scripts import LOADED_SCRIPTS
+from tests.golden.marked_offsets import MARKED_OFFSET_ENTRIES
 
 ENTRIES_OF_11 = [
     LevelSet(11),
     *LAPSES,
     *PRODUCER_ENTRIES,
     *LOADED_SCRIPTS,
+    *MARKED_OFFSET_ENTRIES,
 ]
 
 FRAMES_OF_11 = []

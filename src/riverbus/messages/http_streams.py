@@ -32,7 +32,7 @@ class Marking(Struct, frozen=True, array_like=True, gc=False):
         return NO_MARK if is_unique or offset == ID_MIN else self.mark
 
 
-class StreamFacts(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
+class StreamFacts(Struct, frozen=True, array_like=True, gc=False):
     incarnation: int  # differs from that of every later stream of this name
     content_type: bytes  # as its creator wrote it
     floor: MessageId  # the offset before the oldest entry
@@ -40,7 +40,7 @@ class StreamFacts(Struct, frozen=True, array_like=True, gc=False, omit_defaults=
     is_closed: bool = False
     ttl_s: int | None = None  # a sliding TTL
     expire_ms: int | None = None  # when the key expires. Without `ttl_s`, this is its absolute expiry
-    marking: Marking | None = None
+    marking: Marking | None = None  # a gateway of level 10 ignores it
 
     def is_foreign(self, offset: Start, mark: int) -> bool:
         """True if an offset has the mark of another stream, or lacks the one that tells it from an earlier stream's."""

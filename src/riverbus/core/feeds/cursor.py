@@ -13,7 +13,7 @@ from functools import partial
 
 from riverbus import limits
 from riverbus._native import BadMessage, Run, Runs
-from riverbus.commands import FACTS, WebClientOpen, XAdd
+from riverbus.commands import FACTS, StreamWrite, WebClientOpen, XAdd
 from riverbus.core.access.rules import bytes_of
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.delivery.fanout import DELIVERED, Fanout
@@ -23,7 +23,7 @@ from riverbus.core.feeds.ring import Item, Ring, RingEntry, Views
 from riverbus.core.feeds.tails import WatchedTails
 from riverbus.core.loop.cold_reads import fetching
 from riverbus.core.loop.steps import Task, slices
-from riverbus.core.model.levels import ORDERED_FEED
+from riverbus.core.model.levels import MARKED_OFFSETS, ORDERED_FEED
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.queries import ChangedChannels, PresenceMembers
@@ -33,6 +33,7 @@ from riverbus.core.state.replies import Deferred
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, MessageId, Status, feed
 
 _ANSWERED = frozenset((WebClientOpen, *(kind for kind, facts in FACTS.items() if facts.is_plain)))
+_UNMARKED_BYTES = 34  # a gateway of level 10 fails on a longer reply to a `StreamWrite`
 _AS_THEY_ARE = frozenset((bytes, int, float, Status, type(None)))
 
 
@@ -147,7 +148,7 @@ class FeedCursor:
                 shard = 0 if entry.position is None else entry.position.shard
                 for batch in entry.batches:  # first: a publisher that also subscribes gets its message after the reply
                     if batch.origin == self._origin:
-                        self._frame.add(_outcome(shard, batch, self._registry.fanout.receivers))
+                        self._frame.add(_outcome(shard, batch, self._registry.fanout.receivers, self._level))
                 for item in entry.items:
                     self._add(shard, item)
                 work += entry.work
@@ -292,8 +293,8 @@ def room_of(backend: Backend, channel: bytes) -> feed.Room:
     return tuple([(member, present.info, present.origins) for member, present in members.items()])
 
 
-def _outcome(shard: int, batch: BatchResult, receivers: Callable[[bytes, int], int]) -> feed.Outcome:
-    """Only plain writes and `WebClientOpen` have results that a gateway uses."""
+def _outcome(shard: int, batch: BatchResult, receivers: Callable[[bytes, int], int], level: int) -> feed.Outcome:
+    """Only plain writes and `WebClientOpen` have results that a gateway uses. `level` is the gateway's."""
     ops, appended, kinds = batch.ops, batch.appended, set(map(type, batch.ops))
     if kinds == {Run} and len(appended) == len(ops):  # none is refused
         runs = appended.select()
@@ -307,6 +308,11 @@ def _outcome(shard: int, batch: BatchResult, receivers: Callable[[bytes, int], i
     for at in [at for at, op in enumerate(ops) if type(op) is Run and results[at] is None] if Run in kinds else ():
         [(name, kind, first, _)] = appended.between(at, at + 1).select()
         results[at] = first, receivers(name, kind)
+    if level < MARKED_OFFSETS:
+        results = [
+            result[:_UNMARKED_BYTES] if type(op) is StreamWrite and type(result) is bytes else result
+            for op, result in zip(ops, results, strict=True)
+        ]
     once = [at for at, op in enumerate(ops) if type(op) is XAdd and op.producer is not None]
     return feed.Outcome(shard, batch.seq, results, [at for at in once if not appended.between(at, at + 1)])
 

@@ -73,6 +73,9 @@ class _Channels(Store):
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
         return Store.last_id(self.sources[name] if self.get(name) is None else self, name, time_ms)
 
+    def dropped_id(self, log_name: bytes) -> MessageId:
+        return self.sources[log_name.removeprefix(APART_PREFIX)].dropped_id(log_name)
+
     def create(self, name: bytes, time_ms: int, on_disk: bool = False) -> Channel:
         window, last = self.window_for(name), self.sources[name].last_id(name, time_ms)
         channel = self.partitions[0].setdefault(name, Channel(time_ms, name, window, window, _EPOCH, last))

@@ -21,11 +21,17 @@ from riverbus.messages import MessageId
 def last_id_without_key(channel: Channel, time_ms: int) -> MessageId:
     """The last id of the log that is left once the stream's key is gone.
 
-    An id later than now was invented by a client. It does not bind the ids that are made from now on.
+    An id later than now was invented by a client. It does not bind the ids that are made from now on. The ids that
+    were given as offsets without a mark do (keys/succession.py).
     """
-    assert channel.stream is not None
-    last = max(channel.last_id, channel.stream.floor, MessageId(channel.queued, 0))
-    return MessageId(time_ms, 0) if last.ms > time_ms else last
+    key = channel.stream
+    assert key is not None
+    last = max(channel.last_id, key.floor, MessageId(channel.queued, 0))
+    if last.ms > time_ms:
+        last = MessageId(time_ms, 0)
+    if key.marking is None:
+        return last
+    return max(each for each in (last, key.floor, key.marking.unique_until) if each.ms <= time_ms)
 
 
 def check_invariants(channel: Channel, is_restored: bool = False) -> None:

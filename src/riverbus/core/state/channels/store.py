@@ -382,6 +382,14 @@ class Store(ChannelStore):
             self.resident_bytes += (0 if key is None else key.http_memory) - (0 if old is None else old.http_memory)
         channel.stream = key
 
+    def dropped_id(self, log_name: bytes) -> MessageId:
+        """Returns the last id that a log has dropped. Without state and tombstone it is 0-0."""
+        may_have_state = self.may_have_apart or not log_name.startswith(APART_PREFIX)
+        if may_have_state and (channel := self.get(log_name)) is not None:
+            return channel.dropped_id
+        packed = self.tombstones.get(log_name)
+        return ID_MIN if packed is None else unpack(packed)
+
     def last_id(self, name: bytes, time_ms: int) -> MessageId:
         """An id at or above every id that the channel ever had. Without state and tombstone it is the floor."""
         channel = self.get(name)

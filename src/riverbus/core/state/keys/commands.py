@@ -19,7 +19,7 @@ from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
-from riverbus.core.state.keys import flushing
+from riverbus.core.state.keys import flushing, succession
 from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, HttpState, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -216,7 +216,8 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     assert source is not None
     space.leave(key)
     target = empty_like(store, log_name, source, space.time_ms)
-    floor = max(key.floor, target.last_id)
+    former = target.last_id
+    floor = max(key.floor, former)
     memory = key.memory - len(key.name) + len(new_name)
     renamed = replace(key, name=new_name, version=space.index, memory=memory, floor=floor, log_name=log_name)
     renamed.created = space.index if store.level >= HTTP_STREAMS else 0
@@ -225,6 +226,7 @@ def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
     move(store, source, target)
     make_implicit(store, source, space.time_ms)
     space.adopt(renamed)
+    succession.on_renamed(space, renamed, target, former)
     space.changes.append(("g", "rename_to", new_name))
 
 

@@ -14,6 +14,7 @@ from riverbus.commands import Publish, XAdd
 from riverbus.core.model.levels import DERIVED_NODES, STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id
+from riverbus.core.state.keys import succession
 from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -147,7 +148,12 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
     channel, floor = opened
     key = key or channel.stream
     assert key is not None
-    reply = store.append_entry(name, channel, body, space.time_ms if given is None else 0, floor)
+    if given is None:
+        reply = store.append_entry(name, channel, body, space.time_ms, floor)
+    else:
+        previous = channel.last_id
+        reply = store.append_entry(name, channel, body, 0, floor)
+        succession.on_id_chosen(space, key, previous, channel.last_id)
     if producer is not None and iid is not None:
         before = key.producers.memory
         key.producers.add(producer, iid, channel.last_id, space.time_ms, store.epoch, store.level)

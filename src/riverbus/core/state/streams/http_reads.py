@@ -1,9 +1,8 @@
 """Reads a page of a stream for the Durable Streams protocol, and decides which offsets are gone.
 
-An offset is only an id, and does not say which stream gave it. But ids of the name's earlier streams are at or below
-the key's `floor`, and those that a restore has lost are below its gap. There an offset counts only if this stream can
-have given it. Two cases remain: both streams have that id, which takes ids that clients chose, or RENAME; or a client
-had chosen an id that was still in the future when its stream was deleted.
+An id does not say which stream gave it. But the ids of the name's earlier streams are at or below the key's `floor`, or
+the name's other log has dropped them. Those that a restore has lost are below its gap. There an id counts only if this
+stream can have given it. If both streams may have it, the reader compares marks (keys/succession.py).
 """
 
 from __future__ import annotations
@@ -13,6 +12,7 @@ from riverbus.core.ports.queries import ReadStream
 from riverbus.core.state.channels import history
 from riverbus.core.state.keys.key import NO_EXPIRY, OF_XADD, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.keys.succession import former_in_other_log
 from riverbus.limits import STREAM_PAGE_ENTRIES_MAX
 from riverbus.messages import ID_MIN, MessageId
 from riverbus.messages.http_streams import NOW, StreamFacts, StreamPage
@@ -44,17 +44,22 @@ def read_page(space: Keyspace, query: ReadStream, now_ms: int) -> StreamPage:
 
 def facts_of(key: StreamKey, channel: Channel) -> StreamFacts:
     state, expire_ms = key.http or OF_XADD, None if key.expire_ms == NO_EXPIRY else key.expire_ms
-    return StreamFacts(
-        key.created, state.content_type, channel.dropped_id, channel.last_id, state.is_closed, state.ttl_s, expire_ms
-    )
+    ends = channel.dropped_id, channel.last_id
+    return StreamFacts(key.created, state.content_type, *ends, state.is_closed, state.ttl_s, expire_ms, key.marking)
 
 
 def _is_own(space: Keyspace, key: StreamKey, channel: Channel, offset: MessageId) -> bool:
     """The offset is between the stream's dropped id and its last one."""
-    if offset > key.floor and offset >= space.store.restore_gaps.last:
+    is_recent = offset > key.floor and offset >= space.store.restore_gaps.last
+    if is_recent and not _may_be_of_other_log(space, key, channel, offset):
         return True
     if offset in (channel.last_id, key.max_deleted, (key.http or OF_XADD).start):
         return True
     if offset == channel.dropped_id:  # until something is trimmed, that is the last id of the stream before this one
         return offset > key.floor or (channel.added > channel.length and key.max_deleted < offset)
     return bool(history.read_range(channel, -1, offset, offset, 1))
+
+
+def _may_be_of_other_log(space: Keyspace, key: StreamKey, channel: Channel, offset: MessageId) -> bool:
+    """True for an id before this stream's entries that the other log has had. Below level 11 no marking says so."""
+    return key.max_deleted < offset < channel.first_id and offset <= former_in_other_log(space, key)

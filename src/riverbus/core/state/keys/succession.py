@@ -1,0 +1,75 @@
+"""Keeps the offsets of a stream distinct from those of earlier and later streams of its name.
+
+The ids that the bus makes in a log only rise, so as a rule an id belongs to one stream, and is its own offset. These
+break the rule: an id that a client chooses, RENAME, and a move between the two logs of a name (streams/stream.py).
+The stream then gets a `Marking`, and the offsets in doubt carry its mark.
+
+Invariant: an id that was given without a mark is at or below the last id that its stream leaves to its log
+(`last_id_without_key`). No later stream of the name accepts such an id without its own mark.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from riverbus._native import Channel
+from riverbus.commands import APART_PREFIX
+from riverbus.core.model.levels import MARKED_OFFSETS
+from riverbus.core.state.keys.key import StreamKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import ID_MAX, ID_MIN, MessageId
+from riverbus.messages.http_streams import Marking
+
+_MARKED = "marked"  # a change at which gateways fetch the stream's facts again
+
+
+def on_created(space: Keyspace, key: StreamKey, channel: Channel) -> None:
+    """Marks the ids that an earlier stream may have had in the name's other log. The key's floor covers its own log."""
+    former = former_in_other_log(space, key)
+    if former > (channel.dropped_id if channel.length else key.floor):
+        _mark(space, key, reused_until=former)
+
+
+def on_renamed(space: Keyspace, key: StreamKey, channel: Channel, former: MessageId) -> None:
+    """Marks a stream anew for its new name. `former` is the last id that its new log had before."""
+    key.marking = None
+    former = max(former, former_in_other_log(space, key))
+    if channel.dropped_id <= former and former != ID_MIN:
+        _mark(space, key, reused_until=former)
+    if channel.last_ms > space.time_ms:
+        _mark(space, key, unique_until=MessageId(space.time_ms, 0))
+
+
+def on_id_chosen(space: Keyspace, key: StreamKey, before: MessageId, chosen: MessageId) -> None:
+    """Marks what is in doubt after XADD or XSETID has moved the last id from `before` to `chosen`."""
+    was_below_floor = ID_MIN < before <= key.floor  # its offsets are marked already, or were given below level 11
+    if chosen <= key.floor and not was_below_floor:
+        _mark(space, key, reused_until=key.floor)
+    may_be_forgotten = chosen.ms > space.time_ms or chosen < before  # the log will keep a lower last id
+    if may_be_forgotten:
+        _mark(space, key, unique_until=before)
+
+
+def former_in_other_log(space: Keyspace, key: StreamKey) -> MessageId:
+    """Returns an id at or above those of the earlier streams in the log of this name that the key does not use."""
+    return space.store.dropped_id(APART_PREFIX + key.name if key.log_name == key.name else key.name)
+
+
+def _mark(space: Keyspace, key: StreamKey, reused_until: MessageId = ID_MIN, unique_until: MessageId = ID_MAX) -> None:
+    """Widens the ranges of ids whose offsets carry the stream's mark."""
+    if space.level < MARKED_OFFSETS:
+        return
+    old = key.marking or Marking(_new_mark(space, key))
+    new = replace(
+        old, reused_until=max(old.reused_until, reused_until), unique_until=min(old.unique_until, unique_until)
+    )
+    if new != old:
+        space.touch(key)
+        key.marking = new
+        space.changes.append(("", _MARKED, key.name))
+
+
+def _new_mark(space: Keyspace, key: StreamKey) -> int:
+    """Returns a mark other than NO_MARK. An index is not enough: it repeats after a restore, and within an entry."""
+    return xxh3_64_intdigest(b"%d %d %d %d" % (space.index, space.time_ms, *key.floor)) | 1
