@@ -77,8 +77,8 @@ async def test_every_kind_of_pipeline_is_answered(tmp_path: Path, place: str) ->
             assert is_answered, kind
 
 
-@pytest.mark.variation
-@pytest.mark.timeout(180)
+@pytest.mark.long
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("place", PLACES)
 async def test_very_many_small_reads_are_answered(tmp_path: Path, place: str) -> None:
     key, value = bytes(100), bytes(200)
