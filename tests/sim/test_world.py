@@ -64,9 +64,11 @@ def test_without_faults_clients_begin_when_the_last_link_is_up() -> None:
 
 
 @pytest.mark.full
-def test_without_faults_the_restarts_of_an_upgrade_may_delay_commands() -> None:
-    changes = {"weather": Weather(), "has_upgrade": True, "old_level": 1, "browsers": 0}
-    assert not run(Options(1, nodes=3, chaos_s=10.0, has_faults=False, changes=changes)).violations
+@pytest.mark.parametrize(("seed", "chaos_s", "has_upgrade"), [(2, 6.0, True), (3, 12.0, False)])
+def test_without_faults_a_restarted_or_new_node_may_delay_replies(seed: int, chaos_s: float, has_upgrade: bool) -> None:
+    operators = {"has_upgrade": has_upgrade, "old_level": 10, "has_operator": not has_upgrade}
+    changes = {"weather": Weather(), "browsers": 0, **operators}
+    assert not run(Options(seed, nodes=3, chaos_s=chaos_s, has_faults=False, changes=changes)).violations
 
 
 def test_a_burst_that_takes_seconds_is_held_back_and_not_refused() -> None:
