@@ -18,6 +18,8 @@ mod proxy_header;
 mod socket;
 mod stream;
 mod tls;
+mod tls_sessions;
+mod tls_suites;
 
 pub use output::write_each;
 use pyo3::prelude::*;

@@ -99,6 +99,6 @@ def write_each(outputs: Sequence[Any], pieces: Sequence[bytes]) -> None:
 
 @final
 class TlsConfig:
-    """runtime/security/client_tls.py makes it. `load_key` is called if ring can't use the key. Raises ValueError."""
+    """runtime/security/client_tls.py makes it. `fallback` makes a session of OpenSSL. Raises ValueError."""
 
-    def __new__(cls, chain: list[bytes], key_pem: bytes, load_key: Callable[[], object], verifier: object) -> Self: ...
+    def __new__(cls, chain: list[bytes], key_pem: bytes, verifier: object, fallback: Callable[[], object]) -> Self: ...

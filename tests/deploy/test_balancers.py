@@ -19,7 +19,8 @@ from websockets.asyncio.client import connect
 
 from tests.kit.cluster import Cluster, Node, die_with_parent, make_cluster, supervised, until
 from tests.kit.edges import home_of, new_edge, take_edges
-from tests.kit.haproxy import HAPROXY
+from tests.kit.haproxy import HAPROXY, running_haproxy
+from tests.kit.plugin import variation
 from tests.kit.ports import free_ports
 from tests.kit.programs import need
 from tests.kit.proxy_headers import v2
@@ -43,6 +44,15 @@ password = "her secret"
 """
 APP = '[[app]]\nid = "1"\nkey = "key"\nsecret = "a long secret of this test\'s app"\n'
 TLVS = "send-proxy-v2 proxy-v2-options crc32c,unique-id"
+HOST_AS_SERVER_NAME = """
+listen browsers
+    mode http
+    bind 127.0.0.1:{port}
+    timeout connect 20s
+    timeout client 20s
+    timeout server 20s
+    server node1 127.0.0.1:{node_port} ssl verify none sni req.hdr(host) send-proxy-v2 source {source}
+"""
 
 
 @asynccontextmanager
@@ -184,6 +194,18 @@ async def test_clients_keep_their_addresses(tmp_path: Path, program: str, kind: 
             for header, answer in ((v2("203.0.113.7", 9), b"+PONG"), (b"", b"is in sentinel.proxy_protocol")):
                 async with connected(int(listen.partition(":")[2]), BALANCER, tls, header) as client:
                     assert answer in await client.ask(b"PING")
+
+
+@pytest.mark.needs(HAPROXY)
+@pytest.mark.parametrize("kind", ["node", variation("workers"), variation("edge")])
+async def test_haproxy_may_send_the_host_header_as_the_server_name(tmp_path: Path, kind: str) -> None:
+    [port] = free_ports(1)
+    async with behind_balancer(tmp_path, kind, Authority(tmp_path / "tls"), CONFIG + APP) as cluster:
+        config = HOST_AS_SERVER_NAME.format(port=port, node_port=cluster.nodes[-1].http_port, source=BALANCER)
+        async with running_haproxy(tmp_path, config, port):
+            for host in ("bus.example", "bus.example:6001", "[::1]"):
+                async with connect(f"ws://{host}/app/key", sock=socket.create_connection(("127.0.0.1", port))) as page:
+                    assert json.loads(await page.recv())["event"] == "pusher:connection_established"
 
 
 @pytest.mark.parametrize("kind", ["node", "edge", pytest.param("workers", marks=pytest.mark.variation)])

@@ -1,6 +1,7 @@
 """HAProxy in front of the nodes' Redis ports, configured as in docs/use/redis-clients.md."""
 
 import asyncio
+import socket
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -29,12 +30,25 @@ async def haproxy(path, nodes, balance="leastconn", port=None):
     """Its port. With the balance `first`, all connections go to the first node that is up."""
     port = port or free_ports(1)[0]
     servers = [f"    server node{node.id} 127.0.0.1:{node.resp_port}\n" for node in nodes]
-    config = path / f"haproxy-{port}.cfg"
-    config.write_text(CONFIG.format(port=port, balance=balance) + "".join(servers))
-    process = await asyncio.create_subprocess_exec(HAPROXY, "-db", "-f", config, preexec_fn=die_with_parent)
-    try:
+    async with running_haproxy(path, CONFIG.format(port=port, balance=balance) + "".join(servers), port):
         await until(lambda: answers(port), "HAProxy answers")
         yield port
+
+
+@asynccontextmanager
+async def running_haproxy(path, config, port):
+    """Runs HAProxy with any configuration. The block begins when it listens on `port`."""
+
+    def is_listening():
+        with socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", port)) == 0
+
+    file = path / f"haproxy-{port}.cfg"
+    file.write_text(config)
+    process = await asyncio.create_subprocess_exec(HAPROXY, "-db", "-f", file, preexec_fn=die_with_parent)
+    try:
+        await until(is_listening, "HAProxy listens")
+        yield
     finally:
         process.kill()
         await process.wait()

@@ -1,7 +1,7 @@
 //! A port's certificate and key, and its way to check those of clients.
 //!
-//! rustls knows fewer kinds of keys and certificates than operators have. So Python judges clients' certificates, and
-//! signs with a key that ring does not take (runtime/security/client_tls.py). It is asked only during a handshake.
+//! rustls knows fewer kinds of keys and certificates than operators have. So Python judges clients' certificates during
+//! a handshake (runtime/security/client_tls.py), and OpenSSL serves a port whose key ring does not take.
 
 use std::sync::Arc;
 
@@ -13,14 +13,19 @@ use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, ServerConfig, SignatureAlgorithm,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, ServerConfig, SignatureScheme,
 };
 
+use super::tls_suites::PROVIDER;
+
 #[pyclass(frozen, module = "riverbus._native")]
-pub struct TlsConfig(pub Arc<ServerConfig>);
+pub struct TlsConfig {
+    pub rustls: Option<Arc<ServerConfig>>, // None if ring can't use the key
+    pub fallback: Arc<Py<PyAny>>,          // makes a session of OpenSSL
+}
 
 #[pymethods]
 impl TlsConfig {
@@ -28,80 +33,32 @@ impl TlsConfig {
     fn new(
         chain: Vec<Vec<u8>>,
         key_pem: &[u8],
-        load_key: &Bound<'_, PyAny>,
         verifier: Option<&Bound<'_, PyAny>>,
+        fallback: Py<PyAny>,
     ) -> PyResult<Self> {
-        let invalid = |error: Error| PyValueError::new_err(error.to_string());
-        let known = PrivateKeyDer::from_pem_slice(key_pem).ok();
-        let key = match known.and_then(|key| ring::sign::any_supported_type(&key).ok()) {
-            Some(key) => key,
-            None => Arc::new(PythonKey::new(load_key.call0()?)?),
-        };
+        let fallback = Arc::new(fallback);
+        let key = PrivateKeyDer::from_pem_slice(key_pem).ok().and_then(|key| ring::sign::any_supported_type(&key).ok());
+        let Some(key) = key else { return Ok(TlsConfig { rustls: None, fallback }) };
         let certified = CertifiedKey::new(chain.into_iter().map(CertificateDer::from).collect(), key);
-        if let Err(error @ Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) = certified.keys_match() {
-            return Err(invalid(error));
-        }
-        #[allow(deprecated)] // for lack of post-quantum algorithms, whose provider takes minutes more to build
-        let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(invalid)?;
-        let builder = match verifier {
-            Some(verifier) => builder.with_client_cert_verifier(Arc::new(PythonVerifier::new(verifier)?)),
-            None => builder.with_no_client_auth(),
-        };
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
-        config.ticketer = ring::Ticketer::new().map_err(invalid)?;
-        Ok(TlsConfig(Arc::new(config)))
+        let verifier = verifier.map(PythonVerifier::new).transpose()?;
+        let config = server_config(certified, verifier).map_err(|error| PyValueError::new_err(error.to_string()))?;
+        Ok(TlsConfig { rustls: Some(Arc::new(config)), fallback })
     }
 }
 
-fn schemes_of(owner: &Bound<'_, PyAny>) -> PyResult<Vec<SignatureScheme>> {
-    Ok(owner.getattr("schemes")?.extract::<Vec<u16>>()?.into_iter().map(SignatureScheme::from).collect())
-}
-
-#[derive(Debug)]
-struct PythonKey {
-    key: Arc<Py<PyAny>>,
-    schemes: Vec<SignatureScheme>,
-    is_rsa: bool,
-}
-
-impl PythonKey {
-    fn new(key: Bound<'_, PyAny>) -> PyResult<Self> {
-        let (schemes, is_rsa) = (schemes_of(&key)?, key.getattr("is_rsa")?.extract()?);
-        Ok(PythonKey { key: Arc::new(key.unbind()), schemes, is_rsa })
+fn server_config(certified: CertifiedKey, verifier: Option<PythonVerifier>) -> Result<ServerConfig, Error> {
+    if let Err(error @ Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) = certified.keys_match() {
+        return Err(error);
     }
-}
-
-impl SigningKey for PythonKey {
-    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        let scheme = *self.schemes.iter().find(|scheme| offered.contains(scheme))?;
-        Some(Box::new(PythonSigner { key: self.key.clone(), scheme }))
-    }
-
-    fn algorithm(&self) -> SignatureAlgorithm {
-        match self.is_rsa {
-            true => SignatureAlgorithm::RSA,
-            false => SignatureAlgorithm::ECDSA,
-        }
-    }
-}
-
-#[derive(Debug)]
-struct PythonSigner {
-    key: Arc<Py<PyAny>>,
-    scheme: SignatureScheme,
-}
-
-impl Signer for PythonSigner {
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        Python::attach(|py| self.key.call_method1(py, "sign", (u16::from(self.scheme), message))?.extract(py))
-            .map_err(|error: PyErr| Error::General(error.to_string()))
-    }
-
-    fn scheme(&self) -> SignatureScheme {
-        self.scheme
-    }
+    let builder = ServerConfig::builder_with_provider(PROVIDER.clone());
+    let builder = match verifier {
+        // In TLS 1.2 rustls can't ask for a client's RSA-PSS key, and that would show too late for the fallback.
+        Some(verifier) => builder.with_protocol_versions(&[&TLS13])?.with_client_cert_verifier(Arc::new(verifier)),
+        None => builder.with_protocol_versions(&[&TLS13, &TLS12])?.with_no_client_auth(),
+    };
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+    config.ticketer = ring::Ticketer::new()?;
+    Ok(config)
 }
 
 #[derive(Debug)]
@@ -113,7 +70,9 @@ struct PythonVerifier {
 
 impl PythonVerifier {
     fn new(verifier: &Bound<'_, PyAny>) -> PyResult<Self> {
-        let (schemes, is_required) = (schemes_of(verifier)?, verifier.getattr("is_required")?.extract()?);
+        let numbers: Vec<u16> = verifier.getattr("schemes")?.extract()?;
+        let schemes = numbers.into_iter().map(SignatureScheme::from).collect();
+        let is_required = verifier.getattr("is_required")?.extract()?;
         Ok(PythonVerifier { verifier: verifier.clone().unbind(), schemes, is_required })
     }
 
@@ -125,18 +84,6 @@ impl PythonVerifier {
                 CertificateError::Other(OtherError(Arc::new(reason))).into()
             })
         })
-    }
-
-    fn check_signature(
-        &self,
-        message: &[u8],
-        certificate: &[u8],
-        signed: &DigitallySignedStruct,
-        is_tls13: bool,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let arguments = (certificate, u16::from(signed.scheme), message, signed.signature(), is_tls13);
-        self.ask(|verifier| verifier.call_method1("check_signature", arguments).map(drop))?;
-        Ok(HandshakeSignatureValid::assertion())
     }
 }
 
@@ -168,11 +115,11 @@ impl ClientCertVerifier for PythonVerifier {
 
     fn verify_tls12_signature(
         &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, certificate, signed, false)
+        Err(Error::General("on this port, TLS 1.2 is served by OpenSSL".into()))
     }
 
     fn verify_tls13_signature(
@@ -181,6 +128,8 @@ impl ClientCertVerifier for PythonVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, certificate, signed, true)
+        let arguments = (&certificate[..], u16::from(signed.scheme), message, signed.signature());
+        self.ask(|verifier| verifier.call_method1("check_signature", arguments).map(drop))?;
+        Ok(HandshakeSignatureValid::assertion())
     }
 }

@@ -58,7 +58,7 @@ pub fn write_each<'py>(
     let mut troubled = Vec::new();
     for (output, piece) in outputs.iter().zip(pieces) {
         match socket_of(output) {
-            Some((socket, unsent_min)) if !socket.borrow().is_claimed => {
+            Some((socket, unsent_min)) if socket.borrow().can_be_claimed() => {
                 let send = socket.borrow_mut().claim(shared(piece));
                 match send {
                     Some(send) => {

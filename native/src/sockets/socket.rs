@@ -19,7 +19,8 @@ use super::intake::{feed, Intake, Reading};
 use super::poll::{Round, Sockets};
 use super::proxy_header::{Fault, HeaderReader};
 use super::stream::Stream;
-use super::tls::{Failure, Tls};
+use super::tls::Tls;
+use super::tls_sessions::Failure;
 use crate::system;
 
 const HIGH_BYTES: usize = 64 << 10; // asyncio's default
@@ -56,7 +57,7 @@ pub struct Socket {
     is_writable: bool,
     has_reported_eof: bool,
     is_in_line: bool,
-    pub is_claimed: bool, // `write_each` is about to write to its descriptor
+    is_claimed: bool, // `write_each` is about to write to its descriptor
 }
 
 /// The same bytes, not copied.
@@ -89,7 +90,7 @@ impl Socket {
     }
 
     fn start_tls(&mut self, config: &TlsConfig) -> PyResult<()> {
-        let tls = Tls::new(config.0.clone()).map_err(|error| PyOSError::new_err(error.to_string()))?;
+        let tls = Tls::new(config).map_err(|Failure(_, reason)| PyOSError::new_err(reason))?;
         self.stream.tls = Some(Box::new(tls));
         Ok(())
     }
@@ -336,6 +337,12 @@ impl Socket {
 // --- for `write_each` -------------------------------------------------------------------------------------------------
 
 impl Socket {
+    /// False if the socket is claimed already, or if `claim` would run Python code.
+    pub fn can_be_claimed(&self) -> bool {
+        let calls_python = self.stream.tls.as_ref().is_some_and(|tls| tls.calls_python());
+        !self.is_claimed && !calls_python
+    }
+
     /// Returns what the caller has to send, and where, before it calls `on_sent`. If None, it has to call `settle`.
     pub fn claim(&mut self, data: Bytes) -> Option<(i32, Bytes)> {
         if data.is_empty() || self.is_closing() {

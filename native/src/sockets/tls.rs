@@ -1,13 +1,21 @@
 //! The TLS of one connection, without I/O: records in and data out, and the other way.
+//!
+//! rustls serves a client if it accepts its hello. Otherwise its alert is dropped, and OpenSSL gets the same bytes and
+//! keeps the connection (decision 45). The client has received nothing by then, so it sees one ordinary handshake.
 
-use std::io::{BufRead, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible, ServerConfig, ServerConnection};
+use pyo3::{Py, PyAny};
+use rustls::ServerConnection;
 
+use super::certificates::TlsConfig;
 use super::proxy_header::has_signature;
+use super::tls_sessions::{Failure, OpenSsl, Session, NOT_TLS};
 use crate::errors::caught;
+
+/// Twice the longest hello that rustls reads. Real ones have 2 KiB.
+const HELLO_BYTES_MAX: usize = 128 << 10;
 
 /// A point in the output, counted in both forms.
 #[derive(Clone, Copy, Default)]
@@ -16,55 +24,66 @@ struct Position {
     plain: u64,
 }
 
-pub struct Tls {
-    session: ServerConnection,
-    written: Position, // the end of the last data
-    awaited: Position, // an earlier end, for a client that never catches up with the last
+/// What is needed to begin again with OpenSSL.
+struct Fallback {
+    make_session: Arc<Py<PyAny>>,
+    hello: Vec<u8>, // all input so far
 }
 
-/// Why a connection's TLS has failed: a kind that runtime/clients/ports.py knows, and details for the log.
-pub struct Failure(pub &'static str, pub String);
+pub struct Tls {
+    session: Box<dyn Session>,
+    fallback: Option<Fallback>, // until rustls has answered
+    written: Position,          // the end of the last data
+    awaited: Position,          // an earlier end, for a client that never catches up with the last
+}
 
 impl Tls {
-    pub fn new(config: Arc<ServerConfig>) -> Result<Tls, Error> {
-        let mut session = ServerConnection::new(config)?;
+    pub fn new(config: &TlsConfig) -> Result<Tls, Failure> {
+        let Some(rustls) = &config.rustls else { return Ok(Tls::with(OpenSsl::new(&config.fallback)?, None)) };
+        let mut session = ServerConnection::new(rustls.clone()).map_err(|error| Failure("other", error.to_string()))?;
         session.set_buffer_limit(None); // the stream's backlog has the limits
-        Ok(Tls { session, written: Position::default(), awaited: Position::default() })
+        Ok(Tls::with(session, Some(Fallback { make_session: config.fallback.clone(), hello: Vec::new() })))
+    }
+
+    fn with(session: impl Session + 'static, fallback: Option<Fallback>) -> Tls {
+        Tls { session: Box::new(session), fallback, written: Position::default(), awaited: Position::default() }
     }
 
     pub fn is_handshaking(&self) -> bool {
-        self.session.is_handshaking()
+        !self.session.is_established()
+    }
+
+    pub fn calls_python(&self) -> bool {
+        self.session.calls_python()
     }
 
     /// Appends the data of the records. True after the client's close_notify. Send `take_records` next, in any case.
     pub fn open(&mut self, records: &[u8], data: &mut Vec<u8>) -> Result<bool, Failure> {
-        match caught(|| self.process(records, data)) {
+        match caught(|| self.decrypt_or_fall_back(records, data)) {
             Ok(Err(_)) if has_signature(records) => Err(Failure("proxied", String::new())),
-            Ok(outcome) => outcome.map_err(failure_of),
+            Ok(outcome) => outcome,
             Err(panic) => Err(Failure("other", panic)),
         }
     }
 
-    fn process(&mut self, mut records: &[u8], data: &mut Vec<u8>) -> Result<bool, Error> {
-        while !records.is_empty() {
-            self.session.read_tls(&mut records).map_err(|error| Error::General(error.to_string()))?;
-            let has_closed = self.session.process_new_packets()?.peer_has_closed();
-            let mut reader = self.session.reader();
-            while let Ok(piece @ [_, ..]) = reader.fill_buf() {
-                let count = piece.len();
-                data.extend_from_slice(piece);
-                reader.consume(count);
-            }
-            if has_closed {
-                return Ok(true);
-            }
+    fn decrypt_or_fall_back(&mut self, records: &[u8], data: &mut Vec<u8>) -> Result<bool, Failure> {
+        let outcome = self.session.decrypt(records, data);
+        let Some(mut fallback) = self.fallback.take() else { return outcome };
+        fallback.hello.extend_from_slice(records);
+        let is_refused = matches!(outcome, Err(Failure(kind, _)) if kind != NOT_TLS);
+        if is_refused {
+            self.session = Box::new(OpenSsl::new(&fallback.make_session)?);
+            return self.session.decrypt(&fallback.hello, data);
         }
-        Ok(false)
+        if fallback.hello.len() <= HELLO_BYTES_MAX {
+            self.fallback = Some(fallback);
+        }
+        outcome
     }
 
     /// The records for the data. `position` counts all earlier bytes for the network. None if the session has failed.
     pub fn seal(&mut self, data: &[u8], position: u64) -> Option<Bytes> {
-        self.session.writer().write_all(data).ok()?;
+        self.session.encrypt(data)?;
         let records = self.take_records();
         self.written =
             Position { sealed: position + records.len() as u64, plain: self.written.plain + data.len() as u64 };
@@ -72,14 +91,16 @@ impl Tls {
     }
 
     pub fn close_notify(&mut self) -> Bytes {
-        self.session.send_close_notify();
+        self.session.close();
         self.take_records()
     }
 
     pub fn take_records(&mut self) -> Bytes {
-        let mut records = Vec::new();
-        while self.session.wants_write() && self.session.write_tls(&mut records).is_ok() {}
-        records.into()
+        let records = self.session.take_records();
+        if !records.is_empty() {
+            self.fallback = None;
+        }
+        records
     }
 
     /// How much data a client has at least, if so many bytes of the records have arrived. It may say less than before.
@@ -92,36 +113,4 @@ impl Tls {
         }
         std::mem::replace(&mut self.awaited, self.written).plain
     }
-}
-
-/// The words are OpenSSL's, as in the log of the links between nodes.
-fn failure_of(error: Error) -> Failure {
-    use {InvalidMessage::*, PeerIncompatible::*};
-    match error {
-        Error::InvalidMessage(InvalidContentType | UnknownProtocolVersion) => Failure("plain", String::new()),
-        Error::NoCertificatesPresented => Failure("anonymous", String::new()),
-        Error::InvalidCertificate(CertificateError::Other(reason)) => Failure("refused", reason.to_string()),
-        Error::PeerIncompatible(NoCipherSuitesInCommon) => Failure("other", "no shared cipher".into()),
-        Error::PeerIncompatible(Tls12NotOffered | Tls12NotOfferedOrEnabled | SignatureAlgorithmsExtensionRequired) => {
-            Failure("other", "unsupported protocol".into())
-        }
-        Error::AlertReceived(alert) => {
-            let version = if u8::from(alert) < 48 { "sslv3" } else { "tlsv1" };
-            Failure("other", format!("{version} alert{}", words_of(&format!("{alert:?}"))))
-        }
-        other => Failure("other", other.to_string()),
-    }
-}
-
-/// " unknown ca" for "UnknownCA".
-fn words_of(name: &str) -> String {
-    let (mut words, mut was_capital) = (String::new(), false);
-    for letter in name.chars() {
-        if letter.is_ascii_uppercase() && !was_capital {
-            words.push(' ');
-        }
-        was_capital = letter.is_ascii_uppercase();
-        words.push(letter.to_ascii_lowercase());
-    }
-    words
 }

@@ -91,7 +91,7 @@ def check(
     from riverbus.runtime.config.config import ConfigError, edge_problems, load, node_problems
     from riverbus.runtime.config.doubts import doubts, edge_doubts
     from riverbus.runtime.security.accounts import read_edge_secrets, read_secret, user_of
-    from riverbus.runtime.security.tls import edge_context, server_context
+    from riverbus.runtime.security.tls import Certificates, edge_context
 
     problems: list[str] = []
     warnings: list[str] = []
@@ -103,7 +103,7 @@ def check(
             edge_context("gateway.tls", config.gateway.tls)
         for name, tls in config.tls_sections.items():
             if tls.is_on:
-                server_context(name, tls)
+                Certificates(name, tls)
         for user in config.user:
             user_of(user)
     except ConfigError as error:

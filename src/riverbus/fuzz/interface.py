@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 import operator
+import sys
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -102,7 +103,7 @@ def read_interface(interface: Any, more: Mapping[str, Hint]) -> Interface:
                 constructor_hint = getattr(value, HINT, Hint())
             elif not name.startswith("_") or name in OPERATORS:
                 members.update(_members(name, value, variables))
-        for name in vars(base).get("__annotations__", {}):
+        for name in _annotated_names(base):
             if not name.startswith("_") and name not in members:
                 hint = _hints_of(origin, origin.__name__).get(name, NoHint)
                 members[name] = Member(name, "get", (), substituted(hint, variables), Hint())
@@ -181,6 +182,15 @@ def _given(hint: Any, default: object) -> object:
 
 def is_union(hint: object) -> bool:
     return typing.get_origin(hint) in (typing.Union, types.UnionType)
+
+
+def _annotated_names(cls: type) -> list[str]:
+    """Lists the names that the class itself annotates, even if their types are not defined at run time."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return list(inspect.get_annotations(cls, format=Format.FORWARDREF))
+    return list(inspect.get_annotations(cls))
 
 
 def _hints_of(subject: Any, name: str) -> dict[str, Any]:

@@ -14,10 +14,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from structlog.testing import capture_logs
 
+from riverbus.certificates import client_context
 from riverbus.runtime.clients.server import TLS_FAILED
 from riverbus.runtime.config.users import ClientTls
 from riverbus.runtime.security import signatures
 from riverbus.runtime.security.tls import Certificates
+from tests.kit.processes import riverbus
 from tests.runtime.clients.serving import serving
 from tests.runtime.security.test_tls import is_let_in, reasons
 
@@ -55,24 +57,55 @@ def client_of(ca: Path, own: Pair | None = None, version: ssl.TLSVersion = TLS13
 
 
 @pytest.mark.parametrize(
-    ("key", "versions"),
+    "key",
     [
-        (P256, [TLS12, TLS13]),
-        ("ecparam -genkey -name secp384r1", [TLS12, TLS13]),
-        ("ecparam -genkey -name secp521r1", [TLS12, TLS13]),
-        ("genrsa 2048", [TLS12, TLS13]),
-        ("genrsa -3 2048", [TLS12, TLS13]),  # an exponent that ring refuses
-        ("genpkey -algorithm ed25519", [TLS12, TLS13]),
-        ("genpkey -algorithm rsa-pss", [TLS13]),
+        P256,
+        "ecparam -genkey -name secp384r1",
+        "ecparam -genkey -name secp521r1",
+        "genrsa 2048",
+        "genrsa -3 2048",  # an exponent that ring refuses
+        "genpkey -algorithm ed25519",
+        "genpkey -algorithm rsa-pss",
+        "genpkey -algorithm rsa-pss -pkeyopt rsa_pss_keygen_md:sha384 -pkeyopt rsa_pss_keygen_mgf1_md:sha384",
     ],
 )
-async def test_one_self_signed_certificate_serves_as_server_client_and_ca(
-    tmp_path: Path, key: str, versions: list[ssl.TLSVersion]
-) -> None:
+async def test_a_self_signed_certificate_serves_as_server_as_client_and_as_both(tmp_path: Path, key: str) -> None:
     own = make(tmp_path, "all", extensions=CA, key=key)
-    async with serving(tls=Certificates("tls", ClientTls(cert=own[0], key=own[1], ca=own[0]))) as front:
-        for version in versions:
-            assert await is_let_in(front, client_of(own[0], own, version)), version
+    usual = make(tmp_path, "usual", extensions=CA)
+    for server, client in ((own, None), (usual, own), (own, own)):
+        tls = ClientTls(cert=server[0], key=server[1], ca=client and client[0])
+        async with serving(tls=Certificates("tls", tls)) as front:
+            for version in (TLS12, TLS13):
+                assert await is_let_in(front, client_of(server[0], client, version)), (server, client, version)
+
+
+async def test_suites_without_forward_secrecy_are_refused_and_the_log_says_why(tmp_path: Path) -> None:
+    cert, key = make(tmp_path, "all", extensions=CA, key="genrsa 2048")
+    client = client_of(cert, version=TLS12)
+    client.set_ciphers("kRSA:eNULL:aNULL:@SECLEVEL=0")
+    async with serving(tls=Certificates("tls", ClientTls(cert=cert, key=key))) as front:
+        with capture_logs() as logs:
+            assert not await is_let_in(front, client)
+            await front.until(lambda: front.node.registry.counters.dropped[TLS_FAILED] == 1)
+        assert reasons(logs) == ["no shared cipher: TLS 1.2 needs a suite with ECDHE that fits the certificate's key"]
+
+
+def test_config_check_refuses_a_key_with_which_the_node_would_not_start(tmp_path: Path) -> None:
+    cert, key = make(tmp_path, "rare", key="ecparam -genkey -name secp256k1")
+    file = tmp_path / "riverbus.toml"
+    file.write_text(f'[tls]\ncert = "{cert}"\nkey = "{key}"\n')
+    assert (
+        b"can't use this kind of certificate or key" in riverbus("config", "check", str(file), "--json", code=2).stdout
+    )
+
+
+async def test_our_clients_trust_a_named_ca_without_a_key_usage_on_every_python(tmp_path: Path) -> None:
+    root = make(tmp_path, "root", extensions=CA)
+    cert, key = make(tmp_path, "server", "root", "subjectAltName=IP:127.0.0.1")
+    other = make(tmp_path, "other", extensions=CA)
+    async with serving(tls=Certificates("tls", ClientTls(cert=cert, key=key))) as front:
+        assert await is_let_in(front, client_context(root[0]))
+        assert not await is_let_in(front, client_context(other[0]))
 
 
 @pytest.mark.parametrize("version", [TLS12, TLS13])
@@ -113,9 +146,8 @@ async def test_what_openssl_refuses_is_refused_in_its_words(
         assert reason in said
 
 
-@pytest.mark.parametrize("version", [TLS12, TLS13])
 async def test_a_client_whose_signature_is_not_of_its_certificate_is_refused(
-    tmp_path: Path, version: ssl.TLSVersion, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """OpenSSL's client insists on the right key, so the server is made to see another certificate."""
     own, verify = make(tmp_path, "all", extensions=CA), signatures.verify
@@ -123,7 +155,7 @@ async def test_a_client_whose_signature_is_not_of_its_certificate_is_refused(
     monkeypatch.setattr(signatures, "verify", lambda _, *rest: verify(other, *rest))
     async with serving(tls=Certificates("tls", ClientTls(cert=own[0], key=own[1], ca=own[0]))) as front:
         with capture_logs() as logs:
-            assert not await is_let_in(front, client_of(own[0], own, version))
+            assert not await is_let_in(front, client_of(own[0], own, TLS13))
             await front.until(lambda: front.node.registry.counters.dropped[TLS_FAILED] == 1)
         assert reasons(list(map(dict, logs))) == ["its certificate is refused: bad signature"]
 

@@ -11,15 +11,12 @@ from __future__ import annotations
 
 import ssl
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache, lru_cache, partial
-from typing import TYPE_CHECKING
 
 from riverbus._native import TlsConfig
-
-if TYPE_CHECKING:
-    from riverbus.runtime.security.signatures import Key
+from riverbus.runtime.security.fallback import OpenSslSession, require_forward_secrecy
 
 _HANDSHAKE_RECORD = b"\x16\x03\x03"
 _RECORD_BYTES_MAX = 1 << 14
@@ -27,11 +24,12 @@ _CERTIFICATE = 11  # the type of a handshake message
 _CHAINS_KEPT = 64
 
 
-def tls_config(context: ssl.SSLContext, key_pem: bytes) -> TlsConfig:
-    """The same certificates and rules as in this server's context. Raises ValueError."""
+def tls_config(context: ssl.SSLContext, key_pem: bytes, reason_of: Callable[[ssl.SSLError], str]) -> TlsConfig:
+    """Gives the crate this context's certificates and rules, and the context as its fallback. Raises ValueError."""
+    require_forward_secrecy(context)
     chain = _own_chain(context)
     verifier = None if context.verify_mode == ssl.CERT_NONE else Verifier(context)
-    return TlsConfig(chain, key_pem, partial(_load_key, key_pem, chain[0]), verifier)
+    return TlsConfig(chain, key_pem, verifier, partial(OpenSslSession, context, reason_of))
 
 
 class Verifier:
@@ -41,19 +39,13 @@ class Verifier:
         from riverbus.runtime.security import signatures  # cryptography takes several MiB in each process
 
         self.is_required = context.verify_mode == ssl.CERT_REQUIRED
-        self.schemes = list(signatures.SCHEMES)
+        self.schemes = signatures.OFFERED
         self.check_signature = signatures.verify
         self._check = lru_cache(_CHAINS_KEPT)(partial(_check_chain, context))
 
     def check_chain(self, chain: Sequence[bytes]) -> None:
         """The clients of a pool connect together, with one certificate. A chain's validity changes by whole seconds."""
         self._check(tuple(chain), int(time.time()))
-
-
-def _load_key(key_pem: bytes, certificate: bytes) -> Key:
-    from riverbus.runtime.security.signatures import Key  # cryptography takes several MiB in each process
-
-    return Key(key_pem, certificate)
 
 
 def _check_chain(context: ssl.SSLContext, chain: Sequence[bytes], _second: int) -> None:
@@ -75,7 +67,8 @@ def _own_chain(context: ssl.SSLContext) -> list[bytes]:
     try:
         _, _, answer = _greeted(context)
     except ssl.SSLError as error:
-        raise ValueError(f"clients can't use this kind of certificate or key ({error.reason})") from None
+        advice = "use RSA, Ed25519, or ECDSA with P-256, P-384 or P-521"
+        raise ValueError(f"clients can't use this kind of certificate or key ({error.reason}): {advice}") from None
     messages = b"".join(record for _, record in _fields(answer, 3, 2))
     [body] = [body for kind, body in _fields(messages, 1, 3) if kind[0] == _CERTIFICATE]
     return [certificate for _, certificate in _fields(body[3:], 0, 3)]
@@ -94,6 +87,7 @@ def _greeted(context: ssl.SSLContext) -> tuple[ssl.SSLObject, ssl.MemoryBIO, byt
 @cache
 def _client_hello() -> bytes:
     context, outgoing = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.MemoryBIO()
+    context.check_hostname = False  # this client only writes its hello, and has no server to name
     context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_2
     with suppress(ssl.SSLWantReadError):
         context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()

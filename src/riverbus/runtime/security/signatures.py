@@ -1,7 +1,7 @@
-"""The signatures of TLS handshakes, for all kinds of keys (RFC 8446, section 4.2.3).
+"""Checks a client's signature in a handshake of TLS 1.3, for all kinds of keys (RFC 8446, section 4.2.3).
 
-ring, which signs for rustls, lacks P-521, Ed448, and RSA keys that are very long or only for PSS. And rustls takes no
-public key from a certificate of X.509 version 1.
+ring, which would do that for rustls, lacks P-521, Ed448, and RSA keys that are very long or only for PSS. And rustls
+takes no public key from a certificate of X.509 version 1.
 """
 
 from __future__ import annotations
@@ -9,18 +9,16 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric import ec, padding
 from cryptography.hazmat.primitives.hashes import SHA256, SHA384, SHA512, HashAlgorithm
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import PublicKeyAlgorithmOID as Kind
 
 
 class Scheme(NamedTuple):
     kind: x509.ObjectIdentifier  # of the key
-    arguments: tuple[object, ...] = ()  # of its `sign` and `verify`
-    curve: str = ""  # only TLS 1.3 insists on it
-    is_in_tls13: bool = True
+    arguments: tuple[object, ...] = ()  # of its `verify`
+    curve: str = ""
 
 
 def _pss(kind: x509.ObjectIdentifier, digest: HashAlgorithm) -> Scheme:
@@ -36,43 +34,16 @@ SCHEMES = {  # by their numbers, in order of preference
     0x0808: Scheme(Kind.ED448),
     **{0x0804 + at: _pss(Kind.RSAES_PKCS1_v1_5, digest) for at, digest in enumerate(_DIGESTS)},
     **{0x0809 + at: _pss(Kind.RSASSA_PSS, digest) for at, digest in enumerate(_DIGESTS)},
-    **{
-        0x0401 + 0x100 * at: Scheme(Kind.RSAES_PKCS1_v1_5, (padding.PKCS1v15(), digest), is_in_tls13=False)
-        for at, digest in enumerate(_DIGESTS)
-    },
 }
+# rustls sends one list for the signatures of handshakes and those in certificates. Only the latter may be PKCS #1 v1.5.
+OFFERED = [*SCHEMES, 0x0401, 0x0501, 0x0601]
 
 
-class Key:
-    """A server's private key. `schemes` are those in which it signs."""
-
-    def __init__(self, pem: bytes, certificate: bytes) -> None:
-        """Raises ValueError."""
-        try:
-            self._key: Any = load_pem_private_key(pem, None)
-        except (TypeError, UnsupportedAlgorithm) as error:
-            raise ValueError(str(error)) from None
-        kind = x509.load_der_x509_certificate(certificate).public_key_algorithm_oid
-        curve = _curve_of(self._key)
-        self.is_rsa = kind in (Kind.RSAES_PKCS1_v1_5, Kind.RSASSA_PSS)
-        self.schemes = [number for number, each in SCHEMES.items() if (each.kind, each.curve) == (kind, curve)]
-        if not self.schemes:
-            raise ValueError("clients can't use this kind of key")
-
-    def sign(self, scheme: int, message: bytes) -> bytes:
-        signature: bytes = self._key.sign(message, *SCHEMES[scheme].arguments)
-        return signature
-
-
-def verify(certificate: bytes, number: int, message: bytes, signature: bytes, is_tls13: bool) -> None:
+def verify(certificate: bytes, number: int, message: bytes, signature: bytes) -> None:
     """Raises ValueError unless the certificate's key has signed the message, in the scheme of this number."""
     loaded, scheme = x509.load_der_x509_certificate(certificate), SCHEMES.get(number)
     key: Any = loaded.public_key()
-    if (
-        scheme is None
-        or scheme.kind != loaded.public_key_algorithm_oid
-        or (is_tls13 and not (scheme.is_in_tls13 and scheme.curve == _curve_of(key)))
-    ):
+    if scheme is None or (scheme.kind, scheme.curve) != (loaded.public_key_algorithm_oid, _curve_of(key)):
         raise ValueError("wrong signature type")
     try:
         key.verify(signature, message, *scheme.arguments)
@@ -81,4 +52,4 @@ def verify(certificate: bytes, number: int, message: bytes, signature: bytes, is
 
 
 def _curve_of(key: object) -> str:
-    return key.curve.name if isinstance(key, ec.EllipticCurvePrivateKey | ec.EllipticCurvePublicKey) else ""
+    return key.curve.name if isinstance(key, ec.EllipticCurvePublicKey) else ""

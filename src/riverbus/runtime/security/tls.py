@@ -1,6 +1,8 @@
 """TLS for accepted connections, and certificates that change while the node runs.
 
-rustls serves the ports of clients (runtime/clients/ports.py), and OpenSSL the links of nodes and edges (`Gate`).
+rustls serves the ports of clients (runtime/clients/ports.py). OpenSSL serves the clients that rustls can't
+(fallback.py), and the links of nodes and edges (`Gate`).
+
 A new certificate holds for new connections, and open ones stay.
 If the new files can't be used, the log says why, and the node keeps the old certificate.
 """
@@ -11,6 +13,7 @@ import asyncio
 import os
 import ssl
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -53,6 +56,7 @@ def server_context(name: str, tls: Tls) -> ssl.SSLContext:
     TLS must be on. `name` is that of the configuration's section. Raises ConfigError.
     """
     context = _context(name, tls, ssl.PROTOCOL_TLS_SERVER)
+    context.options |= ssl.OP_NO_RENEGOTIATION  # the default only since OpenSSL 3
     if tls.ca is not None:
         is_required = not isinstance(tls, ClientTls) or tls.asks_for_certificates
         context.verify_mode = ssl.CERT_REQUIRED if is_required else ssl.CERT_OPTIONAL
@@ -97,7 +101,7 @@ class Certificates:
         if name in _CLIENT_SECTIONS:
             assert tls.cert is not None
             try:
-                self.accepting = tls_config(context, pem_of(tls.key or tls.cert))
+                self.accepting = tls_config(context, pem_of(tls.key or tls.cert), partial(reason_of, name=name))
             except (OSError, ValueError) as error:
                 raise ConfigError([f"{name}: {tls.cert}: {error}"]) from None
         return context, dialing
@@ -274,6 +278,8 @@ def reason_of(error: BaseException, name: str) -> str:
             return explain("plain", "", name)
         if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
             return explain("anonymous", "", name)
+        if reason == "NO_SHARED_CIPHER":
+            return "no shared cipher: TLS 1.2 needs a suite with ECDHE that fits the certificate's key"
         return reason.lower().replace("_", " ")
     if isinstance(error, TimeoutError) or "handshake" in str(error):
         return explain("late", "", name)
