@@ -7,8 +7,10 @@
 # make wheel   the packages of a release, in dist/, tried with each Python of this machine
 # make upgrade a rolling upgrade from the release before this one, which it builds
 # make lowest  the quick tests with the lowest versions of the dependencies that pyproject.toml allows
+# make newest  the quick tests on the newest Python;  make newest-wheel  a secure cluster from a wheel there
+# make image-steps  the steps of deploy/Dockerfile on its Python. These three need micromamba, mamba or conda
 # make test    the quick tests, which need nothing else;  make test-full  the others that CI runs
-# make test-all  both, and their variations: other shard counts, old levels, more seeds, benchmarks and packages
+# make test-all  both, and their variations: other shard counts, old levels, more seeds, benchmarks, packages, Pythons
 # make check   format, lint, types and the house's own rules;  make bench  the benchmarks
 
 VENV := .venv
@@ -21,7 +23,7 @@ SYSTEM_PYTHON := /usr/bin/python3
 PYTHON ?= $(or $(shell $(SYSTEM_PYTHON) tools/usable_python.py 2>/dev/null),python3)
 NATIVE := native/Cargo.toml native/Cargo.lock $(wildcard native/build.rs native/lua/* native/src/*.rs native/src/*/*.rs) $(wildcard native/.cargo/config.toml)
 
-.PHONY: setup optimised quick clients servers peers suites failover run bytecode test test-full test-variations test-all check wheel bench upgrade lowest sim storm full-size soak storage malformed autobahn fuzz lock clean
+.PHONY: setup optimised quick clients servers peers suites failover run bytecode test test-full test-variations test-all check wheel bench upgrade lowest newest newest-wheel image-steps sim storm full-size soak storage malformed autobahn fuzz lock clean
 .DEFAULT_GOAL := setup
 
 setup: $(VENV)/.installed
@@ -145,7 +147,8 @@ bytecode: setup
 	@$(BIN)/python -m compileall -q src
 
 # Files run in the order of their names. By the number of their tests, the slowest would come last, and run alone.
-TIER := $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5 $(PYTEST_FLAGS)
+TIER_FLAGS := -n 2 --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5 $(PYTEST_FLAGS)
+TIER := $(PYTEST) $(TIER_FLAGS)
 
 test: bytecode
 	$(TIER) -m 'not full and not long'
@@ -158,7 +161,7 @@ test-full: bytecode
 test-variations: bytecode peers
 	$(TIER) -m 'variation and not long'
 
-test-all: test test-full test-variations
+test-all: test test-full test-variations newest-wheel image-steps newest
 
 check: setup
 	$(BIN)/ruff format --check .
@@ -250,6 +253,32 @@ lowest: setup
 	cp -r $(VENV)/lib/python*/site-packages/riverbus* $(LOWEST)/lib/python*/site-packages/
 	$(LOWEST)/bin/python -m pytest -m 'not full and not long' $(PYTEST_FLAGS)
 
+# Other Pythons, from conda-forge. One build of the crate serves them all. Delete the folder to get a newer "newest".
+PYTHONS := .venv-pythons
+NEWEST := .venv-newest
+IMAGE_PYTHON := $(shell sed -n 's/^FROM python:\([0-9.]*\).*/\1/p' deploy/Dockerfile)
+MAMBA ?= $(shell command -v micromamba || command -v mamba || command -v conda)
+
+$(PYTHONS)/%/bin/python:
+	@test -n "$(MAMBA)" || { echo "Other Pythons come from conda-forge: install micromamba, mamba or conda" >&2; exit 1; }
+	$(MAMBA) create --yes --override-channels --channel conda-forge --prefix $(CURDIR)/$(PYTHONS)/$* \
+		'python$(if $(filter newest,$*),>=3.15,=$*)' >/dev/null
+	@$@ --version
+
+newest-wheel: setup $(CLIENTS)/.node $(PYTHONS)/newest/bin/python
+	$(PYTEST) -m long tests/deploy/test_pythons.py -k newest_python $(PYTEST_FLAGS)
+
+image-steps: setup $(CLIENTS)/.node $(PYTHONS)/$(IMAGE_PYTHON)/bin/python
+	$(PYTEST) -m long tests/deploy/test_pythons.py -k steps_of_the_image $(PYTEST_FLAGS)
+
+# Without the lock. The package is the one that `setup` built in place.
+newest: setup $(PYTHONS)/newest/bin/python
+	$(PYTHONS)/newest/bin/python -m venv --clear $(NEWEST)
+	$(NEWEST)/bin/python -m pip install --quiet --disable-pip-version-check --group dev --group pure \
+		--editable '.[server]' --config-settings native=false
+	@$(NEWEST)/bin/python -m compileall -q src
+	$(NEWEST)/bin/python -m pytest $(TIER_FLAGS) -m 'not full and not long'
+
 # Longer than the tests' slices: 2,000 simulated clusters; everything, over an hour on two cores; thousands of power cuts and flipped
 # bits; a million malformed inputs to each parser; the interface fuzzer's own uses.
 sim: setup
@@ -289,4 +318,4 @@ lock: setup
 	$(BIN)/python -m tools.lock
 
 clean:
-	rm -rf $(VENV) $(CLIENTS) $(PEERS) $(PREVIOUS) $(LOWEST) native/target src/riverbus/_native*.so .mypy_cache .ruff_cache .pytest_cache
+	rm -rf $(VENV) $(CLIENTS) $(PEERS) $(PREVIOUS) $(LOWEST) $(NEWEST) $(PYTHONS) native/target src/riverbus/_native*.so .mypy_cache .ruff_cache .pytest_cache

@@ -3,15 +3,14 @@
 import json
 import os
 import re
-import shutil
 import sys
 
 import pytest
 
-from riverbus import _native
 from tests.cli.stocked import stocked
 from tests.cli.test_options import COMMANDS
 from tests.cli.tour import Tour
+from tests.deploy import wheels
 from tests.deploy.test_packages import output
 from tests.kit import processes
 from tools.surface import stored
@@ -30,16 +29,7 @@ print(json.dumps({name: runner.invoke(app, [*name.split(), "--help"]).output for
 
 @pytest.fixture(scope="module")
 def python(tmp_path_factory):
-    """That of a new environment. It gets the native module of this one, which would take minutes to compile."""
-    home = tmp_path_factory.mktemp("unlocked")
-    pip = (sys.executable, "-m", "pip", "--disable-pip-version-check")
-    output(*pip, "wheel", "--no-deps", "--no-build-isolation", "--config-settings=native=false", "-w", home, ".")
-    output(sys.executable, "-m", "venv", "--without-pip", home / "venv")
-    [wheel], python = home.glob("*.whl"), home / "venv/bin/python"
-    output(*pip, "--python", python, "install", "--no-compile", f"{wheel}[server,fuzz]")
-    [package] = home.glob("venv/lib/*/site-packages/riverbus")
-    shutil.copy(_native.__file__, package)
-    return python
+    return wheels.install(sys.executable, tmp_path_factory.mktemp("unlocked"), "server,fuzz")
 
 
 @pytest.fixture

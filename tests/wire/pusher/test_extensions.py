@@ -74,7 +74,7 @@ def test_only_the_versions_of_webkit_that_keep_their_context_are_declined(user_a
 
 
 def test_another_implementation_takes_the_answer_to_whatever_it_offers() -> None:
-    random, windows = Random(0), [None, None, *range(8, 16), 15]
+    random, windows = Random(0), [None, None, *range(9, 16), 15]  # newer versions of it refuse to offer 8
     for _ in range(300):
         offers = [
             ClientPerMessageDeflateFactory(
