@@ -10,6 +10,7 @@ import pytest
 from starlette.requests import Request
 
 from riverbus.cli.apps import _given
+from riverbus.cli.config import password
 from riverbus.cli.options import Login
 from riverbus.cli.token import token
 from riverbus.client.address import parse_url
@@ -84,3 +85,9 @@ def test_the_secrets_of_edges_may_be_joined_files(tmp_path):
     file.touch(0o600)
     file.write_bytes("".join(PADDED).encode())
     assert read_edge_secrets(file) == (SECRET.encode(),) * len(PADDED)
+
+
+def test_hashing_a_password_with_a_blank_at_its_end_warns(monkeypatch, capsys):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"word \n")))
+    password()
+    assert "ends with a blank" in capsys.readouterr().err

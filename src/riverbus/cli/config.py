@@ -12,6 +12,7 @@ import typer
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, ask, shaped, with_cluster
 from riverbus.runtime.admin.answers import Reload
+from riverbus.messages.credentials import trim_secret
 from riverbus.text_files import read_first_line
 
 config_commands = typer.Typer(
@@ -54,6 +55,8 @@ def password() -> None:
         text = read_first_line(sys.stdin.buffer)
     if not text:
         output.fail("the password is empty", code=output.USAGE)
+    if trim_secret(text) != text:
+        output.complain("the password begins or ends with a blank or an invisible character, which is part of it")
     output.say(hash_slowly(text.encode(errors="surrogateescape")))
 
 
