@@ -147,8 +147,8 @@ bytecode: setup
 	@$(BIN)/python -m compileall -q src
 
 # Files run in the order of their names. By the number of their tests, the slowest would come last, and run alone.
-TIER_FLAGS := -n 2 --dist loadfile --no-loadscope-reorder --durations 20 --durations-min 5 $(PYTEST_FLAGS)
-TIER := $(PYTEST) $(TIER_FLAGS)
+TIER_FLAGS = -n 2 --dist loadfile --no-loadscope-reorder --file-durations build/durations/$@.csv $(PYTEST_FLAGS)
+TIER = $(PYTEST) $(TIER_FLAGS)
 
 test: bytecode
 	$(TIER) -m 'not full and not long'

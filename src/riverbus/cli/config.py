@@ -11,8 +11,8 @@ import typer
 
 from riverbus.cli import output
 from riverbus.cli.admin_client import Cluster, ask, shaped, with_cluster
-from riverbus.runtime.admin.answers import Reload
 from riverbus.messages.credentials import trim_secret
+from riverbus.runtime.admin.answers import Reload
 from riverbus.text_files import read_first_line
 
 config_commands = typer.Typer(
