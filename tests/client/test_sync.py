@@ -116,10 +116,11 @@ def test_threads_share_a_bus_and_a_running_loop_is_no_hindrance() -> None:
 
 
 PROGRAM = """
-import logging, os, signal, sys, threading
+import logging, os, signal, sys, threading, warnings
 from riverbus import sync
 
 logging.getLogger("asyncio").setLevel(logging.ERROR)  # it warns of steps that took long, as on a busy machine
+warnings.filterwarnings("ignore", ".*multi-threaded, use of fork")  # from Python 3.12 on, whatever the threads do
 bus = sync.connect(sys.argv[1])
 """
 

@@ -29,6 +29,7 @@ from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import ID_MAX, ID_MIN, EntryRun, MessageId
 from riverbus.sim.checkers import Event, Violation
+from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.cluster_checkers import MemberChecker, TimeChecker
 
 Runs = Sequence[tuple[bytes, int, MessageId, list[bytes]]]  # channel, kind, first id, payloads
@@ -140,6 +141,7 @@ class Observer:
         # (shard, index) -> hash, term, the node that had it first
         self._entries: dict[tuple[int, int], tuple[bytes, int | None, int]] = {}
         self.time_ms: dict[int, int] = {}  # by shard: the latest time of an applied entry
+        self.first_ms = EPOCH_MS  # no entry has an earlier time
         self._applied: dict[int, int] = {}  # by shard: the highest index that anyone has applied
         self._runs: dict[bytes, list[tuple[MessageId, int]]] = {}  # by channel: first id and count, in order
         self._leaders: dict[tuple[int, int], int] = {}  # (shard, term) -> node
@@ -181,6 +183,7 @@ class Observer:
             self._entries[shard, index] = (digest, term, node)
             self._applied[shard] = max(index, self._applied.get(shard, 0))
             self.time_ms[shard] = max(applied.time_ms, self.time_ms.get(shard, 0))
+            self.first_ms = min(self.first_ms, applied.time_ms or EPOCH_MS)
             for batch in applied.results:
                 for op, outcome in zip(batch.ops, batch.outcomes, strict=True):
                     if type(op) is PresenceUpdate:

@@ -307,6 +307,14 @@ class DurableSubscriber(Listener):
             self.last_value = None
         self._opened_ms = now_ms
 
+    def on_gap(self, channel: str, after: MessageId, until: MessageId, pattern: str | None = None) -> None:
+        """Records a gap. One that follows an expired offset covers all that came since, retained or not."""
+        offset_age_ms = self.world.log_ms(channel) - (after.ms or self.world.observer.first_ms)
+        if offset_age_ms > DURABLE_KEEP_MS_DEFAULT:
+            self.record("gap", channel, pattern, until, after)
+        else:
+            super().on_gap(channel, after, until, pattern)
+
     def has_all(self, engine: Engine) -> bool:
         """It has the newest retained message, or never got one: then it may have subscribed too late."""
         name = self.channel.encode()

@@ -321,6 +321,7 @@ STEPS = st.one_of(
 
 @settings(max_examples=150, deadline=None)
 @given(st.sampled_from(SHAPES), st.lists(STEPS, max_size=60), st.integers(1, 4))
+@pytest.mark.full
 def test_whatever_a_webhook_answers_it_gets_each_hook_in_order(shape, steps: list[tuple[str, int]], batch: int) -> None:
     node = FakeNode(None, *shape)
     pusher, poster, app = edge_with(node, Webhook(url=URL, events=("channel_*",), batch=batch))

@@ -283,6 +283,7 @@ STEPS = st.lists(
 
 @settings(max_examples=300, deadline=None)
 @given(STEPS)
+@pytest.mark.full
 def test_a_page_that_resumes_by_its_name_misses_nothing(steps: list[str]) -> None:
     node = FakeNode(shards=1)
     page = Named(attending.edge_of(node), "news")

@@ -155,6 +155,7 @@ def seen(shard: Shard) -> object:
 
 @settings(max_examples=100, deadline=None)
 @given(before=st.lists(nouns, max_size=12), after=st.lists(nouns, max_size=8), later_ms=st.integers(1, WEB_AWAY_MS))
+@pytest.mark.full
 def test_a_snapshot_has_the_places_of_when_it_began(
     before: list[AnyCommand], after: list[AnyCommand], later_ms: int
 ) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import time
 from contextlib import asynccontextmanager
 from urllib.parse import urlencode
@@ -241,7 +242,7 @@ async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp
         ({"webhooks": HOOK.replace("http:", "ftp:")}, "webhooks.0.url"),
         ({"webhooks": [{"url": HOOK, "batch": 0}]}, "webhooks.0.batch"),
         ({"webhooks": "http://***@127.0.0.1:9/other"}, "in full"),
-        ({"webhooks": "[" * 50_000}, "too deeply"),
+        ({"webhooks": "[" * 50_000}, "too deeply|webhooks: .*Expecting value"),  # Python 3.14 reaches the end
         ({"origins": ["https://" + "a" * 100] * 100}, "8192 bytes"),
         ({"connections": 10**30}, "too large"),
         ({"prefix": ""}, "id and a colon"),
@@ -254,7 +255,7 @@ async def test_nothing_shows_a_secret_and_a_shown_webhook_keeps_its_password(tmp
         async with running(tmp_path) as site:
             await site.post(**SHOP, old_secret=SECRET + "!", webhooks=HOOK)
             said = [await site.post("/7", 400, **fields) for fields, _ in wrong]
-            assert [why for (_, why), text in zip(wrong, said, strict=True) if why not in text] == []
+            assert [why for (_, why), text in zip(wrong, said, strict=True) if not re.search(why, text)] == []
             assert "built-in" in await site.post(status=400, key=BUILT_IN.key)
             assert "bus's own" in await site.post(status=400, id="__riverbus__")
             [shown] = (await site.get("/7"))["settings"]["webhooks"]

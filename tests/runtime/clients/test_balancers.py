@@ -114,7 +114,7 @@ async def test_the_header_and_the_client_hello_may_be_cut_anywhere(authority: Au
                 assert incoming.write(await client.reader.read(1 << 16))
                 with suppress(ssl.SSLWantReadError):
                     tls.do_handshake()
-            client.writer.write(outgoing.read())
+                client.writer.write(outgoing.read())  # the server may have asked for a second hello
             await front.until(lambda count=count: len(addresses(front)) > count)
         assert set(addresses(front)) == {"203.0.113.7:4711"}
         front.clients.abort()  # these clients would never answer a close_notify

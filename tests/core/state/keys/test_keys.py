@@ -252,7 +252,7 @@ class Keyspace(RuleBasedStateMachine):
             self.versions[name] = (version, self.changes[name])
 
 
-TestKeyspace = Keyspace.TestCase
+TestKeyspace = pytest.mark.full(Keyspace.TestCase)
 TestKeyspace.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
 
 

@@ -5,6 +5,7 @@ The model knows nothing of Redis' code: a group has a place in the list of entri
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -297,7 +298,7 @@ class Groups(RuleBasedStateMachine):
             assert names == sorted(group.consumers)
 
 
-TestGroups = Groups.TestCase
+TestGroups = pytest.mark.full(Groups.TestCase)
 TestGroups.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
 
 
