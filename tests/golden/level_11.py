@@ -1,4 +1,4 @@
-"""The entries and frames that level 11 adds to `story.py`. Each subject has a file of its own, and a line here.
+"""The entries that level 11 adds to `story.py`. Each subject has a file of its own, and a line here.
 
 Once this level is released, never change them: its stored set was made of them.
 """
@@ -18,5 +18,3 @@ ENTRIES_OF_11 = [
     *LOADED_SCRIPTS,
     *MARKED_OFFSET_ENTRIES,
 ]
-
-FRAMES_OF_11 = []

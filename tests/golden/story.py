@@ -158,7 +158,7 @@ from tests.golden.large_writes import LARGE_WRITES
 from tests.golden.level_8 import COLLECTION_ENTRIES
 from tests.golden.level_9 import disk_entries
 from tests.golden.level_10 import ENTRIES_OF_10
-from tests.golden.level_11 import ENTRIES_OF_11, FRAMES_OF_11
+from tests.golden.level_11 import ENTRIES_OF_11
 from tests.golden.revocations import REVOCATIONS
 
 START_MS = 1_700_000_000_000  # the time of the first entry; each further one is STEP_MS later
@@ -407,5 +407,4 @@ FRAMES: tuple[Frame, ...] = (
     CheckedForward(1, 5, 3 << 61 | 9, 100, b"batch"),
     StateCopy(1, 100),
     *FRAMES_OF_FORWARDED_SCRIPTS,
-    *FRAMES_OF_11,
 )

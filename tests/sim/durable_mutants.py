@@ -46,7 +46,8 @@ def begun_at_the_end() -> Iterator[None]:
     def hasty(connection: DurableConnection, target: DurableTarget, begins: dict[int, Begin]) -> None:
         machines = connection.session.backend.machines
         ends = {
-            shard: (DurableOffset(machines[shard].last_id(target.name)), known) for shard, (_, known) in begins.items()
+            shard: each._replace(offset=DurableOffset(machines[shard].last_id(target.name)))
+            for shard, each in begins.items()
         }
         begin(connection, target, begins if target.space == "pattern" else ends)
 
