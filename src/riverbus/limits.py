@@ -309,7 +309,7 @@ IDMP_DURATION_S_DEFAULT = 100  # XADD IDMP: as Redis 8.6
 IDMP_SIZE_DEFAULT = 100  # keys of one producer: as Redis 8.6
 IDMP_PRODUCERS_MAX = 262_144  # of one stream, within its window: 140 MiB or more. Then a new one is refused
 OLD_IDMP_PRODUCERS_MAX = 1024  # below level 11, where the longest silent one is forgotten instead
-STREAM_PRODUCERS_MAX = 262_144  # over HTTP, in the life of one stream: some 35 MiB. Then a new one is refused
+STREAM_PRODUCERS_MAX = 262_144  # over HTTP, for as long as a stream lasts: some 35 MiB. Then a new one is refused
 STREAM_RECORD_PRODUCERS = 64  # so many fit into its record, and leave memory with it. Below level 11 it keeps no more
 STREAM_HEADER_BYTES_MAX = 256  # a content type, Producer-Id or Stream-Seq, which are in that record too
 STREAM_MESSAGES_MAX = 262_144  # of one request, applied in one step: the official producer's 1 MiB, at 4 bytes each
@@ -452,7 +452,7 @@ APP_SPREAD_S = 2.0  # a change waits so long for nodes and gateways that are beh
 # Web clients (core/pusher/): browsers, and other clients of the Pusher protocol.
 WEB_MESSAGE_BYTES_MAX = 64 * KIB  # a client's message without the data that its app allows; more disconnects it
 WEB_START_S = 10.0  # a client has signed in and subscribed by then, as it does after each reconnect
-WEB_OVERSIZED_STARTS_MAX = 2  # such starts of one address with an oversized message; the next is told not to reconnect
+WEB_OVERSIZED_STARTS_MAX = 2  # such starts of one address with an oversized message; the next gets a final close code
 WEB_OVERSIZED_APART_S = 60.0  # after such a pause they are counted anew. pusher-js comes back each second
 WEB_CHANNEL_LENGTH_MAX = 200  # these four are Pusher's own
 WEB_EVENT_LENGTH_MAX = 200

@@ -1,4 +1,4 @@
-//! The cipher suites of rustls, without a limit on the life of a connection.
+//! The cipher suites of rustls, without a limit on the records of a connection.
 //!
 //! rustls uses a key of AES-GCM for 2^24 records. TLS 1.3 then updates the key. TLS 1.2 can't, so rustls would close the
 //! connection, after five hours at 1,000 replies a second. That number assumes records of 16 KiB, and keeps an attacker's

@@ -48,7 +48,7 @@ class DurableOpen(NamedTuple):
     """A connection of this name begins. Reply: for each target [its DurableOffset, is it an old cursor?].
 
     A target without a cursor gets one at the shard's current offset. If an earlier cursor has lapsed, and the
-    subscriber has not been told yet, the id of that cursor is a third element (core/state/cursors.py).
+    subscriber has had no gap yet, the id of that cursor is a third element (core/state/cursors.py).
     """
 
     user: Name

@@ -115,17 +115,7 @@ class Engine(CoreBase):
         )
         self.mark, self._dirty, self._group_commit = self.turns.mark, self.turns.dirty, self.turns.group_commit
         self.deadline, self._rounds = self.turns.deadline, self.turns.rounds
-        self.maintenance = Maintenance(
-            settings,
-            self.shards,
-            links,
-            self.timers,
-            self.clocks,
-            self.disk,
-            self._ask,
-            self.unready,
-            self.registry.counters,
-        )
+        self.maintenance = self._new_maintenance()
         self.intake = Intake(self.shards, self.turns, self.disk)
         self.forwarder = ScriptForwarder(self.registry, self.shards, self.members, links, self.turns, settings.origin)
         self.registry.script_scheduler.forwarder = self.forwarder
@@ -141,6 +131,19 @@ class Engine(CoreBase):
         self.on_messages, self.on_peer_up, self.on_peer_down = peers.on_messages, peers.on_peer_up, peers.on_peer_down
         self._unapplied: dict[int, None] = {}  # shards with committed entries for which this turn had no room
         self._cold: list[Replica] = []  # those whose entries may read from the archive, as of the last tick
+
+    def _new_maintenance(self) -> Maintenance:
+        return Maintenance(
+            self.settings,
+            self.shards,
+            self.links,
+            self.timers,
+            self.clocks,
+            self.disk,
+            self._ask,
+            self.unready,
+            self.registry.counters,
+        )
 
     def _follow_members(self) -> None:
         """Makes the parts that carry out changes of membership and drains."""

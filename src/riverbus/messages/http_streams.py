@@ -43,7 +43,7 @@ class StreamFacts(Struct, frozen=True, array_like=True, gc=False):
     marking: Marking | None = None  # a gateway of level 10 ignores it
 
     def is_foreign(self, offset: Start, mark: int) -> bool:
-        """True if an offset has the mark of another stream, or lacks the one that tells it from an earlier stream's."""
+        """True if an offset has the mark of another stream, or has none and may be an earlier stream's."""
         if self.marking is None or isinstance(offset, str):
             return mark != NO_MARK
         if mark == NO_MARK:

@@ -1,4 +1,4 @@
-"""Looks after the loaded scripts that the log can't take yet (model/known_scripts.py).
+"""Spreads and stores the loaded scripts that the log can't take yet (model/known_scripts.py).
 
 A peer gets them whenever its link comes up, so they outlast a rolling restart. Every node submits its own once the
 level and the disk allow that, because no node is sure to have all. To store a script twice changes nothing.

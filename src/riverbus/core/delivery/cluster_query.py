@@ -81,7 +81,7 @@ class LearnScript(msgspec.Struct, tag=True, frozen=True, omit_defaults=True):
 
 
 class ForgetScripts(msgspec.Struct, tag=True, frozen=True, omit_defaults=True):
-    """Tells a node of a SCRIPT FLUSH, which has a number from the level LOADED_SCRIPTS on."""
+    """Notifies a node of a SCRIPT FLUSH, which has a number from the level LOADED_SCRIPTS on."""
 
     flushes: Count | None = None
 

@@ -11,7 +11,7 @@ A cursor expires `keep_ms` after the last report, by the time of the entries. If
 cursors take the most memory loses those that were untouched for longest. They are counted.
 
 From level LAPSED_CURSORS on, a cursor that expires or is evicted leaves its id behind, under a digest of its names. So
-a subscriber that comes back is told of the gap. The id stays until a report beyond it shows that the gap has arrived.
+a subscriber that comes back gets a gap. The id stays until a report beyond it shows that the gap has arrived.
 """
 
 from __future__ import annotations

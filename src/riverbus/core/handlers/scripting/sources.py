@@ -94,7 +94,7 @@ def load_script(session: Session, script: bytes, answer: Callable[[Reply], None]
 
 
 def flush_scripts(session: Session, answer: Callable[[Reply], None]) -> None:
-    """Removes all scripts. The nodes in reach are told before the answer, because their replicas may lag."""
+    """Removes all scripts. The nodes in reach are notified before the answer, because their replicas may lag."""
 
     def clear() -> None:
         if _has_table(session):

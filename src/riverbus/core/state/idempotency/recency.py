@@ -1,6 +1,6 @@
 """A map in the order of its last writes, for tables that may have very many producers.
 
-Snapshots and rehearsals copy such a table, and appends look at its oldest entry. With a dict, both would take time in
+Snapshots and rehearsals copy such a table, and appends check its oldest entry. With a dict, both would take time in
 proportion to its size. Here the order is a persistent sorted set, and the values are spread over buckets. A copy shares
 the buckets, and each side copies a bucket before it changes it. The values themselves stay shared.
 """
