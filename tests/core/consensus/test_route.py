@@ -538,3 +538,16 @@ def test_what_a_snapshot_may_hide_is_unknown_as_soon_as_a_later_batch_is_applied
     log.apply(applied[1])
     assert [type(outcome) for outcome in hidden[0].outcomes] == [OutcomeUnknown]
     assert (applied[0].outcomes, behind[0].outcomes) == ([MessageId(1006, 0)], [])
+
+
+@pytest.mark.parametrize("size", [1, 512 * KIB], ids=["small", "fills the window"])
+def test_what_a_snapshot_may_hide_is_unknown_at_once_though_no_client_writes(size):
+    log = Log(route := new_route())
+    hidden = submit(route, payloads=(bytes(size),))
+    take(route)
+    route.on_snapshot(5)
+    route.on_tick(0.1, -1.0, None)
+    log.apply(take(route)[1])
+    assert [type(outcome) for outcome in hidden.outcomes] == [OutcomeUnknown]
+    route.on_tick(0.2, -1.0, None)
+    assert (route.is_waiting, route.pending_bytes) == (False, 0)

@@ -164,7 +164,7 @@ class BaseRoute(ABC):
     def _extra_work(self, write: Write) -> int:
         """What a write that is not plain costs beyond its commands."""
 
-    def _make_long(self, write: Write) -> None:  # noqa: B027 - a gateway submits no transactions
+    def _make_long(self, write: Write) -> None:  # noqa: B027 - a gateway submits no long ones
         """Has the write's transaction applied in steps, if the level allows that."""
 
     @property
@@ -216,7 +216,8 @@ class BaseRoute(ABC):
         if self._has_hole and (self._flying or self._rights.is_catching_up):
             return None
         self._has_hole = False
-        if self.flying_bytes >= self._pace.room_bytes or self._flying_work >= limits.HEAVY_WORK:
+        is_window_full = self.flying_bytes >= self._pace.room_bytes or self._flying_work >= limits.HEAVY_WORK
+        if is_window_full and not self._needs_later_batch:
             self.why = FOR_ROOM  # more heavy work could end up in the same entry
             return None
         self._target = target
@@ -440,6 +441,17 @@ class BaseRoute(ABC):
         unknown = OutcomeUnknown("not confirmed in time: the message may or may not be accepted")
         for batch in [batch for batch in self._flying.values() if batch.submitted_at <= too_old]:
             self._time_out(batch, now, too_old, fault if batch.is_refused else unknown)
+        if self._needs_later_batch and not self._queue:
+            self.submit(Write((Transaction((), ()),), lambda _: None), now)
+
+    @property
+    def _needs_later_batch(self) -> bool:
+        """True if the last batch in flight may be in a part of the log that this process has skipped.
+
+        Only the outcome of a later batch shows that none will come for it. So one follows, even if it has nothing to
+        write or the window is full. Otherwise these clients, and all behind them, would wait until their deadline.
+        """
+        return bool(self._flying) and next(reversed(self._flying.values())).is_hidden
 
     def _time_out(self, batch: _Batch, now: float, too_old: float, error: BusError) -> None:
         """The batch stays in flight while a write has time left. Placeholders take the results of the others."""
