@@ -6,6 +6,7 @@ Once this level is released, never change them: its stored set was made of them.
 from __future__ import annotations
 
 from riverbus.commands import LevelSet
+from tests.golden.admissions import ADMISSIONS
 from tests.golden.lapses import LAPSES
 from tests.golden.lasting_producers import PRODUCER_ENTRIES
 from tests.golden.loaded_scripts import LOADED_SCRIPTS
@@ -13,6 +14,7 @@ from tests.golden.marked_offsets import MARKED_OFFSET_ENTRIES
 
 ENTRIES_OF_11 = [
     LevelSet(11),
+    *ADMISSIONS,
     *LAPSES,
     *PRODUCER_ENTRIES,
     *LOADED_SCRIPTS,

@@ -54,9 +54,9 @@ def script_in_multi(client, first, *lines):
 each_form = pytest.mark.parametrize("run", [multi, script, script_in_multi])
 
 
-def assert_refused_whole(client, run, line, why):
+def assert_refused_whole(client, run, line, why, first="DEL a"):
     """`a` has the value 1."""
-    text = error_text(run(client, "DEL a", "PUBLISH c news", line))
+    text = error_text(run(client, first, "PUBLISH c news", line))
     assert why in text
     assert text.startswith(ABORTED) == (run is not script)
     assert (ask(client, "GET a"), ask(client, "XLEN c")) == (b"1", 0)
@@ -83,7 +83,8 @@ def assert_refused_whole(client, run, line, why):
 def test_a_write_without_memory_refuses_all(run, shards, line):
     client = connect("SET a 1", "XGROUP CREATE d g 0 MKSTREAM", shards=shards)
     fill(client)
-    assert_refused_whole(client, run, line.format(LARGE), "OOM command not allowed")
+    first = "DEL a" if run is multi else "INCR a"  # a script that has freed memory may add a little
+    assert_refused_whole(client, run, line.format(LARGE), "OOM command not allowed", first)
 
 
 @each_form
@@ -281,3 +282,25 @@ def test_below_level_6_a_script_writes_nothing_new():
     node.end_turn()
     [[noun]] = [write.commands for write in node.queues[0]]
     assert (noun.expected, noun.ignores_memory) == ((), False)
+
+
+def test_a_script_that_pops_before_it_adds_drains_a_queue_in_a_full_memory():
+    jobs = [f"job{at}" for at in range(5)]
+    client = connect(f"RPUSH a {' '.join(jobs)}")
+    fill(client)
+    for job in jobs:
+        assert "OOM" in error_text(script(client, f"ZADD c 1 {job}{LARGE}", "LPOP a"))
+        assert script(client, "LPOP a", f"ZADD c 1 {job},reserved") == 1
+    assert (ask(client, "LLEN a"), ask(client, "ZCARD c")) == (0, 5)
+
+
+def test_a_script_may_exceed_a_full_memory_only_a_little_and_not_again_and_again():
+    client = connect("RPUSH a" + " job" * 100)
+    fill(client)
+    store = client.node.machine(b"a").store
+    assert "OOM" in error_text(script(client, "LPOP a", f"RPUSH c {'x' * 2 * limits.SCRIPT_OVERDRAFT_BYTES}"))
+    replies = [script(client, "LPOP a", f"RPUSH c {'x' * 1000}") for _ in range(5)]
+    assert replies[0] == 1
+    assert "OOM" in error_text(replies[-1])
+    assert 0 < store.explicit_bytes - store.memory_max <= store.memory_max // limits.OVERDRAFT_SHARE
+    assert ask(client, "LLEN a") + ask(client, "LLEN c") == 100

@@ -372,12 +372,15 @@ def test_a_run_takes_the_next_millisecond_if_a_deleted_stream_has_used_up_this_o
     assert shard.publish(b"c", b"a", b"b") == ((shard.at_ms, SEQ_MAX - 1) if left == 2 else (shard.at_ms + 1, 0))
 
 
-def test_a_transaction_keeps_no_more_replies_than_a_client_may_get_and_does_all_its_writes(
+def test_a_transaction_with_too_large_replies_does_nothing_but_in_a_log_of_level_10_all_its_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("riverbus.limits.OUTBOX_REPLIES_BYTES_MAX", 1500)
     shard = Shard()
     shard.do(SetString(b"k", bytes(1000)))
-    replies = shard.do(Transaction((), (Append(b"k", b"\0"), GetString(b"k")) * 4))
+    transaction = Transaction((), (Append(b"k", b"\0"), GetString(b"k")) * 4)
+    assert (shard.do(transaction), shard.ask(StrLen(b"k"))) == (REPLY_TOO_LARGE.text, 1000)
+    shard.machine.store.level = 10
+    replies = shard.do(transaction)
     assert replies == [1001, bytes(1001), 1002, bytes(1002), *[REPLY_TOO_LARGE.text] * 4]
     assert shard.ask(StrLen(b"k")) == 1004

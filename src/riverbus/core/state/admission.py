@@ -1,7 +1,7 @@
 """Admits a transaction as a whole, before its first write. Scripts are transactions in the log, too.
 
 If memory or a limit of the bus would refuse one of its commands, none is carried out. Other errors, such as WRONGTYPE,
-concern only their command, as in Redis.
+concern only their command, as in Redis. The size of all replies has a limit too, beyond which they would be lost.
 
 A cheap estimate shows that most transactions are far from every limit. The others are rehearsed on copies of their
 keys, so memory that one command frees counts for the next. Once admitted, no command is refused for memory: an estimate
@@ -23,7 +23,7 @@ from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, Transaction, split_name, touched_by
 from riverbus.core.loop.steps import Made, whole
-from riverbus.core.model.levels import COLLECTIONS, LASTING_PRODUCERS, LAZY_FLUSHDB, STAMPS
+from riverbus.core.model.levels import COLLECTIONS, COUNTED_REPLIES, LASTING_PRODUCERS, LAZY_FLUSHDB, OVERDRAFTS, STAMPS
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.state import execute, legacy, replies
@@ -36,6 +36,7 @@ from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.pubsub import refuses_producer
 from riverbus.core.state.rehearsal import Overlay, stamp_of
 from riverbus.core.state.replies import Deferred, Outcome
+from riverbus.core.state.reply_bounds import may_reply_too_much
 from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply, reply_bytes
 
 LIMIT_ERRORS = (
@@ -119,22 +120,35 @@ def _delayed(command: AnyCommand, delay_ms: int) -> AnyCommand:
 
 def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
     """None if it is admitted, NULL_ARRAY for a conflict, or else an error. The replicated state does not change."""
-    if not needs_rehearsal(space, transaction):
+    is_script = bool(transaction.stamps)
+    counts_replies = space.store.level >= COUNTED_REPLIES and owes_replies(transaction, is_script)
+    may_be_too_large = counts_replies and may_reply_too_much(space, transaction.commands)
+    if not may_be_too_large and not needs_rehearsal(space, transaction):
         return None
     if execute.has_conflict(space, transaction):
         return NULL_ARRAY
-    return whole(rehearse(space, transaction, [transaction]))
+    return whole(rehearse(space, transaction, [transaction], counts_replies, is_script))
+
+
+def owes_replies(transaction: Transaction, is_script: bool) -> bool:
+    """False for a script, which has had its replies, and for the rest of what another shard has carried out."""
+    return not (is_script or transaction.ignores_memory)
 
 
 def rehearse(
-    space: Keyspace, transaction: Transaction, parts: Sequence[Transaction], counts_replies: bool = False
+    space: Keyspace,
+    transaction: Transaction,
+    parts: Sequence[Transaction],
+    counts_replies: bool = False,
+    is_script: bool = False,
 ) -> Lookups[Reply]:
     """Like `refusal_of`, whatever the estimate says. `parts` have the transaction's commands, some for each step.
 
-    With `counts_replies`, it is also refused if its replies would be too large to send. Else popped values were lost.
-    Deferred replies, such as those of XREADGROUP, are not counted: to make them, every replica might read its disk.
+    With `counts_replies`, it is also refused if its replies would be too large to send.
     """
     overlay, borrowed, room = Overlay(space), set[bytes](), limits.OUTBOX_REPLIES_BYTES_MAX
+    if space.level >= COUNTED_REPLIES:
+        room -= reply_bytes([])  # of the array itself
     skipped = () if counts_replies else execute.READS
     for part in parts:
         yield part
@@ -145,6 +159,8 @@ def rehearse(
     if not transaction.ignores_memory:
         overlay.store.memory_max, overlay.store.explicit_bytes = space.store.memory_max, space.store.explicit_bytes
         overlay.store.stored_max, overlay.store.stored_bytes = space.store.stored_max, space.store.stored_bytes
+    if is_script and space.level >= OVERDRAFTS:
+        overlay.bytes_before_script = overlay.store.explicit_bytes
     if space.store.database_flushes:
         overlay.freeable = memory_by_partition(space, lambda key: space.store.flush_of(key) is not None)
     expected, unflushed = iter(transaction.expected), {None, *range(limits.DATABASES)}
@@ -162,11 +178,21 @@ def rehearse(
                 outcome = _try(space, overlay, command)
                 if (refusal := _judge(space, overlay, outcome, next(expected, None))) is not None:
                     return refusal
-            if counts_replies and not isinstance(outcome, Deferred) and (room := room - reply_bytes(outcome)) < 0:
+            if counts_replies and (room := room - _counted_bytes(outcome, space.level)) < 0:
                 return REPLY_TOO_LARGE
     if len(parts) > 1:
         yield from _freeing(overlay)
     return None
+
+
+def _counted_bytes(outcome: Outcome, level: int) -> int:
+    """Returns the size of a reply. It renders no deferred one, for which every replica might have to read its disk."""
+    is_counted_fully = level >= COUNTED_REPLIES
+    if isinstance(outcome, Deferred):
+        return outcome.size if is_counted_fully else 0
+    if outcome is REPLY_TOO_LARGE and is_counted_fully:
+        return limits.OUTBOX_REPLIES_BYTES_MAX + 1
+    return reply_bytes(outcome)
 
 
 def _freeing(overlay: Overlay) -> Lookups[None]:

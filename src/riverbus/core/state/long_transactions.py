@@ -16,7 +16,7 @@ from __future__ import annotations
 from riverbus import limits
 from riverbus.commands import Del, LongTransaction, Transaction
 from riverbus.core.loop.steps import whole
-from riverbus.core.state.admission import NO_LOOKUPS, Lookups, delayed, is_stale, rehearse
+from riverbus.core.state.admission import NO_LOOKUPS, Lookups, delayed, is_stale, owes_replies, rehearse
 from riverbus.core.state.execute import execute_each, has_conflict
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand, DamagedEntry, UnknownEntry, decode_transaction
@@ -73,9 +73,8 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
         steps.append(delayed(first, space.time_ms - head.time_ms) if is_script else first)
         rests.update(range(len(steps), len(steps) + len(others)))
         steps += others
-    # A script has had its replies. A transaction that ignores memory is the rest of one that is done in another shard.
-    counts_replies = not (is_script or head.ignores_memory)
-    if (refusal := (yield from rehearse(space, head, steps, counts_replies))) is not None:
+    counts_replies = owes_replies(head, is_script)
+    if (refusal := (yield from rehearse(space, head, steps, counts_replies, is_script))) is not None:
         return refusal
     return together((yield from _carry_out(space, steps, rests)))
 

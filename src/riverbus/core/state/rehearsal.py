@@ -16,6 +16,7 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
+from riverbus import limits
 from riverbus._native import Channel
 from riverbus.commands import (
     APART_PREFIX,
@@ -121,6 +122,7 @@ class Overlay(Keyspace):
     is_admitted = wants_events = False
     is_small = True
     freeable: Iterator[int] = iter(())  # memory of keys that are flushed and not copied, counted when a write needs it
+    bytes_before_script = 0  # the memory in use when a script began, while it may still get an overdraft
     expired = work = digest = cataloged = _other_bytes = 0
     publish_keys: Any = cached_property(lambda _: PublishKeys())
     sequences: Any = cached_property(lambda _: Sequences())
@@ -184,9 +186,21 @@ class Overlay(Keyspace):
     def _reclaim(self, memory: int) -> bool:
         while memory > self.store.room:
             if (freed := next(self.freeable, None)) is None:
-                return False
+                self._grant_overdraft()
+                return memory <= self.store.room
             self.store.explicit_bytes -= freed
         return True
+
+    def _grant_overdraft(self) -> None:
+        """Raises the limit, once, for a script that has freed memory. So a worker can take a job from a full queue."""
+        store = self.store
+        freed = self.bytes_before_script - store.explicit_bytes
+        if not self.bytes_before_script or freed <= 0:
+            return
+        wanted = self.bytes_before_script + freed + limits.SCRIPT_OVERDRAFT_BYTES
+        ceiling = store.memory_max + store.memory_max // limits.OVERDRAFT_SHARE
+        store.memory_max = min(max(store.memory_max, wanted), ceiling)
+        self.bytes_before_script = 0
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
         """There is no catalog, so all keys are in partitions."""

@@ -77,6 +77,7 @@ class Deferred(msgspec.Struct, gc=False):
 
     render: Callable[[], Reply]
     effect: tuple[int, ...]
+    size: int = 0  # about the bytes of the messages in the reply
 
 
 Outcome = Reply | Deferred

@@ -24,7 +24,7 @@ from riverbus.core.handlers.scripting.jobs import SENT_BACK, Guest, Job, ScriptL
 from riverbus.core.local.state import between_entries, keyspaces_by_name
 from riverbus.core.loop.steps import NOTHING, Task
 from riverbus.core.model.levels import STAMPS
-from riverbus.core.model.refusals import NO_INTERPRETER, NO_SCRIPT_RUNS, SCRIPT_CONFLICT
+from riverbus.core.model.refusals import NO_INTERPRETER, NO_SCRIPT_RUNS, REPLY_TOO_LARGE, SCRIPT_CONFLICT
 from riverbus.core.model.sizes import script_bytes_max, script_work_max
 from riverbus.core.ports.interfaces import Cancellable
 from riverbus.core.sessions.client_memory import command_bytes
@@ -209,6 +209,9 @@ class ScriptBatch:
             self._is_closed = True
             return
         self.size += (reply_size := sum(map(reply_bytes, attempt.replies)))
+        is_exec = job.watched is not None
+        if is_exec and reply_size > limits.OUTBOX_REPLIES_BYTES_MAX:
+            job.error = job.error or aborted(REPLY_TOO_LARGE.text)
         if guest is not None and job.error is None:
             if reply_size > limits.SCRIPT_FORWARD_BYTES_MAX or self.size > self.size_max:
                 job.error, guest.stopped_at = SENT_BACK, 0

@@ -30,7 +30,18 @@ from riverbus.core.state.streams.groups import FoundGroup, advance, consumer_of,
 from riverbus.core.state.streams.stream import Found
 from riverbus.core.state.streams.trimming import acknowledge, delete_by_references
 from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
-from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, XADD, Entries, EntryRun, ErrorReply, MessageId, Reply
+from riverbus.messages import (
+    ID_MAX,
+    ID_MIN,
+    NULL_ARRAY,
+    XADD,
+    Entries,
+    EntryRun,
+    ErrorReply,
+    MessageId,
+    Reply,
+    reply_bytes,
+)
 
 _new = tuple.__new__  # makes a named tuple in half the time
 _UNREAD = history.Stored(ID_MIN, XADD, memoryview(b""))  # stands for a message that exists
@@ -79,6 +90,7 @@ def xreadgroup(space: Keyspace, command: XReadGroup) -> Outcome:
         return _read_and_claim(space, command, targets, consumers, claim_ms)
     answers: list[tuple[bytes, Excerpt | list[Reply]]] = []
     effect: list[int] = []
+    size = 0
     most = limit if limit and limit < READ_GROUP_ENTRIES_MAX else READ_GROUP_ENTRIES_MAX
     for target, consumer, after in zip(targets, consumers, afters, strict=True):
         if after is None:
@@ -86,11 +98,13 @@ def xreadgroup(space: Keyspace, command: XReadGroup) -> Outcome:
                 _hand_out(space, target, consumer, no_ack, new)
                 answers.append((target.key.name, new))
                 effect += new.effect()
+                size += new.bytes + replies.ENTRY_BYTES * len(new)
         elif after != ID_MAX:  # there is no id above it
             found = _read_history(space, target, consumer, after, _Budget(limit))
             answers.append((target.key.name, found))
             effect.append(len(found))
-    return Deferred(partial(_render, answers), (len(answers), *effect)) if answers else NULL_ARRAY
+            size += reply_bytes(found)
+    return Deferred(partial(_render, answers), (len(answers), *effect), size) if answers else NULL_ARRAY
 
 
 def _render(answers: Sequence[tuple[bytes, Excerpt | list[Reply]]]) -> Reply:

@@ -1,0 +1,65 @@
+"""A transaction that removes data returns all of it, or does nothing: also with a few large values among small ones."""
+
+import pytest
+
+from riverbus import limits
+from riverbus.commands import ListPush
+from tests.core.fakes import ask, error_text
+from tests.core.handlers.test_admission import ABORTED, connect, eval_of, multi, nouns
+
+LARGE = [f"{at:02}" + "x" * 8000 for at in range(11)]
+SMALL = [f"z{at}" for at in range(300)]
+LIST = [f"RPUSH a {' '.join(LARGE + SMALL)}"]
+HASH = ["HSET a " + " ".join(f"{at} {value}" for at, value in enumerate(LARGE + SMALL))]
+SET = [f"SADD a {' '.join(LARGE + SMALL)}"]
+SORTED_SET = ["ZADD a " + " ".join(f"0 {member}" for member in LARGE + SMALL)]
+STREAM = [*(f"XADD a * f {value}" for value in LARGE + SMALL[:20]), "XGROUP CREATE a g 0"]
+CASES = {
+    "LPOP": (LIST, ["LPOP a"] * 11),
+    "LMOVE": (LIST, ["LMOVE a c LEFT LEFT"] * 11),
+    "LRANGE": (LIST, ["LRANGE a 0 -1", "DEL a"]),
+    "RENAME": (LIST, ["RENAME a c", "LPOP c 11"]),
+    "HGETALL": (HASH, ["HGETALL a", "DEL a"]),
+    "HMGET": ([f"HSET a f {'x' * 1000}"], ["HMGET a" + " f" * 90, "DEL a"]),
+    "SPOP": (SET, ["SPOP a 200", "SPOP a 200"]),
+    "SRANDMEMBER": ([f"SADD a {'x' * 200}"], ["SRANDMEMBER a -500", "DEL a"]),
+    "ZPOPMIN": (SORTED_SET, ["ZPOPMIN a"] * 11),
+    "GETDEL": ([f"SET a {LARGE[0]}"], [*["GET a"] * 10, "GETDEL a"]),
+    "XRANGE": (STREAM, ["XRANGE a - + COUNT 11", "DEL a"]),
+    "XREADGROUP": (STREAM, [*["XREADGROUP GROUP g c COUNT 1 NOACK STREAMS a >"] * 11, "DEL a"]),
+}
+TOO_LARGE = f"{ABORTED}the reply would be too large"
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_replies_that_do_not_fit_leave_the_data(monkeypatch, case):
+    before, lines = CASES[case]
+    client = connect(*before, memory=limits.MIB)
+    size = ask(client, "MEMORY USAGE a")
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 80_000)
+    assert error_text(multi(client, *lines)).startswith(TOO_LARGE)
+    assert ask(client, "MEMORY USAGE a") == size
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 160_000)
+    assert len(multi(client, *lines)) == len(lines)
+    assert ask(client, "MEMORY USAGE a") != size
+
+
+def test_scripts_in_a_transaction_whose_replies_do_not_fit_leave_the_data(monkeypatch):
+    client = connect(*LIST, memory=limits.MIB)
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 80_000)
+    reply = client.do(*nouns("MULTI"), *[eval_of("LPOP a")] * 11, *nouns("EXEC"))[-1]
+    assert error_text(reply).startswith(TOO_LARGE)
+    assert ask(client, "LLEN a") == len(LARGE + SMALL)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("large", "small", "lines"), [(11, 1000, ["LPOP a"] * 11), (1, 20_000, ["LMOVE a a LEFT LEFT"] * 300)]
+)
+def test_elements_of_8_mib_stay_at_the_real_limit(large, small, lines):
+    client = connect(memory=limits.GIB)
+    for _ in range(large):
+        client.do(ListPush(b"a", (bytes(8 * limits.MIB),), "rpush"))
+    client.do(ListPush(b"a", (b"x",) * small, "rpush"))
+    assert error_text(multi(client, *lines)).startswith(TOO_LARGE)
+    assert ask(client, "LLEN a") == large + small
