@@ -304,3 +304,10 @@ def test_a_script_may_exceed_a_full_memory_only_a_little_and_not_again_and_again
     assert "OOM" in error_text(replies[-1])
     assert 0 < store.explicit_bytes - store.memory_max <= store.memory_max // limits.OVERDRAFT_SHARE
     assert ask(client, "LLEN a") + ask(client, "LLEN c") == 100
+
+
+@each_form
+def test_a_stream_is_described_in_full_after_a_write_to_it(run):
+    reply = run(connect("XGROUP CREATE a g 0 MKSTREAM"), "XADD a 5-1 f v", "XINFO STREAM a FULL")
+    described = reply if run is script else reply[-1]
+    assert described[described.index(b"entries") + 1] == [[b"5-1", [b"f", b"v"]]]

@@ -145,7 +145,7 @@ def test_a_store_above_its_limit_refuses_all(run, limit, line, monkeypatch):
 def test_a_full_budget_refuses_only_a_store_that_adds(run):
     client = connect("SET a 1", "SADD x 1 2 3", "SADD y 1")
     fill(client)
-    assert_refused_whole(client, run, "SUNIONSTORE to x y", "OOM")
+    assert_refused_whole(client, run, "SUNIONSTORE to x y", "OOM", first="INCR a")
     assert ask(client, "SINTERSTORE x x y") == 1
 
 

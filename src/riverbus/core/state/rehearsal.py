@@ -63,6 +63,7 @@ class _Channels(Store):
 
     def __init__(self, real: Store) -> None:
         self.sources: dict[bytes, Store] = {}  # by borrowed name
+        self.volume = real.volume
         self.partitions, self.database_flushes = [{}], {}
         self.epoch, self.applies_rules, self.memory_max = _EPOCH, False, UNLIMITED
         self.level, self.restore_gaps, self.window_ms_max = real.level, real.restore_gaps, real.window_ms_max

@@ -84,6 +84,7 @@ class Store(ChannelStore):
 
     def __init__(self, rules: Rules, volume: Volume | None = None) -> None:
         self.catalog = Catalog(self, Archive(volume or Volume.in_memory(0)))
+        self.volume = self.catalog.archive.volume
         self.gate = Gate()
         self.past_cuts = PastCuts()
         self.hidden = 0  # streams in the catalog that FLUSHALL has deleted, and no sweep has freed yet

@@ -283,7 +283,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
         reply[b"groups"] = len(key.groups) if key is not None else 0
         return _stream_plain(reply, [view.range(ID_MIN, ID_MAX, 1, is_reverse) for is_reverse in (False, True)])
     groups = [_GroupThen(each, _group_head(space.level, key, channel, each)) for each in _groups(key)] if key else []
-    pages = view.frozen().pages(space.store.catalog.archive.volume, ID_MIN, ID_MAX, command.limit or SEQ_MAX, False)
+    pages = view.frozen().pages(space.store.volume, ID_MIN, ID_MAX, command.limit or SEQ_MAX, False)
     return _stream_full(reply, pages, groups, command.limit or None)
 
 
