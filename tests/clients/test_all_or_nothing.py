@@ -27,10 +27,12 @@ def test_a_full_node_keeps_the_only_copy(client):
     with pytest.raises(redis.exceptions.ExecAbortError, match="OOM"):
         client.pipeline().delete("a").set("b", bytes(2000)).execute()
     with pytest.raises(redis.OutOfMemoryError):
-        client.eval("redis.call('DEL', 'a'); redis.call('SET', 'b', ARGV[1])", 0, bytes(2000))
+        client.eval("redis.call('DEL', 'a'); redis.call('SET', 'b', ARGV[1])", 0, bytes(100_000))
     with pytest.raises(redis.ResponseError, match="the limit is"):
         client.eval("redis.call('DEL', 'a'); redis.pcall('SET', ARGV[1], 1)", 0, "k" * 20_000)
     assert client.mget("a", "b") == [b"the only copy", None]
+    client.eval("redis.call('DEL', 'a'); redis.call('SET', 'b', ARGV[1])", 0, bytes(2000))  # within its overdraft
+    assert client.mget("a", "b") == [None, bytes(2000)]
 
 
 def test_scripts_beside_a_publisher(client):
