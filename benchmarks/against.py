@@ -215,7 +215,7 @@ def main() -> None:
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="for the other's nodes")
     options = parser.parse_intermixed_args()
     if not Checkout(options.checkout).is_built:
-        parser.error(f"{options.checkout} is no checkout with its native part: run `make optimised` there")
+        parser.error(f"{options.checkout} is not a built checkout: run `make optimised` there (0.3: `make setup`)")
     if options.starts < 1 or options.pairs < 2 or not set(options.loads) <= set(known):
         parser.error(f"it takes a start and two pairs or more, of these loads: {', '.join(known)}")
     if not all("=" in variable for variable in options.set):

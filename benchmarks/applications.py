@@ -235,7 +235,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     if options.pairs < 1 or not 0 < options.seconds <= 60:
         parser.error("--pairs must be at least 1, and --seconds above 0 and at most 60")
     if not Checkout(options.checkout).is_built:
-        parser.error(f"{options.checkout} is not a built checkout: run `make setup` there")
+        parser.error(f"{options.checkout} is not a built checkout: run `make optimised` there (0.3: `make setup`)")
     return options
 
 

@@ -57,7 +57,7 @@ class Groups:
         if self._backend.time() >= self._poll_at:
             yield from self._poll()
         found: list[GroupReport] = []
-        volume = self._local.machines[0].catalog.archive.volume
+        volume = self._local.machines[0].store.volume
         for shard, name in self._streams:
             if self._backend.leads(shard):
                 for head in (yield from fetching(volume, partial(self._heads, shard, name))):

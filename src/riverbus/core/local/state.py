@@ -239,7 +239,7 @@ def _long_read(machine: StateMachine, query: queries.LongRead, now_ms: int) -> o
 def _key_summary(machine: StateMachine, query: queries.KeySummary, _: int) -> queries.StoredKey | None:
     """Blocked pops that can't wait get a hint from a half-applied entry. The log decides what they take."""
     key = machine.keyspace.partitions[crc32(query.key) % PARTITIONS].get(query.key)
-    is_hint = machine.store.is_midway and machine.catalog.archive.volume.may_block
+    is_hint = machine.store.is_midway and machine.store.volume.may_block
     if not is_hint and (key is not None or not query.skips_disk):
         key = machine.keyspace.see(query.key, machine.time_ms)
     if key is None:

@@ -131,7 +131,10 @@ def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
 
 
 def owes_replies(transaction: Transaction, is_script: bool) -> bool:
-    """False for a script, which has had its replies, and for the rest of what another shard has carried out."""
+    """True if the transaction is to be refused when its replies are too large to send.
+
+    A script has had its replies already. A later part of a transaction across shards must follow its first part.
+    """
     return not (is_script or transaction.ignores_memory)
 
 

@@ -96,7 +96,7 @@ class Quarantine:
 
     def _error(self, damage: str) -> Exception:
         """A read fails in the same steps as one that meets the damage itself (loop/cold_reads.py)."""
-        return HistoryDamaged(damage) if self._machine.catalog.archive.volume.may_block else NotYet(_FailingJob(damage))
+        return HistoryDamaged(damage) if self._machine.store.volume.may_block else NotYet(_FailingJob(damage))
 
     @contextmanager
     def _lifted(self) -> Iterator[None]:

@@ -100,7 +100,7 @@ class Scanner(Generic[Found]):
             page = Page(self._source(), self.position, count, of_keys=self._take is Page.keys)
             return self._take(page), page.end, page.cost_us
 
-        found, self.position, cost_us = yield from fetching(self._source().store.catalog.archive.volume, read)
+        found, self.position, cost_us = yield from fetching(self._source().store.volume, read)
         yield cost_us
         return found
 

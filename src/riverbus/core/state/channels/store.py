@@ -267,7 +267,7 @@ class Store(ChannelStore):
         """Raises NotYet or Midway, unless the caller only guesses."""
         if self.catalog.is_guessing:
             return
-        if not self.catalog.archive.volume.may_block:
+        if not self.volume.may_block:
             raise NotYet(self.gate)
         self.gate.refused += 1
         raise Midway("the shard is applying a long transaction")
