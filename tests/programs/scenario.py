@@ -55,6 +55,8 @@ async def started(command, name, given, path):
             stdin=asyncio.subprocess.PIPE,
             stdout=output,
             stderr=output,
+            # Unbuffered, Python writes each part of a `print` by itself, and a worker's log line can come between.
+            env=os.environ | {"PYTHONUNBUFFERED": ""},
             process_group=0,  # with its workers
             preexec_fn=die_with_parent,
         )
