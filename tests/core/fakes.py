@@ -169,7 +169,6 @@ class FakeNode(LoneNode):
         engine.await_read_index = self._hold_read
         engine.ask_peers = lambda question, done: self.questions.append((question, done))
         engine.leads = lambda _: self.is_leader
-        engine.before_commit, engine.hold_writes = lambda *_: False, lambda _: lambda: None  # scripts have no rounds
         engine.topology = lambda: Topology(1, self.nodes, self.leaders, len(self.nodes) > 1)
         engine.status = lambda: replace(Engine.status(engine), nodes=1 + len(self.peers))
         engine.relayer = Relayer(_RelayLinks(), self, engine.registry)
@@ -179,7 +178,6 @@ class FakeNode(LoneNode):
         return engine
 
     def _hold_write(self, shard: int, write: Write, now: float) -> bool:
-        write.goes_first = False  # the test decides the order
         if self.refusal is not None:
             write.fail(self.refusal)
         else:

@@ -3,9 +3,10 @@
 from contextlib import contextmanager
 from unittest.mock import patch
 
+from riverbus.core.handlers.scripting.guests import Guests
+
 from riverbus.core.engine import Engine
 from riverbus.core.handlers.scripting import commits
-from riverbus.core.handlers.scripting.guests import Guests
 from riverbus.core.state import rehearsal
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.execute import execute

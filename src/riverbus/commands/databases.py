@@ -14,6 +14,7 @@ from typing import TypeVar
 from riverbus.commands.facts import FACTS, Command
 from riverbus.commands.keys import Move
 from riverbus.commands.pubsub import Publish
+from riverbus.commands.scripts import Eval
 from riverbus.limits import DATABASES, STORED_PREFIX_BYTES
 from riverbus.messages import XADD
 
@@ -45,6 +46,13 @@ def touched_by(command: Command) -> tuple[bytes, ...]:
     if type(command) is Move:
         return command.key, stored_name(plain_name(command.key), command.to)
     return FACTS[type(command)].keys_of(command)
+
+
+def declared_names(command: Command) -> tuple[bytes, ...]:
+    """Like `touched_by`, but also for a script, whose keys keep the names that the client gave them."""
+    if type(command) is Eval and command.database:
+        return tuple([stored_name(key, command.database) for key in command.keys])
+    return touched_by(command)
 
 
 def in_database(command: CommandT, database: int) -> CommandT:

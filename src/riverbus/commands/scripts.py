@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Annotated, Literal, NamedTuple, TypeAlias
+
+from msgspec import Meta
 
 from riverbus.commands.bounds import U64, Count
 from riverbus.commands.facts import READ, WRITE, Order, Subjects, command
+from riverbus.limits import DATABASES
 
 
 def _touched(it: Eval) -> Subjects:
@@ -31,9 +34,50 @@ class Eval(NamedTuple):
         return self.command.endswith("_ro")
 
 
+UserStamp: TypeAlias = tuple[Count, Count, bytes]  # a user's creation, its version, and a digest of its rights
+# What becomes of the first script that a leader has not answered. Its node sends it again, perhaps with its source. Or
+# it takes the slow path: this time, or for a while, because the leader would send the next call back as well.
+Verdict: TypeAlias = Literal["again", "with source", "slow path", "stay"]
+
+
+class ScriptCall(NamedTuple):
+    digest: bytes
+    source: bytes | None  # None: the leader probably knows it
+    keys: tuple[bytes, ...]
+    arguments: tuple[bytes, ...]
+
+
+@command("", log=222, level=11)
+class ScriptCalls(NamedTuple):
+    """Takes consecutive scripts of one connection to their shard's leader, which logs `ScriptAnswers` in its place.
+
+    If the leader can't run scripts, it logs this as it is. Then the reply is None, and nothing changes.
+    """
+
+    calls: tuple[ScriptCall, ...]
+    user: str
+    user_stamp: UserStamp
+    protocol: Literal[2, 3]
+    database: Annotated[int, Meta(ge=0, lt=DATABASES)]
+    awaited: tuple[bytes, ...]  # names that the scripts use without declaring them, and that were reserved
+
+
+@command("", log=223, level=11)
+class ScriptAnswers(NamedTuple):
+    """Has the encoded replies to the first of some `ScriptCalls`. The others have had no effect.
+
+    Reply: this command, or None if the effects at the front of its entry were not applied.
+    """
+
+    replies: tuple[bytes, ...]
+    messages: Count  # that these scripts have published
+    verdict: Verdict
+    reserved: tuple[bytes, ...]  # names for which the next script has to wait
+
+
 @command("", log=203, level=10, work=lambda _: 0, frees_space=True)
 class ScriptReplies(NamedTuple):
-    """Ends a transaction with the effects of scripts that other nodes have sent to the leader. It changes nothing.
+    """Ends a transaction with the effects of forwarded scripts. Only release 0.3 writes it, and it changes nothing.
 
     Each of `replies` has the origin and the number of a request, and the encoded reply of each of its scripts.
     """

@@ -45,8 +45,9 @@ class Transaction(NamedTuple):
     commands: tuple[NamedTuple, ...]
     expected: tuple[Count, ...] = ()  # for each write of a script, a digest of the result that the script was given
     ignores_memory: bool = False  # it is the rest of an operation that other shards have admitted
-    stamps: tuple[tuple[Name, Name], ...] = ()  # from level 7 on: a script's keys, see core/state/rehearsal.py
+    stamps: tuple[tuple[Name, Name], ...] = ()  # from level 7 on: a script's keys, see core/state/drafts/stamps.py
     time_ms: Count = 0  # with `stamps`: the time at which the script ran
+    drafted_for: Count = 0  # from level 11 on: it has the effects of scripts that ran just before this index
 
 
 @command("", log=210, level=LARGE_WRITES, work=lambda _: 0)

@@ -27,6 +27,7 @@ from riverbus.core.cluster.relay import Relayer
 from riverbus.core.consensus.barriers import last_of
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.drafting import Drafter
 from riverbus.core.consensus.group_commit import Intake, ShardTurns
 from riverbus.core.consensus.memory_acks import FlushDelay
 from riverbus.core.consensus.replica import Replica, Replicas
@@ -36,8 +37,7 @@ from riverbus.core.consensus.tickets import RightsCheck, feed_of
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.feeds.feeds import Feeds
-from riverbus.core.handlers.scripting.forwarding import ScriptForwarder
-from riverbus.core.handlers.scripting.guests import Guests
+from riverbus.core.handlers.scripting.leader import run_on_draft
 from riverbus.core.handlers.table import BATCHED, HANDLERS
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
@@ -110,16 +110,15 @@ class Engine(CoreBase):
         self._flush_delay = FlushDelay([shard.early for shard in self.shards], self.timers, touch)
         self.clocks = Clocks(settings, self.shards, links, self.timers)
         self.time_ms = self.local.time_ms = self.clocks.time_ms
+        run_scripts = partial(run_on_draft, self.registry, self._reservations)
+        self.drafters = [Drafter(shard, run_scripts, self.registry.queue, self.timers) for shard in self.shards]
         self.turns = ShardTurns(
-            self.shards, self.replicas, self.members, links, self.clocks, self.timers, self.disk, touch
+            self.shards, self.drafters, self.replicas, self.members, links, self.clocks, self.timers, self.disk, touch
         )
         self.mark, self._dirty, self._group_commit = self.turns.mark, self.turns.dirty, self.turns.group_commit
-        self.deadline, self._rounds = self.turns.deadline, self.turns.rounds
+        self.deadline = self.turns.deadline
         self.maintenance = self._new_maintenance()
         self.intake = Intake(self.shards, self.turns, self.disk)
-        self.forwarder = ScriptForwarder(self.registry, self.shards, self.members, links, self.turns, settings.origin)
-        self.registry.script_scheduler.forwarder = self.forwarder
-        self.guests = Guests(self.registry, links)
         self.held_scripts = HeldScripts(self.registry, self._ask)
         self.feeds = Feeds(self, self._reservations, touch)
         self.maintenance.gateway_origins = self.feeds.liveness.origins
@@ -175,7 +174,6 @@ class Engine(CoreBase):
         """Call it every TICK_S; and only once after a stall, however long that was."""
         now = self.timers.now
         self.turns.on_tick(self.flushed_batch, self.completed_batch)
-        self.forwarder.on_tick()
         self.held_scripts.on_tick()
         self.clocks.on_tick()
         self.disk.on_tick(now, self.flushed_batch, self.completed_batch, self.log.stalled())
@@ -324,8 +322,6 @@ class Engine(CoreBase):
             self.mark(shard.number)
         if shard.route.on_entry(index, shard.replica.applied_term):
             self.mark(shard.number)
-        if self.forwarder.open[shard.number]:
-            self.forwarder.on_entry(shard.number, applied)
         if shard.barriers.known:
             shard.barriers.on_applied()
         if applied.has_new_rules:
@@ -377,6 +373,7 @@ class Engine(CoreBase):
     def on_leader(self, replica: Replica) -> None:
         if replica.leader:
             self._journal.on_leader(replica.shard, replica.term, replica.leader)
+        self.drafters[replica.shard].reset()
         self.maintenance.on_leader(self.shards[replica.shard])
         self.feeds.has_news = True
         self.mark(replica.shard)
@@ -387,7 +384,6 @@ class Engine(CoreBase):
         shard.keeper.on_installed(shard.install.index)
         self.maintenance.history.on_replaced(replica.shard, old)
         shard.route.on_snapshot(replica.applied_index)
-        self.forwarder.on_snapshot(replica.shard)
         shard.barriers.on_applied()
         self.intake.users_changed = self.shards[USERS_SHARD].replica.applied_index
         self._read_membership()

@@ -58,7 +58,7 @@ class Rejected(NamedTuple):
 
 
 class ScriptRequest(NamedTuple):
-    """Scripts for the shard's leader in this term (core/handlers/scripting/forwarding.py).
+    """Scripts for the shard's leader in this term. Only release 0.3 sends it.
 
     `origin` and `number` are its ticket. The sender waits for no request of this shard with a number below `oldest`.
     """

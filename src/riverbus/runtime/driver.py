@@ -119,7 +119,6 @@ class Driver(Turning):
         engine = self.engine = Engine(settings, log, links, snapshots, self.accounts, self.turn.touch)
         self._opened.callback(self._close_engine, log)
         encoders = Resp2Encoder(), Resp3Encoder()
-        engine.guests.start(encoders)
         self.clients = ClientServer(
             engine.registry,
             self.turn,
@@ -132,8 +131,7 @@ class Driver(Turning):
         self._opened.push_async_callback(self._close_clients, self.clients)
         self._configure_clients(engine, self.clients)
         registry, codec = engine.registry, Codec(command_in_script, command_to_check, ENCODERS)
-        lua = LuaInterpreter(registry.queue, registry.spawn, codec, random.getrandbits(64))
-        registry.script_scheduler.interpreter = lua
+        registry.interpreter = LuaInterpreter(registry.queue, codec, random.getrandbits(64))
         if self.data is not None:
             self.loop.add_reader(log.fileno(), self._on_log)
         self._begin_turn()  # the engine has to know the time before its first input

@@ -151,12 +151,11 @@ class SimNode(SimProcess):
             self._observer.on_recovered(self.id, shard.number, batch, log_state(shard.replica, batch))
         self._observer.members.on_started(self.id, self.disk.identity.incarnation)
         registry, codec = engine.registry, Codec(command_in_script, command_to_check, ENCODERS)
-        lua = LuaInterpreter(registry.queue, registry.spawn, codec, self.id)
-        registry.script_scheduler.interpreter = Delayed(lua, partial(self._defer_script, engine))
+        lua = LuaInterpreter(registry.queue, codec, self.id)
+        registry.interpreter = Delayed(lua, partial(self._defer_script, engine))
         engine.deadline.wait_s = swarm.wait_s
         if swarm.gateways:
             engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)
-        engine.guests.start((RESP2, RESP3))
         engine.pusher.added.read = _read_app
         engine.pusher.configure(())
         self.engine = engine

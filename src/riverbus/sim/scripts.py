@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
+from types import GeneratorType
 
 from riverbus.commands import Command
+from riverbus.core.loop.cold_reads import Gate, waiting_for
+from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.ports.interfaces import Caller, Interpreter, Script
-from riverbus.messages import ErrorReply, Reply
+from riverbus.messages import Encoded, ErrorReply
 
 Defer = Callable[[Callable[[], None]], object]
 
@@ -25,14 +27,16 @@ def script_calling(commands: Iterable[Sequence[bytes]]) -> bytes:
 
 
 class Delayed:
-    """Implements `Interpreter`. `defer` gets each command of a script, and its end."""
+    """Implements `Interpreter`. A script waits before each command and at its end, until `defer` calls back."""
 
     def __init__(self, interpreter: Interpreter, defer: Defer) -> None:
         self._interpreter = interpreter
         self._defer = defer
 
-    def run(self, script: Script, caller: Caller) -> None:
-        self._interpreter.run(script, _DelayedCaller(caller, self._defer))
+    def run(self, script: Script, caller: Caller) -> Task[Encoded | ErrorReply]:
+        reply = yield from self._interpreter.run(script, _DelayedCaller(caller, self._defer))
+        yield from _delay(self._defer)
+        return reply
 
     def stop(self) -> bool:
         return self._interpreter.stop()
@@ -40,19 +44,21 @@ class Delayed:
 
 class _DelayedCaller:
     def __init__(self, caller: Caller, defer: Defer) -> None:
+        self.draft = caller.draft
         self._caller = caller
         self._defer = defer
-        self._is_stopped = False
 
-    def call(self, command: Command, answer: Callable[[Reply], None]) -> None:
-        self._defer(lambda: None if self._is_stopped else self._caller.call(command, answer))
+    def call(self, command: Command) -> Steps:
+        yield from _delay(self._defer)
+        reply = self._caller.call(command)
+        return (yield from reply) if isinstance(reply, GeneratorType) else reply
 
     def is_allowed(self, command: Command) -> bool:
         return self._caller.is_allowed(command)
 
-    def ended(self, reply: Reply) -> None:
-        self._defer(partial(self._caller.ended, reply))
 
-    def stopped(self, error: ErrorReply) -> None:
-        self._is_stopped = True
-        self._caller.stopped(error)
+def _delay(defer: Defer) -> Task[None]:
+    gate = Gate(is_closed=True)
+    defer(gate.open)
+    if gate.is_closed:
+        yield from waiting_for(gate)

@@ -40,7 +40,7 @@ KINDS = {
 @pytest.mark.parametrize("kind", KINDS)
 def test_two_messages_are_two_acknowledgements(kind, where):
     server = Server()
-    server.registry.script_scheduler.interpreter = LineInterpreter()
+    server.registry.interpreter = LineInterpreter()
     place = server if where == "node" else getattr(server, where)
     KINDS[kind](place, server.engine.pusher if where == "node" else place.pusher)
     server.settle()

@@ -31,7 +31,7 @@ def move(home, linked):
 )
 @pytest.mark.parametrize("is_pipelined", [False, True])
 def test_a_subscriber_that_has_run_other_commands_sees_a_pause(home, linked, steps, is_pipelined):
-    home.registry.script_scheduler.interpreter = LineInterpreter()
+    home.registry.interpreter = LineInterpreter()
     client, publisher = linked.connect(3), home.connect()
     client.do("SUBSCRIBE a")
     for pipeline in [steps] if is_pipelined else [[step] for step in steps]:

@@ -22,7 +22,7 @@ def run(home, steps):
 
 def test_a_gateways_batches_wait_for_the_second_attempt_and_keep_their_order(home, linked):
     steps = []
-    home.registry.script_scheduler.interpreter = LineInterpreter(steps.append)
+    home.registry.interpreter = LineInterpreter(steps.append)
     scripter, publishers, subscriber = home.connect(), [linked.connect() for _ in range(3)], linked.connect()
     subscriber.do("SUBSCRIBE s other")
     scripter.do([b"EVAL", SCRIPT, b"1", b"s"])
@@ -56,7 +56,7 @@ def test_no_script_is_refused_beside_eight_publishers_at_a_gateway(nodes, worker
     world.clock.run_until(world.clock.now + 3.0)
     [gateway] = world.gateways
     for node in world.nodes:
-        node.engine.registry.script_scheduler.interpreter = LineInterpreter(partial(slowly, world, node))
+        node.engine.registry.interpreter = LineInterpreter(partial(slowly, world, node))
     for server in (gateway, *world.nodes):
         published, scripted = [], []
         for number in range(8):

@@ -17,7 +17,7 @@ ABORTED = "EXECABORT Transaction discarded because of: "
 def connect(*lines, shards=1, memory=20_000):
     """With two shards, `a` and `c` are in one, and `b`, `d` and `f` in the other."""
     node = FakeNode(Rules((ChannelRule("small", payload=4),), shard_bytes_max=memory), shards)
-    node.registry.script_scheduler.interpreter = LineInterpreter()
+    node.registry.interpreter = LineInterpreter()
     client = node.connect()
     for line in lines:
         assert not isinstance(ask(client, line), Exception)
@@ -276,7 +276,7 @@ def test_a_later_shard_that_fills_up_meanwhile_takes_its_part(commands):
 
 def test_below_level_6_a_script_writes_nothing_new():
     node = FakeNode(level=5)
-    node.registry.script_scheduler.interpreter = LineInterpreter()
+    node.registry.interpreter = LineInterpreter()
     node.connect().send(eval_of("XADD b * f 1"))
     node.release_reads()
     node.end_turn()

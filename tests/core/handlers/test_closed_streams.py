@@ -46,7 +46,7 @@ def test_a_transaction_or_script_appends_the_last_entry_and_closes(run):
 @each_form
 def test_closing_waits_for_its_level(run):
     node = FakeNode(level=HTTP_STREAMS - 1)
-    node.registry.script_scheduler.interpreter = LineInterpreter()
+    node.registry.interpreter = LineInterpreter()
     ask(client := node.connect(), "XADD s 1 f v")
     assert UPGRADE_IS_UNDER_WAY in error_text(ask(client, "BUS.CLOSE s"))
     assert UPGRADE_IS_UNDER_WAY in error_text(run(client, "XADD s 2 f v", "BUS.CLOSE s"))

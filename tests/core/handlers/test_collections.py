@@ -117,7 +117,7 @@ def test_a_limit_refuses_the_whole_transaction(run, limit, line, monkeypatch):
 @pytest.mark.parametrize("shards", [1, 2])
 def test_a_lower_level_takes_no_part_of_a_transaction(run, shards):
     node = FakeNode(shards=shards, level=COLLECTIONS - 1)
-    node.registry.script_scheduler.interpreter = LineInterpreter()
+    node.registry.interpreter = LineInterpreter()
     client = node.connect()
     assert UPGRADE_IS_UNDER_WAY in error_text(ask(client, "SADD b x"))
     assert UPGRADE_IS_UNDER_WAY in error_text(run(client, "SET a 1", "HSET b f v"))

@@ -51,7 +51,7 @@ class Cluster:
         self.follower, self.other = [node for node in world.nodes if node is not self.leader]
         self.interpreters = {node: Counting() for node in (self.leader, self.follower, self.other)}
         for node, interpreter in self.interpreters.items():
-            node.engine.registry.script_scheduler.interpreter = interpreter
+            node.engine.registry.interpreter = interpreter
 
     @property
     def runs(self):

@@ -236,7 +236,7 @@ def test_the_usual_read_is_cut_down_like_any_other(
     command = read(b"a", limit=limit, block=100)._replace(no_ack=no_ack)
     client.send(command)
     [queued] = node.queues[node.shard_of(b"a")]
-    assert bounded(client.session, command)._replace(block_ms=None) in queued.commands
+    assert bounded(client.session.registry, command)._replace(block_ms=None) in queued.commands
 
 
 def test_in_a_transaction_it_does_not_wait(client: FakeClient) -> None:

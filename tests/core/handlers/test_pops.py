@@ -64,7 +64,7 @@ def test_a_waiter_writes_nothing_until_there_is_an_element(node, client, pop, pu
 def test_nothing_blocks_in_a_transaction_or_script(node, client, pop, push, reply):
     send(client, "MULTI", pop, push, pop, "DEL q", "EXEC")
     assert client.do()[-1][:3] == [None, 2, reply]
-    node.registry.script_scheduler.interpreter = LineInterpreter()
+    node.registry.interpreter = LineInterpreter()
     script = f"EVAL {pop.replace(' ', '_')} 0"
     assert [ask(client, line) for line in (script, push, script)] == [None, 2, reply]
 

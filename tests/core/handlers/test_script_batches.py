@@ -10,11 +10,11 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from riverbus.core.handlers.scripting.batches import ScriptBatch
 
 from riverbus import limits
 from riverbus.commands import Eval, GetString
 from riverbus.core.handlers.scripting.attempts import Attempt
-from riverbus.core.handlers.scripting.batches import ScriptBatch
 from riverbus.core.state import rehearsal
 from riverbus.messages import NotAccepted, Reply
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
@@ -32,7 +32,7 @@ def read(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
 def test_a_script_whose_shard_can_t_be_read_yet_holds_up_no_other(node: FakeNode, client: FakeClient) -> None:
     with_scripts(node, read=read)
     node.connect().send(call("read", b"key"))
-    assert not node.registry.script_scheduler.interpreter.callers
+    assert not node.registry.interpreter.callers
     assert client.do(call("read", b"other")) is None
 
 
@@ -197,7 +197,7 @@ def test_a_long_script_replays_only_a_few_writes_when_it_needs_more_of_a_stream(
 
     client, rehearsed, steps = connect("XADD b * f 1", memory=10**9), [], []
     monkeypatch.setattr(rehearsal, "WRITES", {kind: partial(count, it) for kind, it in rehearsal.WRITES.items()})
-    client.node.registry.script_scheduler.interpreter = LineInterpreter(steps.append)
+    client.node.registry.interpreter = LineInterpreter(steps.append)
     client.send(eval_of(*["XADD b * f 1", "INCR a"] * 500, *[f"XACK b {group} 1" for group in range(8)], "XLEN b"))
     while steps:
         steps.pop()()
@@ -255,7 +255,7 @@ def test_no_script_notices_that_publishes_come_last(seed):
 def test_a_batch_outlives_the_connection_of_its_first_script(steps_before):
     gone, steps = connect(), []
     node, client = gone.node, gone.node.connect()
-    node.registry.script_scheduler.interpreter = LineInterpreter(steps.append)
+    node.registry.interpreter = LineInterpreter(steps.append)
     gone.session.handle([eval_of("INCR a", "DBSIZE", "INCR a")])
     client.send(eval_of("INCR b", "GET a"))
     for number in range(20):
@@ -299,7 +299,7 @@ def test_any_interleaving_of_a_pipeline_has_the_results_of_its_order(seed, shard
         declared = dice.choice([(), (keys[0].encode(), b"s" + keys[0].encode())])
         scripts.append(Eval("\n".join(lines).encode(), declared, ()))
     serial, client = (connect(shards=shards, memory=10**9) for _ in range(2))
-    client.node.registry.script_scheduler.interpreter = LineInterpreter(steps.append)
+    client.node.registry.interpreter = LineInterpreter(steps.append)
     client.send(*scripts)
     client.node.settle()
     while steps:

@@ -35,9 +35,12 @@ from riverbus.commands import (
     XRange,
     XRead,
 )
+from riverbus.core.model.refusals import SCRIPT_KILLED
 from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.core.ports.interfaces import ScriptAborted
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, Reply
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
+from tests.core.line_scripts import as_returned, calling
 from tests.core.shapes import several_shards
 
 Script = Callable[..., Generator[Any, Any, Reply]]
@@ -51,34 +54,28 @@ class FakeInterpreter:
         self.runs = 0
         self.callers = []
 
-    def run(self, script, caller) -> None:
+    def run(self, script, caller):
         if script.call is None:
-            caller.ended(b"")
-            return
+            return as_returned(b"", script)
         self.runs += 1
         self.callers.append(caller)
-        self._go_on(caller, self.scripts[script.text.decode()](script.call.keys, script.call.arguments), None)
-
-    def _go_on(self, caller, steps: Generator[Any, Any, Reply], reply: Reply) -> None:
-        if caller not in self.callers:
-            return
+        steps, reply = self.scripts[script.text.decode()](script.call.keys, script.call.arguments), None
         try:
-            command = steps.send(reply)
+            while caller in self.callers:
+                reply = yield from calling(caller, steps.send(reply))
+            raise ScriptAborted(SCRIPT_KILLED)
         except StopIteration as end:
-            self.callers.remove(caller)
-            caller.ended(end.value)
-        else:
-            caller.call(command, lambda reply: self._go_on(caller, steps, reply))
+            return as_returned(end.value, script)
+        finally:
+            self.callers = [each for each in self.callers if each is not caller]
 
     def stop(self) -> bool:
         callers, self.callers = self.callers, []
-        for caller in callers:
-            caller.stopped(ErrorReply("ERR killed"))
         return bool(callers)
 
 
 def with_scripts(node: FakeNode, **scripts: Script) -> FakeInterpreter:
-    interpreter = node.registry.script_scheduler.interpreter = FakeInterpreter(**scripts)
+    interpreter = node.registry.interpreter = FakeInterpreter(**scripts)
     return interpreter
 
 

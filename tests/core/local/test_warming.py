@@ -54,7 +54,7 @@ class Node(FakeNode):
 
 def client_of(volume, is_cold=True):
     node = Node(volume)
-    node.registry.script_scheduler.interpreter = connect().node.registry.script_scheduler.interpreter
+    node.registry.interpreter = connect().node.registry.interpreter
     for queue in node.queues:
         queue.append(Write([StoredShare(PLENTY)], lambda _: None))
     client = node.connect()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from riverbus.core.state.rehearsal import Rehearsal, stamp_of
 
 from riverbus.commands import Erase, FlushAll, FlushDatabase, PublishOnce, Transaction, XInfoStream, touched_by
 from riverbus.core.model.levels import LEVEL
@@ -13,7 +14,6 @@ from riverbus.core.state.execute import query
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.rehearsal import Rehearsal, stamp_of
 from riverbus.core.state.replies import Deferred
 from tests.core.seeds import seeds
 from tests.core.state import traffic

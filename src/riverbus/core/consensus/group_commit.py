@@ -22,11 +22,11 @@ from riverbus import limits
 from riverbus.core.access.users import USERS_SHARD
 from riverbus.core.consensus.clocks import Clocks
 from riverbus.core.consensus.disk_watch import DiskWatch
+from riverbus.core.consensus.drafting import Drafter
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.reach import Contact, Deadline, leader_fault, missing_majority
 from riverbus.core.consensus.replica import Replicas
 from riverbus.core.consensus.route import writes_in
-from riverbus.core.consensus.script_rounds import ScriptRounds
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import IS_FIRST, TICKET, UNCHECKED, StaleRights, feed_of, for_level, ticket_of
 from riverbus.core.journal.journal import FOR_LEADER
@@ -138,6 +138,7 @@ class ShardTurns:
     """What the shards do at the end of a turn, and at a tick. Those for which nobody has called `mark` cost nothing."""
 
     _shards: Sequence[Shard]
+    _drafters: Sequence[Drafter]
     _replicas: Replicas
     _members: Members
     _links: Links
@@ -148,7 +149,6 @@ class ShardTurns:
 
     def __post_init__(self) -> None:
         self.group_commit = GroupCommit(self._timers, self._touch)
-        self.rounds = ScriptRounds(self._timers, self.mark)
         self.contact = Contact(self._links)
         self.deadline = Deadline(limits.CUT_OFF_S)
         self.dirty: set[int] = set()  # shards for which the end of this turn has something to do
@@ -209,6 +209,8 @@ class ShardTurns:
             replica, route = shard.replica, shard.route
             if (open_entries := replica.proposed_index - replica.applied_index) > 0:
                 is_settled = is_settled and open_entries <= len(replica.early) <= limits.EARLY_COMMITS_MAX
+            if self._drafters[number].is_busy:
+                is_settled = False
             if replica.is_leader:
                 queued_bytes += route.pending_bytes - route.flying_bytes
             elif route.is_waiting:
@@ -218,12 +220,10 @@ class ShardTurns:
         self._holds_forwards = has_forwards and not self._holds_forwards
         if self._holds_forwards:
             self._touch()
-        rounds = self.rounds
         for number in dirty:
             shard = self._shards[number]
-            if number in rounds.open or (number in rounds.waiting and not (holds_own and shard.replica.is_leader)):
-                self._advance_round(shard)
-            elif not (holds_own if shard.replica.is_leader else self._holds_forwards):
+            is_held = holds_own if shard.replica.is_leader else self._holds_forwards
+            if not is_held or self._drafters[number].is_busy:
                 self.dirty.remove(number)
                 self._end_one(shard)
         if self._proposed_bytes:
@@ -231,26 +231,12 @@ class ShardTurns:
             self._proposed_bytes = 0
         self._replicas.advance()
 
-    def _advance_round(self, shard: Shard) -> None:
-        rounds, number = self.rounds, shard.number
-        if number in rounds.after_pops and number not in rounds.open:
-            self._end_one(shard)
-        if rounds.advance(shard.replica):
-            rounds.after_pops.discard(number)
-            self.dirty.remove(number)
-            self._end_one(shard, is_own_first=True)
-            if number in rounds.waiting:
-                self.mark(number)
-        elif shard.barriers.gathering is not None:  # reads don't wait for scripts
-            self._ask_read_index(shard)
-
     def _ask_read_index(self, shard: Shard) -> None:
         shard.barriers.submit(self._timers.now)
         shard.early.hurry()
         shard.replica.advance()
 
-    def _end_one(self, shard: Shard, is_own_first: bool = False) -> None:
-        """`is_own_first`: this node's batches go ahead of those of other nodes and of gateways."""
+    def _end_one(self, shard: Shard) -> None:
         replica, disk = shard.replica, self._disk
         if shard.route.is_waiting and not replica.is_transferring:
             self._flush_route(shard)
@@ -259,20 +245,37 @@ class ShardTurns:
         if shard.barriers.gathering is not None:
             self._ask_read_index(shard)
         if replica.has_submitted and disk.may_propose and (time_ms := self._clocks.stamp(shard.number)) is not None:
-            is_screened = replica.prefetcher.catalog.has_cold and replica.is_alone
-            if is_own_first and len(replica.submitted) > 1 and not is_screened:
-                replica.submitted.sort(key=lambda each: each[0] is not None or bool(each[1] & TICKET))
-            if (count := shard.screen.passed(time_ms) if is_screened else len(replica.submitted)) is not None:
-                if disk.is_tight:
-                    self._proposed_bytes += replica.submitted_bytes
-                self.group_commit.on_begun(self._timers.now, shard.memory_acks.is_on)
-                replica.propose(time_ms, count)  # while another node takes over, proposals wait for the next tick
-                if replica.submitted:
-                    self.mark(shard.number)
+            if replica.has_scripts:
+                self._propose_scripts(shard, time_ms)
+            else:
+                self._propose(shard, time_ms, len(replica.submitted))
         if shard.install.has_work or (shard.keeper.writer is not None and shard.keeper.is_busy):
             shard.keeper.on_turn()
             shard.install.on_turn()
             self.mark(shard.number)
+
+    def _propose_scripts(self, shard: Shard, time_ms: int) -> None:
+        drafter = self._drafters[shard.number]
+        proposal = drafter.advance(time_ms)
+        if proposal is not None and self._propose(shard, *proposal, is_one_entry=True):
+            drafter.reset()
+        else:
+            self.dirty.add(shard.number)
+
+    def _propose(self, shard: Shard, time_ms: int, count: int, is_one_entry: bool = False) -> bool:
+        """Proposes the first submitted batches. False if a lone node has to read its disk first (screen.py)."""
+        replica = shard.replica
+        if replica.prefetcher.catalog.has_cold and replica.is_alone:
+            if (passed := shard.screen.passed(time_ms)) is None:
+                return False
+            count = min(count, passed)
+        if self._disk.is_tight:
+            self._proposed_bytes += sum(len(batch) for _, _, batch in replica.submitted[:count])
+        self.group_commit.on_begun(self._timers.now, shard.memory_acks.is_on)
+        replica.propose(time_ms, count, is_one_entry)
+        if replica.submitted:
+            self.mark(shard.number)
+        return True
 
     def _flush_route(self, shard: Shard) -> None:
         """Send the waiting writes to the shard's leader. Without a leader they wait on, until their deadline.

@@ -26,7 +26,7 @@ from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
 from riverbus.core.consensus.tickets import TICKET
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.results import AppliedEntry
-from riverbus.core.state.entries import encode_entry, is_long, is_long_batch
+from riverbus.core.state.entries import BATCH, SCRIPTS_OP, encode_entry, is_long, is_long_batch
 from riverbus.core.state.machine import StateMachine
 from riverbus.messages import NotAccepted, Overloaded
 from riverbus.messages.peer import Proposed, Rejected
@@ -153,6 +153,7 @@ class Replica:
         self._committed_bytes = 0
         self._may_step = False  # a long entry goes on only at the end of a turn
         self.submitted: list[tuple[int | None, int, bytes]] = []
+        self.has_scripts = False  # among `submitted`: see drafting.py
         self._wants_clock_entry = False
         self.is_transferring = False  # another node is taking over: until then Raft takes no proposals
         self._campaigns_in = 0  # ticks; 0: not before its election timeout
@@ -184,6 +185,7 @@ class Replica:
     def submit(self, peer: int | None, seq: int, batch: bytes) -> None:
         """Have a batch proposed at the end of the turn. `peer` forwarded it; None if it is this node's own."""
         self.submitted.append((peer, seq, batch))
+        self.has_scripts |= batch.startswith(SCRIPTS_OP, BATCH.size)
 
     def want_clock_entry(self) -> None:
         """Propose an empty entry if there is nothing else: its time lets messages and keys expire."""
@@ -194,11 +196,7 @@ class Replica:
         """There is something to propose now."""
         return not self.is_transferring and (bool(self.submitted) or self._wants_clock_entry)
 
-    @property
-    def submitted_bytes(self) -> int:
-        return sum(len(batch) for _, _, batch in self.submitted)
-
-    def propose(self, time_ms: int, count: int) -> None:
+    def propose(self, time_ms: int, count: int, is_one_entry: bool = False) -> None:
         """Make entries of about ENTRY_BYTES_TARGET from the first `count` submitted batches, in order of arrival.
 
         Without any, it makes one empty entry. `Replicas.advance` has to follow.
@@ -210,7 +208,7 @@ class Replica:
         start = size = 0
         for at, (_, _, batch) in enumerate(submitted):
             weight = limits.ENTRY_BYTES_TARGET if is_long_batch(batch) else len(batch)
-            if size and size + weight > limits.ENTRY_BYTES_TARGET:
+            if size and size + weight > limits.ENTRY_BYTES_TARGET and not is_one_entry:
                 self._propose_entry(time_ms, submitted[start:at])
                 start, size = at, 0
             size += weight
@@ -326,6 +324,7 @@ class Replica:
         if is_new:
             self.has_committed_in_term = False
             self.proposed_for.clear()
+            self.machine.keyspace.install_draft = None  # another leader's effects may get its index
         self.role, self.term, self.leader = role, term, leader
         self._check_term()
         self.is_leader = role == LEADER
@@ -431,6 +430,7 @@ class Replica:
     def replace_machine(self, machine: StateMachine) -> StateMachine:
         """Returns the old one."""
         old, self.machine, self.prefetcher = self.machine, machine, self._new_prefetcher(machine)
+        old.keyspace.install_draft = None  # it is a reference cycle
         return old
 
     def _rewind(self, index: int) -> None:

@@ -6,7 +6,7 @@ way have drained. The owner's next transaction on a key that does not conflict r
 reservations that it found when it arrived, so it cannot starve either.
 
 Reservations are advisory, and no part of the replicated state: stamps alone make scripts atomic. So a node that misses
-one does no harm, and one whose owner has died just expires.
+one does no harm, and one whose owner has died just expires. Each further conflict renews it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from riverbus import limits
 from riverbus._native import Run
-from riverbus.commands import Command, Transaction, touched_by
+from riverbus.commands import Command, ScriptCalls, Transaction, stored_name, touched_by
 from riverbus.core.loop.timers import Timers
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.ports.writes import Write
@@ -30,7 +30,8 @@ _ATTEMPTS = 4  # a reservation lasts for so many attempts like the one that has 
 
 class _Reservation(NamedTuple):
     number: int  # in log order
-    expires_at: float
+    name: bytes
+    origin: int
 
 
 class _Parked(NamedTuple):
@@ -50,7 +51,7 @@ class Reservations:
         self._touch = touch
         self._numbers = count()
         self._owners: dict[bytes, dict[int, _Reservation]] = {}  # by key and origin
-        self._live: dict[_Reservation, tuple[bytes, int]] = {}
+        self._live: dict[_Reservation, float] = {}  # when each expires
         self._parked: list[_Parked] = []
         self._senders: set[Hashable] = set()  # who has a parked write, which its later ones must not overtake
         self._has_released = False
@@ -65,21 +66,25 @@ class Reservations:
         lease_s = min(max(limits.SCRIPT_RESERVATION_S, _ATTEMPTS * attempt_s), limits.SCRIPT_RESERVATION_S_MAX)
         for name, _ in transaction.stamps:
             held = self._owners[name].get(origin) if name in self._owners else None
-            if held is None and is_conflict:
-                held = _Reservation(next(self._numbers), self._timers.now + lease_s)
+            if is_conflict:
+                held = held or _Reservation(next(self._numbers), name, origin)
                 self._owners.setdefault(name, {})[origin] = held
-                self._live[held] = name, origin
+                self._live[held] = self._timers.now + lease_s
                 self.is_active = True
-            elif held is not None and not is_conflict:
+            elif held is not None:
                 self._release(held)
 
     def _release(self, reservation: _Reservation) -> None:
-        name, origin = self._live.pop(reservation)
+        _, name, origin = reservation
+        del self._live[reservation]
         del self._owners[name][origin]
         if not self._owners[name]:
             del self._owners[name]
         self._has_released = True
         self._touch()
+
+    def is_reserved(self, name: bytes) -> bool:
+        return name in self._owners
 
     def parks(self, write: Write) -> bool:
         sender = None if write.client is None else write.client.id or None  # 0 stands for several connections
@@ -101,6 +106,8 @@ class Reservations:
     def _ahead_of(self, command: Command | Run) -> Iterable[_Reservation]:
         if isinstance(command, Run):
             return self._owners.get(command.channel, {}).values()
+        if isinstance(command, ScriptCalls):
+            return [each for name in names_awaited_by(command) for each in self._owners.get(name, {}).values()]
         writes = command.commands if isinstance(command, Transaction) else (command,)
         queues = [self._owners[name] for each in writes for name in touched_by(each) if name in self._owners]
         turn = inf
@@ -112,7 +119,7 @@ class Reservations:
         return [each for queue in queues for each in queue.values() if each.number < turn]
 
     def end_turn(self) -> None:
-        for expired in [each for each in self._live if each.expires_at <= self._timers.now]:
+        for expired in [each for each, expires_at in self._live.items() if expires_at <= self._timers.now]:
             self._release(expired)
         if not self._has_released:
             return
@@ -121,3 +128,9 @@ class Reservations:
         free = [each for each in parked if not self._park(each._replace(ahead=self._live.keys() & each.ahead))]
         for each in free:
             each.go_on()
+
+
+def names_awaited_by(scripts: ScriptCalls) -> list[bytes]:
+    """Returns the names whose reservations the scripts wait for at their node. The leader checks their other names."""
+    declared = [stored_name(key, scripts.database) for call in scripts.calls for key in call.keys]
+    return [*declared, *scripts.awaited]

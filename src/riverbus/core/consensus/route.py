@@ -21,7 +21,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import Run, size_of
-from riverbus.commands import Command, LongTransaction, Receivers, Transaction, count_of
+from riverbus.commands import Command, LongTransaction, Receivers, ScriptCalls, Transaction, count_of
 from riverbus.core.consensus import cutting
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
@@ -134,10 +134,7 @@ class BaseRoute(ABC):
             self._fail_write(write, Overloaded("too many writes of this node wait to be committed"))
             return False
         self._charged(write, now)
-        if write.goes_first and self._queue and now - self._queue[0].submitted_at < 2 * limits.SCRIPT_ROUND_S:
-            write.submitted_at = self._queue[0].submitted_at  # the queue stays in the order of its deadlines
-            self._queue.appendleft(write)
-        elif write.plain_count or write.tickets is None or len(write.commands) == 1 or not _is_heavy(write):
+        if write.plain_count or write.tickets is None or len(write.commands) == 1 or not _is_heavy(write):
             self._queue.append(write)
         else:  # the blocking writes of several clients, which are too much for one entry
             for part in self._uncharged_parts(write):
@@ -262,6 +259,9 @@ class BaseRoute(ABC):
                     continue
             if batch.writes and batch.writes[0].submitted_at < checked_before <= write.submitted_at:
                 break
+            has_scripts = type(write.commands[0]) is ScriptCalls
+            if batch.writes and has_scripts != (type(batch.commands[0]) is ScriptCalls):
+                break  # the leader rewrites a batch of scripts, and leaves all others encoded
             if separates and _is_mixed(write.commands):
                 queue.extendleft(reversed(self._singles(queue.popleft())))
                 continue

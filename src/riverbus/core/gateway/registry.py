@@ -92,7 +92,7 @@ class GatewayRegistry(Registry):
 
 def _write(session: Session, command: Command) -> Reply:
     """For a plain write that joins no batch: a rule refuses it, or its shard is full."""
-    return write_to(session, None, with_node_size(session, command)) if is_plain(command) else _CHANGED
+    return write_to(session, None, with_node_size(session.registry, command)) if is_plain(command) else _CHANGED
 
 
 def _not_here(_: Session, __: Command) -> Reply:

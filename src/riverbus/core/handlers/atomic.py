@@ -147,7 +147,9 @@ def _of_plain_writes(session: Session, queued: Sequence[Command], work_max: int)
             return None
         if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in some):
             return None
-        logged += [with_node_size(session, each) for each in some] if needs_node_size(session.registry) else some
+        logged += (
+            [with_node_size(session.registry, each) for each in some] if needs_node_size(session.registry) else some
+        )
     return Operation(shards.pop(), commands.Transaction((), tuple(logged)), list(range(len(queued))))
 
 
@@ -227,4 +229,4 @@ def prepared_for_log(session: Session, command: Command, among: int) -> Command:
         case commands.FlushDatabase():
             return command._replace(is_whole=True) if has_databases(session) else commands.FlushAll("flushdb")
         case _:
-            return bounded(session, command, among)  # type: ignore[no-any-return]
+            return bounded(session.registry, command, among)  # type: ignore[no-any-return]

@@ -14,7 +14,7 @@ from riverbus.core.sessions.session import Session, client_line
 from riverbus.limits import HELLO_SUBSCRIPTIONS_MAX
 from riverbus.messages import OK, Reply, Status, Verbatim
 
-_PONG = Status("PONG")
+PONG = Status("PONG")
 
 
 def answered(session: Session, command: commands.Answered) -> Reply:
@@ -69,7 +69,7 @@ def auth(session: Session, command: commands.Auth) -> Reply:
 def ping(session: Session, command: commands.Ping) -> Reply:
     if session.protocol == 2 and session.is_subscriber:
         return [b"pong", command.text or b""]
-    return _PONG if command.text is None else command.text
+    return PONG if command.text is None else command.text
 
 
 def select(session: Session, command: commands.Select) -> Reply:
@@ -98,7 +98,11 @@ def reset(session: Session, command: commands.Reset) -> Reply:
 
 
 def time(session: Session, _: commands.Time) -> Reply:
-    seconds, ms = divmod(session.backend.wall_ms(), 1000)
+    return time_reply(session.backend.wall_ms())
+
+
+def time_reply(wall_ms: int) -> Reply:
+    seconds, ms = divmod(wall_ms, 1000)
     return [b"%d" % seconds, b"%d" % (ms * 1000)]
 
 

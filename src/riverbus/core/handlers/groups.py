@@ -39,7 +39,7 @@ def create(session: Session, command: XGroupCreate | ChannelGroupCreate) -> Repl
 
 
 def xreadgroup(session: Session, command: XReadGroup) -> Reply:
-    parts = by_shard(session, bounded(session, command))
+    parts = by_shard(session, bounded(session.registry, command))
     if len(parts) == 1 and command.block_ms is None:
         return write_to(session, *parts.popitem())
     session.pipeline.adopt(read := GroupRead.of(session, command))
@@ -69,7 +69,7 @@ class GroupRead(BlockingWrite):
 
     @classmethod
     def start_all(cls, registry: Registry, batch: list[Self]) -> None:
-        cls.submit_all(registry, batch, [bounded(each.session, each.command) for each in batch])
+        cls.submit_all(registry, batch, [bounded(each.session.registry, each.command) for each in batch])
 
     def ask(self) -> None:
         self.is_asking = True
@@ -138,7 +138,7 @@ class GroupRead(BlockingWrite):
             self._end(self._last_reply)
         else:
             if session.blocked_read is None:
-                self.parts = self.parts or by_shard(session, bounded(session, self.command))
+                self.parts = self.parts or by_shard(session, bounded(session.registry, self.command))
                 self.block()
             if self._last_ids is not None and self._may_have_news():
                 self._pass_on()  # a shard that had answered may have got a message while another had not

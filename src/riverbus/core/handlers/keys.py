@@ -60,9 +60,9 @@ _PART_MEMBERS = WRITE_ITEMS_MAX * SCORED_PER_WRITE  # of a sorted set, removed b
 
 def write(session: Session, command: Any) -> Reply:
     """Carries out any command that changes keys of one shard."""
-    if FACTS[type(command)].one_shard and is_across_shards(session, command):
+    if FACTS[type(command)].one_shard and is_across_shards(session.backend, command):
         return CROSS_SHARD
-    return write_to(session, None, bounded(session, command))
+    return write_to(session, None, bounded(session.registry, command))
 
 
 def write_entries(session: Session, command: Any) -> Reply:
@@ -100,7 +100,7 @@ def xclaim(session: Session, command: commands.XClaim) -> Reply:
 
 def xtrim(session: Session, command: commands.XTrim) -> Reply:
     """An exact XTRIM that asks groups is repeated while it takes out all that it may at once."""
-    part = bounded(session, command)
+    part = bounded(session.registry, command)
     if command.trim.is_approximate or not part.trim.is_approximate:
         return write_to(session, None, part)
     shard = session.backend.shard_of(command.key)
@@ -137,7 +137,7 @@ def read(session: Session, command: Any) -> Reply:
     backend, key = session.backend, command.key
     shard = backend.shard_of(key)
     if type(command) in SEEDED:
-        command = command._replace(seed=new_seed(session))
+        command = command._replace(seed=new_seed(session.registry))
     return read_shards(session, (shard,), partial(backend.query, shard, LongRead(command)))
 
 
@@ -175,7 +175,7 @@ class KeyRead(Read):
 
 def read_together(session: Session, command: commands.Combine | commands.CombineCount | commands.PfCount) -> Reply:
     """Carries out a read whose keys must be of one shard."""
-    if is_across_shards(session, command):
+    if is_across_shards(session.backend, command):
         return CROSS_SHARD
     shard = session.backend.shard_of(command.keys[0])
     return read_shards(session, (shard,), partial(session.backend.query, shard, LongRead(command)))
@@ -287,7 +287,7 @@ def random_key(session: Session, command: commands.RandomKey) -> Reply:
         total = sum(sizes)
         if not total:
             return None
-        number, choice = divmod(new_seed(session), total)
+        number, choice = divmod(new_seed(session.registry), total)
         for shard, size in enumerate(sizes):
             if choice < size:
                 source, chosen = partial(keyspace_of, session.registry, shard), command._replace(choice=number)

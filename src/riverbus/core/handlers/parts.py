@@ -23,7 +23,9 @@ from riverbus.core.loop.steps import Made, Task
 from riverbus.core.model.levels import ALL_OR_NOTHING, LARGE_WRITES, LEVEL, LONG_NAMES
 from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
 from riverbus.core.model.refusals import CROSS_SHARD
+from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import ack_of, first_error
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, with_node_size
 from riverbus.core.state.admission import refusal_of, rehearse
@@ -36,10 +38,10 @@ LOOKUP_US = 5  # to look up a stored entry for a bound, and again when the write
 SEEDED = frozenset(kind for kind in FACTS if hasattr(kind, "seed"))
 
 
-def new_seed(session: Session) -> int:
-    """A random number. A command carries it, so that a rehearsal and all replicas pick the same."""
-    session.registry.seeds += 1
-    return xxh3_64_intdigest(b"%d %d %d" % (session.backend.wall_ms(), session.id, session.registry.seeds)) >> 1
+def new_seed(registry: Registry) -> int:
+    """Returns a random number. A command carries it, so that a draft and all replicas pick the same."""
+    registry.seeds += 1
+    return xxh3_64_intdigest(b"%d %d %d" % (registry.backend.wall_ms(), registry.turn, registry.seeds)) >> 1
 
 
 def new_estimate(session: Session) -> Estimate:
@@ -47,15 +49,15 @@ def new_estimate(session: Session) -> Estimate:
     return Estimate(lambda name: machine_of(session.registry, name).keyspace, session.backend.wall_ms())
 
 
-def bounded(session: Session, command: Any, among: int = 1) -> Any:
+def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
     """The command with its seed, and cut down to its share of an operation that has `among` such commands."""
     if type(command) in SEEDED:
-        command = command._replace(seed=new_seed(session))
+        command = command._replace(seed=new_seed(registry))
     if (bound := BOUND.get(type(command))) is None:
         return command
-    registry, command = session.registry, with_node_size(session, command)
+    command = with_node_size(registry, command)
     command, looked_up = bound(
-        lambda name: machine_of(registry, name).keyspace, command, among, session.backend.wall_ms
+        lambda name: machine_of(registry, name).keyspace, command, among, registry.backend.wall_ms
     )
     if looked_up:
         registry.queue.spend(LOOKUP_US * looked_up)
@@ -151,19 +153,18 @@ def admits_whole(session: Session) -> bool:
     return session.backend.view.level >= ALL_OR_NOTHING
 
 
-def is_across_shards(session: Session, command: Command) -> bool:
+def is_across_shards(backend: Backend, command: Command) -> bool:
     """Does it need keys of one shard, and name others?"""
-    return needs_one_shard(command) and len(set(map(session.backend.shard_of, keys_of(command)))) > 1
+    return needs_one_shard(command) and len(set(map(backend.shard_of, keys_of(command)))) > 1
 
 
-def first_refusal(session: Session, commands: Iterable[Command]) -> ErrorReply | None:
+def first_refusal(backend: Backend, commands: Iterable[Command]) -> ErrorReply | None:
     """Why one of the commands is refused whatever the keys hold: for its size, by a rule, or for its shards."""
-    backend = session.backend
     for command in commands if backend.view.has_special_rules else (one for one in commands if type(one) in _CHECKED):
         if isinstance(command, Answered) and command.is_over_limit:
             assert isinstance(command.reply, ErrorReply)
             return command.reply
-        if is_across_shards(session, command):
+        if is_across_shards(backend, command):
             return CROSS_SHARD
         if isinstance(error := ack_of(command, backend.view.rule_of), ErrorReply):
             return error

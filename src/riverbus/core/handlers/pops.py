@@ -66,7 +66,7 @@ class BlockingPop(BlockingWrite):
         if command.timeout_ms is None or session.commands_in_flight or session.writes_in_flight:
             return False
         return session.backend.view.level >= LARGE_WRITES and (
-            type(command) is PopFirst or not is_across_shards(session, command)
+            type(command) is PopFirst or not is_across_shards(session.backend, command)
         )
 
     @classmethod

@@ -13,7 +13,7 @@ from riverbus.core.handlers.atomic import Operation, Planned, atomic_plan
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import first_refusal, long_name_refusal, put_together, steps_of
 from riverbus.core.handlers.reads import answer_after, version_of
-from riverbus.core.handlers.scripting.batches import SCRIPTS, one_by_one, run_scripts
+from riverbus.core.handlers.scripts import SCRIPTS, exec_with_scripts
 from riverbus.core.local.state import between_entries
 from riverbus.core.loop.steps import NOTHING, Task, whole
 from riverbus.core.model import refusals
@@ -98,7 +98,7 @@ def exec_(session: Session, command: commands.Exec) -> Reply:
     if isinstance(queued, ErrorReply):
         return queued
     if not _SCRIPTS.isdisjoint(map(type, queued)):
-        return run_scripts(session, one_by_one(queued), watched)
+        return exec_with_scripts(session, queued, watched)
     plan = whole(_planned(session, queued, watched, transaction.bytes, limits.SHORT_WORK_MAX))
     if plan is refusals.TRANSACTION_TOO_LONG and session.backend.view.level >= LARGE_WRITES:
         return _begin_long(session, transaction, watched)  # its few commands are heavy, and so is their weighing
@@ -171,7 +171,7 @@ def _checked(session: Session, transaction: QueuedTransaction) -> Task[list[Comm
         placed = judged(session, list(some))
         if database or commands.Select in map(type, placed):
             placed, database = _in_databases(session, placed, database)
-        if (refusal := first_refusal(session, placed) or long_name_refusal(session, placed)) is not None:
+        if (refusal := first_refusal(session.backend, placed) or long_name_refusal(session, placed)) is not None:
             return aborted(refusal.text)
         queued += placed
     return queued

@@ -66,7 +66,7 @@ class Warmer:
     def then(self, uses: list[Use], done: Callable[[], object], refused: Callable[[BusError], object]) -> None:
         def task() -> Task[None]:
             try:
-                yield from self._fetching(uses)
+                yield from self.fetching(uses)
             except DiskStuck:
                 refused(STUCK)
             else:
@@ -94,7 +94,7 @@ class Warmer:
     def _gates(self) -> list[Gate]:
         return [machine.store.gate for machine in self._state.machines if machine.store.is_midway]
 
-    def _fetching(self, uses: list[Use]) -> Task[None]:
+    def fetching(self, uses: list[Use]) -> Task[None]:
         """The results of a round take effect together, after its last wait, so that none is evicted meanwhile."""
         rounds = FetchRounds()
         while not rounds.are_over and (missing := self._probe(uses, rounds.count)):
@@ -105,13 +105,13 @@ class Warmer:
                 rounds.take(each, self._state.machines[shard].catalog)
 
     def _task(self, uses: list[Use], wake: Wake) -> Task[None]:
-        """`_fetching` for a pipeline: it yields only to wait for `wake`. A handler may read any shard."""
+        """`fetching` for a pipeline: it yields only to wait for `wake`. A handler may read any shard."""
 
         def steps() -> Task[None]:
-            yield from self._fetching(uses)
+            yield from self.fetching(uses)
             while gates := self._gates():
                 yield from waiting_for(gates[0])
-                yield from self._fetching(uses)
+                yield from self.fetching(uses)
 
         for cost in steps():
             if type(cost) is Fetch and self._reads.parks(cost, wake):

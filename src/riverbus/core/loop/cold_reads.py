@@ -39,12 +39,12 @@ class Midway(OSError):
 
 
 class Gate:
-    """Stands for the job of a fetch. No thread runs it: it has ended when its replica has applied the entry."""
+    """Stands for the job of a fetch. No thread runs it: tasks wait until somebody opens it."""
 
     bytes_done = 0
 
-    def __init__(self) -> None:
-        self.is_closed = False
+    def __init__(self, is_closed: bool = False) -> None:
+        self.is_closed = is_closed
         self.refused = 0  # lookups that could not wait
         self._fetches: list[Fetch] = []
 

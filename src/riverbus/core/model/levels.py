@@ -63,6 +63,7 @@ LASTING_PRODUCERS = 11  # from this level on, producers over HTTP, of XADD IDMP 
 LAPSED_CURSORS = 11  # from this level on, a durable cursor that expires or is evicted leaves its id, for a gap
 NEWEST_HOOKS = 11  # from this level on, a new hook for a client event or a cache miss evicts the oldest
 COUNTED_REPLIES = 11  # from this level on, every transaction is refused whose replies would be too large to send
+DRAFTS = 11  # from this level on, scripts travel in batches, and the leader runs them on a draft
 OVERDRAFTS = 11  # from this level on, a script that has freed memory may exceed a full shard's memory a little
 
 UPGRADE_IS_UNDER_WAY = "an upgrade of the cluster is under way: `riverbus upgrade` shows how far it is"

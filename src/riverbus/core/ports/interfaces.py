@@ -10,13 +10,14 @@ from typing import Any, NamedTuple, Protocol, overload
 
 import msgspec
 
-from riverbus.commands import Command, Eval
+from riverbus.commands import Command, Eval, ScriptCall
 from riverbus.core.access.users import Access
+from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.status import Status
 from riverbus.core.ports.queries import Answer, Query
 from riverbus.core.ports.view import ClusterView
 from riverbus.core.ports.writes import Write
-from riverbus.messages import BusError, ErrorReply, Message, MessageId, Reply
+from riverbus.messages import BusError, Encoded, ErrorReply, Message, MessageId, Reply
 from riverbus.messages.peer import PeerMessage
 
 
@@ -220,15 +221,6 @@ class Backend(Clock, Protocol):
 
     def leads(self, shard: int) -> bool: ...
 
-    def before_commit(self, shard: int, start: Callable[[], None], arrivals: int, follows_pop: bool) -> bool:
-        """Has scripts started when the shard's next commit is due. False unless this node leads it.
-
-        `arrivals` of them are new. `follows_pop`: they must not overtake the writes that wait now.
-        """
-
-    def hold_writes(self, shard: int) -> Callable[[], None]:
-        """The leader proposes nothing until the result is called, but at most for SCRIPT_ROUND_S."""
-
     def topology(self) -> Topology: ...
 
     def ask_peers(self, question: bytes, done: Callable[[list[bytes]], None]) -> None:
@@ -277,33 +269,41 @@ class History(Protocol):
 class Script(msgspec.Struct, gc=False):
     text: bytes
     digest: bytes
-    call: Eval | None  # None: it is only compiled
+    call: Eval | ScriptCall | None  # None: it is only compiled
     protocol: int = 2  # the client's
     is_read_only: bool = False
+    is_urgent: bool = False  # a shard's writes wait for it. So it waits for no other script, and must be short
+
+
+class ScriptAborted(Exception):
+    """Ends a script that must have no effect. The script can't catch it."""
+
+    def __init__(self, error: ErrorReply) -> None:
+        self.error = error
+
+
+class Meter(Protocol):
+    work: int  # in small writes
 
 
 class Caller(Protocol):
     """Executes the commands that a script calls."""
 
-    def call(self, command: Command, answer: Callable[[Reply], None]) -> None: ...
+    @property
+    def draft(self) -> Meter: ...
+
+    def call(self, command: Command) -> Reply | Steps:
+        """Returns the reply, or a task that does. An exception ends the script, and passes through its task."""
 
     def is_allowed(self, command: Command) -> bool:
-        """May the script's user run this command? It is not run."""
-
-    def ended(self, reply: Reply) -> None:
-        """What the script returned, or its error. What it did before an error counts, as in Redis."""
-
-    def stopped(self, error: ErrorReply) -> None:
-        """The script was aborted, and must have no effect."""
+        """True if the script's user may run this command. It is not run."""
 
 
 class Interpreter(Protocol):
-    """What the engine needs to run Lua. core/sessions/lua.py implements it.
+    """What the engine needs to run Lua. core/sessions/lua.py implements it."""
 
-    It runs scripts concurrently where they can do no harm, and aborts those that take too long.
-    """
-
-    def run(self, script: Script, caller: Caller) -> None: ...
+    def run(self, script: Script, caller: Caller) -> Task[Encoded | ErrorReply]:
+        """Runs a script, and returns its reply or its own error. Raises ScriptAborted. Closing the task aborts it."""
 
     def stop(self) -> bool:
         """Aborts the running scripts. False if there are none."""

@@ -71,7 +71,6 @@ class Write(msgspec.Struct, eq=False):
     tickets: Tickets | None = (
         None  # for plain or blocking writes of connections. `client` is None if they are of several
     )
-    goes_first: bool = False  # it has gathered as scripts, and overtakes what has waited for them (script_rounds.py)
 
     results: Sequence[Result] = ()
     may_have_errors: bool = False

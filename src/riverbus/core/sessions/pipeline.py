@@ -24,6 +24,7 @@ from riverbus.commands import (
     Answered,
     ClientReply,
     Command,
+    Eval,
     Exec,
     Facts,
     Order,
@@ -31,6 +32,7 @@ from riverbus.commands import (
     Publish,
     Reset,
     XRead,
+    declared_names,
     in_database,
     is_plain,
     name_of,
@@ -214,7 +216,7 @@ class Pipeline:
                 return 0
             if order is _WRITE and session.commands_in_flight and self.is_held_back(names):
                 return 0
-        if self._claims and order is _READ and self._defers_to_pops(asked, touched_by(command)):
+        if self._claims and (order is _READ or type(command) is Eval) and self._defers_to_pops(asked, command):
             return 0
         if self._queue.left <= 0:
             session.want_turn()
@@ -233,8 +235,10 @@ class Pipeline:
             tracking.cache(names_read)
         return 1
 
-    def _defers_to_pops(self, read: Command, names: tuple[bytes, ...]) -> bool:
+    def _defers_to_pops(self, read: Command, in_its_database: Command) -> bool:
+        """True if a read or a script has to wait for the pops of blocked clients, which it would overtake."""
         if self._deferred is None or self._deferred.read is not read:
+            names = declared_names(in_its_database)
             if self._claims.keys().isdisjoint(names):
                 return False
             self._deferred = DeferredRead(read, names, self._claims, self._backend, self._session.want_turn)
@@ -459,7 +463,7 @@ class Pipeline:
 
     def begin_execution(self, execution: Execution, whole: PendingReply) -> None:
         """`whole` is the slot of EXEC's reply. Nothing else is carried out, or delivered, before it."""
-        self.execution = None  # a line of scripts begins again with each
+        self.execution = None  # a queue of scripts begins again with each
         self.expect(whole, is_alone=True)
         self.execution = execution
         self._session.hold_behind(whole.slot)

@@ -35,7 +35,7 @@ from riverbus.core.sessions.command_logs import Monitors, Slowlog
 from riverbus.core.sessions.gateways import Gateways
 from riverbus.core.sessions.hung_up import HungUp
 from riverbus.core.sessions.masters import Masters
-from riverbus.core.sessions.script_scheduler import ScriptScheduler
+from riverbus.core.sessions.scripting import Scripting
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
 from riverbus.core.sessions.writing import Warming, is_allowed_now, start_all
@@ -43,7 +43,7 @@ from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
     from riverbus.core.access.rules import User
-    from riverbus.core.ports.interfaces import Backend, Output, ReplyEncoder, WriteEach
+    from riverbus.core.ports.interfaces import Backend, Interpreter, Output, ReplyEncoder, WriteEach
     from riverbus.core.sessions.pipeline import Handler
 
 
@@ -96,7 +96,8 @@ class Registry(Delivery):
         self.durable = DurableNames(self)
         self.applied = Applied(self, self.durable, self.settings, self.users, self.on_user_changed)
         self.client_memory = ClientMemory()
-        self.script_scheduler = ScriptScheduler(self.spawn, self.queue, backend)
+        self.interpreter: Interpreter | None = None  # the runtime provides it where scripts can run
+        self.scripting = Scripting(backend, self.users)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
         self.by_user: dict[str, list[Session]] = {}  # made on demand, and valid until a login or the turn's end
@@ -185,7 +186,7 @@ class Registry(Delivery):
             kind.start_all(self, batch)
 
     def stop_scripts(self) -> bool:
-        return self.script_scheduler.interpreter is not None and self.script_scheduler.interpreter.stop()
+        return self.interpreter is not None and self.interpreter.stop()
 
     def next_id(self) -> int:
         self._last_id += 1

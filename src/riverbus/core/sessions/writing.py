@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from riverbus import limits
 from riverbus._native import size_of
@@ -49,6 +49,9 @@ _WRITE = Order.WRITE  # an enum lookup takes as long as a call
 
 class Warming(KeyFetcher, Protocol):
     """Fetches from the disk what a write reads before it is proposed (core/local/warming.py)."""
+
+    def fetching(self, uses: list[tuple[bytes, Any]]) -> Task[None]:
+        """Waits until the names are in memory, with what their commands will read. Raises DiskStuck."""
 
     def lacks_for_rights(self, session: Session, command: Command) -> bool: ...
 
@@ -117,7 +120,7 @@ def admit(session: Session, command: Command) -> tuple[Command, str] | None:
     if view.full_shards and backend.shard_of(keys_of(command)[0]) in view.full_shards:
         return None
     ack = ack_of(command, view.rule_of) if view.has_special_rules else QUORUM
-    return (with_node_size(session, command), ack) if isinstance(ack, str) else None
+    return (with_node_size(session.registry, command), ack) if isinstance(ack, str) else None
 
 
 def _submit(registry: Registry, writers: list[Session], writes: list[Command], ack: str) -> None:
@@ -157,14 +160,14 @@ def needs_node_size(registry: Registry) -> bool:
     return is_configured or registry.backend.view.level < DERIVED_NODES
 
 
-def with_node_size(session: Session, command: Command) -> Command:
+def with_node_size(registry: Registry, command: Command) -> Command:
     """A trim with `~` keeps whole nodes, of at most the configured size. A setting of 0 asks for no limit.
 
     Large entries make smaller nodes. Below level 7 the replicas don't derive that size, so the command carries it.
     """
     if not isinstance(command, (XAdd, XTrim)) or (trim := command.trim) is None:
         return command
-    backend, most = session.backend, session.registry.settings.stream_node_entries or limits.STREAM_NODE_ENTRIES_MAX
+    backend, most = registry.backend, registry.settings.stream_node_entries or limits.STREAM_NODE_ENTRIES_MAX
     if trim.is_approximate and backend.view.level < DERIVED_NODES:
         query = NodeEntries(command.key, most, len(command.body) if isinstance(command, XAdd) else 0)
         node = backend.query(backend.shard_of(command.key), query)

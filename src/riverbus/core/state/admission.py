@@ -7,8 +7,8 @@ A cheap estimate shows that most transactions are far from every limit. The othe
 keys, so memory that one command frees counts for the next. Once admitted, no command is refused for memory: an estimate
 that is too low lets the shard exceed its memory a little, but never leaves a transaction half done.
 
-A script is a conflict if one of its stamps has changed (rehearsal.py). Where no stamps vouch for its writes to streams,
-as at level 6, it is rehearsed. It is then a conflict unless they have the results that it saw (`Transaction.expected`).
+A script is a conflict if one of its stamps has changed (drafts/stamps.py). Where no stamps vouch for its writes to
+streams, as at level 6, it is rehearsed. They must then have the results that it saw (`Transaction.expected`).
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from riverbus.core.model.levels import COLLECTIONS, COUNTED_REPLIES, LASTING_PRO
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.state import execute, legacy, replies
+from riverbus.core.state.drafts.draft import Draft
+from riverbus.core.state.drafts.stamps import stamp_of
 from riverbus.core.state.idempotency.keys import PRODUCER_COST
 from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.flushing import memory_by_partition
@@ -34,22 +36,10 @@ from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, Key, S
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.pubsub import refuses_producer
-from riverbus.core.state.rehearsal import Overlay, stamp_of
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.reply_bounds import may_reply_too_much
 from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply, reply_bytes
 
-LIMIT_ERRORS = (
-    replies.TOO_LONG,
-    replies.TOO_MANY_GROUPS,
-    replies.TOO_MANY_CONSUMERS,
-    replies.TOO_MANY_PRODUCERS,
-    replies.TOO_MANY_ELEMENTS,
-    replies.POP_TOO_LARGE,
-    replies.STORE_TOO_LARGE,
-    replies.BITOP_TOO_LARGE,
-    replies.PICK_TOO_LARGE,
-)
 ANY_RESULT = 0  # in place of a digest: any result but an error will do
 NO_LOOKUPS = Transaction((), ())
 
@@ -149,7 +139,7 @@ def rehearse(
 
     With `counts_replies`, it is also refused if its replies would be too large to send.
     """
-    overlay, borrowed, room = Overlay(space), set[bytes](), limits.OUTBOX_REPLIES_BYTES_MAX
+    draft, borrowed, room = Draft(space), set[bytes](), limits.OUTBOX_REPLIES_BYTES_MAX
     if space.level >= COUNTED_REPLIES:
         room -= reply_bytes([])  # of the array itself
     skipped = () if counts_replies else execute.READS
@@ -158,14 +148,13 @@ def rehearse(
         for name in [name for each in part.commands if type(each) not in skipped for name in touched_by(each)]:
             if name not in borrowed:
                 borrowed.add(name)
-                overlay.borrow(name, space)
+                draft.borrow(name, space)
     if not transaction.ignores_memory:
-        overlay.store.memory_max, overlay.store.explicit_bytes = space.store.memory_max, space.store.explicit_bytes
-        overlay.store.stored_max, overlay.store.stored_bytes = space.store.stored_max, space.store.stored_bytes
+        draft.limit_memory()
     if is_script and space.level >= OVERDRAFTS:
-        overlay.bytes_before_script = overlay.store.explicit_bytes
+        draft.bytes_before_script = draft.store.explicit_bytes
     if space.store.database_flushes:
-        overlay.freeable = memory_by_partition(space, lambda key: space.store.flush_of(key) is not None)
+        draft.freeable = memory_by_partition(space, lambda key: space.store.flush_of(key) is not None)
     expected, unflushed = iter(transaction.expected), {None, *range(limits.DATABASES)}
     for part in parts:
         yield part
@@ -174,17 +163,17 @@ def rehearse(
                 continue
             is_flush = isinstance(command, commands.FlushAll | commands.FlushDatabase)
             if is_flush and unflushed and not transaction.ignores_memory:
-                _count_flush(space, overlay, command, unflushed)
+                _count_flush(space, draft, command, unflushed)
             if type(command) in execute.READS:
-                outcome: Outcome = execute.query(overlay, command, space.time_ms)
+                outcome: Outcome = execute.query(draft, command, space.time_ms)
             else:
-                outcome = _try(space, overlay, command)
-                if (refusal := _judge(space, overlay, outcome, next(expected, None))) is not None:
+                outcome = _try(space, draft, command)
+                if (refusal := _judge(space, draft, outcome, next(expected, None))) is not None:
                     return refusal
             if counts_replies and (room := room - _counted_bytes(outcome, space.level)) < 0:
                 return REPLY_TOO_LARGE
     if len(parts) > 1:
-        yield from _freeing(overlay)
+        yield from _freeing(draft)
     return None
 
 
@@ -198,10 +187,10 @@ def _counted_bytes(outcome: Outcome, level: int) -> int:
     return reply_bytes(outcome)
 
 
-def _freeing(overlay: Overlay) -> Lookups[None]:
+def _freeing(draft: Draft) -> Lookups[None]:
     """To free all copies at once would be a long step."""
     freed = 0
-    for partition in overlay.partitions.values():
+    for partition in draft.partitions.values():
         freed += len(partition)
         partition.clear()
         if freed >= _FREED_PER_STEP:
@@ -209,49 +198,49 @@ def _freeing(overlay: Overlay) -> Lookups[None]:
             yield NO_LOOKUPS
 
 
-def _try(space: Keyspace, overlay: Overlay, command: AnyCommand) -> Outcome:
+def _try(space: Keyspace, draft: Draft, command: AnyCommand) -> Outcome:
     """Carries a write out on the copies."""
     if type(command) is commands.PublishRun and refuses_producer(space, command.producer):
-        return replies.TOO_MANY_PRODUCERS  # the overlay has no copy of the shard's producers
+        return replies.TOO_MANY_PRODUCERS  # the draft has no copy of the shard's producers
     if isinstance(command, commands.Publish | commands.PublishOnce | commands.PublishRun):
-        overlay.take(command.channel)  # an expired key of that name frees its memory
-    outcome = execute.execute(overlay, Transaction((), (command,)) if type(command) is commands.Publish else command)
+        draft.take(command.channel)  # an expired key of that name frees its memory
+    outcome = execute.execute(draft, Transaction((), (command,)) if type(command) is commands.Publish else command)
     if isinstance(command, commands.FlushAll) and command.command == "flushall" and space.level < STAMPS:
-        overlay.store.memory_max = space.store.rules.shard_bytes_max  # level 6 forgets the shard's share here
+        draft.store.memory_max = space.store.rules.shard_bytes_max  # level 6 forgets the shard's share here
     return outcome
 
 
-def _judge(space: Keyspace, overlay: Overlay, outcome: Outcome, digest: int | None) -> Reply:
+def _judge(space: Keyspace, draft: Draft, outcome: Outcome, digest: int | None) -> Reply:
     """None if the transaction may go on after the write that had this outcome."""
-    if overlay.store.cut.refused:
+    if draft.store.cut.refused:
         space.store.cut.refuse()
         return replies.OUT_OF_MEMORY
-    if overlay.store.disk_refusals:
+    if draft.store.disk_refusals:
         space.store.disk_refusals += 1
         return replies.STORED_FULL
-    if type(outcome) is ErrorReply and (outcome in LIMIT_ERRORS or digest == ANY_RESULT):
+    if type(outcome) is ErrorReply and (outcome in replies.LIMIT_ERRORS or digest == ANY_RESULT):
         return outcome
     return None if digest in (None, ANY_RESULT) or digest == digest_of(outcome) else NULL_ARRAY
 
 
-def _count_flush(space: Keyspace, overlay: Overlay, command: AnyCommand, unflushed: set[int | None]) -> None:
+def _count_flush(space: Keyspace, draft: Draft, command: AnyCommand, unflushed: set[int | None]) -> None:
     """A flush also frees the keys that were not copied. `unflushed` has databases, and None for the whole shard."""
     if isinstance(command, commands.FlushAll) or space.sizes(command.database)[0] == space.count > 0:
-        overlay.store.explicit_bytes = space.memory - space.store.key_bytes + overlay.store.key_bytes
-        overlay.freeable = iter(())
+        draft.store.explicit_bytes = space.memory - space.store.key_bytes + draft.store.key_bytes
+        draft.freeable = iter(())
         unflushed.clear()
     elif command.database in unflushed and space.sizes(command.database)[0]:
         unflushed.remove(command.database)
-        copied = overlay.store.sources
+        copied = draft.store.sources
 
         def is_counted(key: Key) -> bool:
             is_there = split_name(key.name)[0] == command.database and space.store.flush_of(key) is None
             return is_there and key.name not in copied
 
         if space.level >= LAZY_FLUSHDB:
-            overlay.freeable = chain(overlay.freeable, memory_by_partition(space, is_counted))
+            draft.freeable = chain(draft.freeable, memory_by_partition(space, is_counted))
         else:
-            overlay.store.explicit_bytes -= sum(memory_by_partition(space, is_counted))
+            draft.store.explicit_bytes -= sum(memory_by_partition(space, is_counted))
 
 
 def digest_of(outcome: Outcome) -> int:

@@ -22,7 +22,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import BatchCodec
-from riverbus.commands import LongTransaction, Publish
+from riverbus.commands import LongTransaction, Publish, ScriptCalls
 from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
 from riverbus.commands.fields import decode_fields
 from riverbus.core.state.operations import CODES, DECODERS, ENCODERS, AnyCommand, explain
@@ -41,6 +41,7 @@ CODEC = BatchCodec(Publish, ENCODERS, DECODERS, explain, STORED_NAME_BYTES_MAX)
 
 _LONG_OP = bytes((3, CODES[LongTransaction]))  # how its operation begins
 
+SCRIPTS_OP = bytes((3, CODES[ScriptCalls]))  # likewise. A batch has only such operations, or none
 _CHECKED_MAX = 32
 _CHECKED_BYTES_MAX = 256 * 1024  # of one batch
 

@@ -121,3 +121,6 @@ WRITES: dict[type[AnyCommand], Write] = _by_type(2) | {Transaction: _transaction
 READS: dict[type[AnyCommand], Read] = _by_type(3)
 # The commands that may use the entries or groups of a stream. All others treat it as any key.
 ON_STREAMS = frozenset(kind for kind, function in (WRITES | READS).items() if getmodule(function) in _STREAMS)
+# The commands that use no channel, unless one of their keys is a stream.
+_VALUES = (*_COLLECTIONS, *_STRINGS, key_commands)
+ON_VALUES = frozenset(kind for kind, function in (WRITES | READS).items() if getmodule(function) in _VALUES)

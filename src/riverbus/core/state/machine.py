@@ -28,6 +28,7 @@ from riverbus.core.state.channels import history
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
+from riverbus.core.state.drafts.effects import apply_effects
 from riverbus.core.state.entries import Batch, Entry, decode_entry
 from riverbus.core.state.execute import READS, WRITES, execute, query
 from riverbus.core.state.keys.key import StreamKey
@@ -44,6 +45,8 @@ _pack_counters = Struct("11Q").pack
 
 
 def _transact(space: Keyspace, command: Transaction) -> Outcome:
+    if command.drafted_for:
+        return apply_effects(space, command)
     return (execute_whole if space.store.level >= ALL_OR_NOTHING else execute)(space, command)
 
 

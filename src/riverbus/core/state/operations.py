@@ -50,6 +50,7 @@ class _TransactionParts(NamedTuple):
     ignores_memory: bool = False
     stamps: tuple[tuple[Name, Name], ...] = ()
     time_ms: Count = 0
+    drafted_for: Count = 0
 
 
 def _decode_ack(command: type[AnyCommand], decode: Callable[[bytes], AnyCommand], fields: bytes) -> AnyCommand:
@@ -78,13 +79,18 @@ def refusal_at(level: int, command: AnyCommand) -> BusError | None:
 
 
 def _encode_transaction(command: Transaction) -> bytes:
+    """Encodes it without the last fields if they are unused, because lower levels can't read those."""
     parts = command.watched, [(CODES[type(each)], each) for each in command.commands], *command[2:]
-    return _encode(parts if command.stamps else parts[: 4 if any(command[2:]) else 2])  # as lower levels read it
+    if command.drafted_for:
+        return _encode(parts)
+    if command.stamps:
+        return _encode(parts[:6])
+    return _encode(parts[: 4 if any(command[2:]) else 2])
 
 
 def encode_part(part: Transaction) -> bytes:
-    """A part of a `LongTransaction`, with all of its fields. `decode_transaction` reads it."""
-    return _encode((part.watched, [(CODES[type(each)], each) for each in part.commands], *part[2:]))
+    """Encodes a part of a `LongTransaction`. `decode_transaction` reads it."""
+    return _encode((part.watched, [(CODES[type(each)], each) for each in part.commands], *part[2:6]))
 
 
 def decode_transaction(data: bytes) -> Transaction:

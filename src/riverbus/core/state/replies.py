@@ -68,6 +68,18 @@ NO_FREQUENCY = ErrorReply(
 FORGOTTEN = ErrorReply(
     "UNKNOWN the sequence is older than the idempotency window: the message may be in the channel already"
 )
+# A write with one of these refuses its whole transaction or script.
+LIMIT_ERRORS = (
+    TOO_LONG,
+    TOO_MANY_GROUPS,
+    TOO_MANY_CONSUMERS,
+    TOO_MANY_PRODUCERS,
+    TOO_MANY_ELEMENTS,
+    POP_TOO_LARGE,
+    STORE_TOO_LARGE,
+    BITOP_TOO_LARGE,
+    PICK_TOO_LARGE,
+)
 ENTRY_BYTES = 48  # about the bytes that an entry takes in a reply, without its fields
 
 

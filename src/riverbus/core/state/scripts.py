@@ -26,3 +26,13 @@ def script_store(space: Keyspace, command: commands.ScriptStore) -> Reply:
 def scripts_clear(space: Keyspace, command: commands.ScriptsClear) -> Reply:
     space.scripts.clear(space.scripts.flushes + 1)
     return space.scripts.flushes
+
+
+def pass_answers(space: Keyspace, command: commands.ScriptAnswers) -> Reply:
+    """Returns the answers to the scripts' node, unless their effects were left out."""
+    return command if space.effects_index == space.index else None
+
+
+def leave_unanswered(space: Keyspace, command: commands.ScriptCalls) -> Reply:
+    """Does nothing. The leader could not run these scripts, so their own node does."""
+    return None

@@ -16,7 +16,6 @@ from riverbus.core.consensus.reach import Deadline
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.core.consensus.route import BaseRoute
-from riverbus.core.consensus.script_rounds import ScriptRounds
 from riverbus.core.loop.timers import Timer, Timers
 from riverbus.core.model.rules import NONE
 from riverbus.core.ports.interfaces import Links
@@ -35,7 +34,6 @@ class CoreBase(ABC):
     _dirty: set[int]  # shards for which the end of this turn has something to do
     _access: Access
     _group_commit: GroupCommit
-    _rounds: ScriptRounds  # only a leader needs it
 
     def __init__(self, touch: Callable[[], None], links: Links | None = None) -> None:
         """`links` lead to the other nodes. A gateway has none."""
@@ -99,7 +97,7 @@ class CoreBase(ABC):
                 continue
             if route.pending_bytes >= route.room_bytes:
                 self.view.full_shards.add(shard)
-            if not part.goes_first and (not replicas or replicas[shard].is_leader):  # a follower forwards at once
+            if not replicas or replicas[shard].is_leader:  # a follower forwards at once
                 self._group_commit.on_arrival(len(part.commands))
             if shard not in self._dirty:
                 self.mark(shard)
@@ -110,22 +108,6 @@ class CoreBase(ABC):
 
     def leads(self, shard: int) -> bool:
         return bool(self._replicas) and self._replicas[shard].is_leader
-
-    def before_commit(self, shard: int, start: Callable[[], None], arrivals: int, follows_pop: bool) -> bool:
-        if not self._replicas or not self._replicas[shard].is_leader:
-            return False
-        self._rounds.waiting[shard] = start
-        if follows_pop:
-            self._rounds.after_pops.add(shard)
-        if arrivals:
-            self._group_commit.on_arrival(arrivals)
-        if shard not in self._dirty:
-            self.mark(shard)
-        return True
-
-    def hold_writes(self, shard: int) -> Callable[[], None]:
-        self._rounds.hold(shard)
-        return partial(self._rounds.release, shard)
 
     def access(self) -> Access:
         return self._access

@@ -21,13 +21,13 @@ from riverbus.core.consensus.shard import Shard
 from riverbus.core.consensus.tickets import feed_of
 from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.feeds.feeds import Feeds
-from riverbus.core.handlers.scripting.forwarding import ScriptForwarder
-from riverbus.core.handlers.scripting.guests import Guests
 from riverbus.core.model.membership import name_of
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.state.entries import DamagedEntry
 from riverbus.messages import peer as kinds
+
+_NO_REPLIES = b"\x90"  # an empty array in MessagePack
 
 
 class Receiving(Protocol):
@@ -47,8 +47,6 @@ class Receiving(Protocol):
     turns: ShardTurns
     disk: DiskWatch
     feeds: Feeds
-    forwarder: ScriptForwarder
-    guests: Guests
     held_scripts: HeldScripts
     mark: Callable[[int], None]
     bad_messages: int
@@ -85,7 +83,6 @@ class PeerInbox:
         for shard in engine.shards:
             shard.memory_acks.on_link(peer)
         engine.turns.on_peer_up(peer)
-        engine.forwarder.on_peer_up(peer)
         engine.held_scripts.on_peer_up(peer)
         engine.maintenance.on_peer_up(peer)
         engine.feeds.has_news = True
@@ -114,11 +111,8 @@ class PeerInbox:
                     self._shard(number).route.on_proposed(seq, index)
             case kinds.Rejected(number, seq, code, reason):
                 engine.on_rejected(self._shard(number).number, seq, code, reason)
-            case kinds.ScriptRequest(number):
-                engine.guests.on_request(peer, message, self._shard(number).replica)
-            case kinds.ScriptOutcome(number):
-                self._shard(number)  # it checks the number
-                engine.forwarder.on_outcome(message)
+            case kinds.ScriptRequest():
+                self._send_back(peer, message)
             case kinds.Ask(asked, question):
                 if asked == CLOCK_ASK:
                     engine.links.send(peer, kinds.Answer(asked, engine.clocks.answer(question)))
@@ -161,6 +155,13 @@ class PeerInbox:
         self._shard(forward.shard)  # it checks the number
         if (refusal := engine.intake.take(peer, forward)) is not None:
             engine.links.send(peer, kinds.Rejected(forward.shard, forward.seq, refusal.code, refusal.reason))
+
+    def _send_back(self, peer: int, request: kinds.ScriptRequest) -> None:
+        """Has a node of release 0.3 run its scripts itself. A request for an earlier term may be in the log already."""
+        replica = self._shard(request.shard).replica
+        if replica.is_leader and replica.term == request.term:
+            outcome = kinds.ScriptOutcome(request.shard, request.origin, request.number, _NO_REPLIES)
+            self._engine.links.send(peer, outcome)
 
     def _shard(self, number: int) -> Shard:
         if not 0 <= number < len(self._engine.shards):

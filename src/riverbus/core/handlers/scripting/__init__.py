@@ -1,6 +1,10 @@
-"""Runs scripts optimistically, at their shard's leader if that is possible. Only their effects go into the log.
+"""Runs scripts. Only their effects and their replies go into the log.
 
-A job (jobs.py) waits for its batch (batches.py). There it makes an attempt (attempts.py), whose commands are rehearsed.
-The effects of the batch then commit (commits.py), unless one of its keys has changed: then the jobs run again.
-A follower sends its scripts to the leader (forwarding.py), where they are jobs too (guests.py).
+A script waits in its connection's queue (queue.py), and travels to its shard's leader like any write. That runs it
+once, on the draft of its next entry (leader.py).
+
+A script that can't run there takes the slow path (slow_path.py): it runs at its client's node, beside the log
+(attempts.py). Its effects commit only if its keys are unchanged (commits.py), and otherwise it runs again.
+
+On both paths, calls.py carries out the commands that a script calls.
 """

@@ -14,7 +14,7 @@ Streams in the catalog (disk_keys.py) stay hidden until a sweep names them. FLUS
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from zlib import crc32
 
 from msgspec.msgpack import Encoder
@@ -90,6 +90,8 @@ class Keyspace:
         self.work = 0
         self.digest = 0  # for the running hash: a sum over the collections and `HttpState`s that the entry has changed
         self.is_admitted = False  # a transaction is being applied that was admitted as a whole (admission.py)
+        self.install_draft: Callable[[Keyspace], None] | None = None  # at a leader; see drafts/effects.py
+        self.effects_index = 0  # of the last entry whose scripts have taken effect; not replicated
         self.flushed: list[dict[bytes, Key]] = []  # deleted by FLUSHALL; their streams still have messages
         self.garbage: list[Key] = []  # deleted, but not freed yet
         self._expiries = Expiries()

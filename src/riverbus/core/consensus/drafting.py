@@ -1,0 +1,144 @@
+"""Has a leader run the scripts among its batches just before it proposes them.
+
+1. The shard proposes nothing until its whole log is applied. Then its state is the one that the next entry will find.
+2. The scripts of the batches that fit into that entry run on a draft, over several turns if need be.
+3. The entry gets their effects first. Then come the batches, in which answers replace the scripts.
+
+So the effects overtake the entry's other writes. That order is valid: none of those is answered yet, and a connection
+has no other command under way beside its scripts. A deposed leader drops its draft, of which nobody has seen anything.
+The routes then send their batches to the next leader, as with any write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, TypeAlias
+
+from riverbus import limits
+from riverbus.commands import ScriptAnswers, ScriptCalls
+from riverbus.core.consensus.shard import Shard
+from riverbus.core.loop.run_queue import RunQueue
+from riverbus.core.loop.steps import Task
+from riverbus.core.loop.timers import Timers
+from riverbus.core.state.drafts.draft import Draft
+from riverbus.core.state.drafts.effects import effects_of, keep_for_install
+from riverbus.core.state.entries import BATCH, SCRIPTS_OP, Batch, decode_batch, encode_batch, is_long_batch
+from riverbus.core.state.machine import StateMachine
+
+
+class Drafted(NamedTuple):
+    draft: Draft
+    answers: list[list[ScriptAnswers]]  # for the first batches, and at least for one
+
+
+# Takes a shard, the entry's time, and the operations of each batch. The result is None if it can't run them.
+RunScripts: TypeAlias = Callable[[int, int, Sequence[Sequence[ScriptCalls]]], Task[Drafted | None]]
+
+
+class Proposal(NamedTuple):
+    """Says that the first submitted batches are to be one entry."""
+
+    time_ms: int
+    batch_count: int
+
+
+class Drafter:
+    """Serves one shard. While it `is_busy`, the end of every turn has to call `advance`."""
+
+    def __init__(self, shard: Shard, run_scripts: RunScripts, queue: RunQueue, timers: Timers) -> None:
+        self.is_busy = False
+        self._shard = shard
+        self._replica = shard.replica
+        self._run_scripts = run_scripts
+        self._queue = queue
+        self._timers = timers
+        self._waits_until = 0.0  # for the log to be applied
+        self._task: Task[None] | None = None
+        self._base: tuple[StateMachine, int] | None = None  # the state on which the task runs, and its index
+        self._proposal: Proposal | None = None
+
+    def advance(self, time_ms: int) -> Proposal | None:
+        """Prepares the next entry, and returns it once it is ready. Call `reset` when that is proposed."""
+        if not self.is_busy:
+            self.is_busy = True
+            self._waits_until = self._timers.now + limits.DRAFT_WAIT_S
+        if self._proposal is not None:
+            return self._proposal
+        machine = self._replica.machine
+        _, _, _, last_index, _ = self._replica.raft.hard_state()
+        if self._base != (machine, last_index):  # Raft itself adds an entry when the members change
+            self._drop_task()
+        if self._task is None:
+            count, positions = self._next_entry()
+            is_applied = last_index == machine.applied_index
+            has_waited_enough = not is_applied and self._timers.now >= self._waits_until
+            if not positions or has_waited_enough:
+                return Proposal(time_ms, count)
+            if not is_applied:
+                return None
+            self._base = machine, last_index
+            self._task = self._draft(Proposal(time_ms, count), positions)
+        self._run(self._task)
+        return self._proposal
+
+    def reset(self) -> None:
+        """Forgets the present entry, because it is proposed or the leader has changed."""
+        self._drop_task()
+        self._proposal = None
+        self.is_busy = False
+        submitted = self._replica.submitted
+        self._replica.has_scripts = any(batch.startswith(SCRIPTS_OP, BATCH.size) for _, _, batch in submitted)
+
+    def _drop_task(self) -> None:
+        if self._task is not None:
+            self._task.close()
+        self._task = self._base = None
+
+    def _next_entry(self) -> tuple[int, list[int]]:
+        """Returns how many batches fit into one entry, and the positions of those with scripts."""
+        positions: list[int] = []
+        size = 0
+        for at, (_, _, batch) in enumerate(self._replica.submitted):
+            size += limits.ENTRY_BYTES_TARGET if is_long_batch(batch) else len(batch)
+            if at and size > limits.ENTRY_BYTES_TARGET:
+                return at, positions
+            if batch.startswith(SCRIPTS_OP, BATCH.size):
+                positions.append(at)
+        return len(self._replica.submitted), positions
+
+    def _run(self, task: Task[None]) -> None:
+        """Gives the task the rest of the turn's budget. It is in no queue, because the shard's writes wait for it."""
+        while not self._queue.advance(task):
+            if self._queue.park(self._shard.mark):
+                return
+            if self._queue.left <= 0:
+                self._shard.mark()
+                return
+
+    def _draft(self, undrafted: Proposal, positions: list[int]) -> Task[None]:
+        """Runs the scripts. If that fails, the batches are proposed as they are, which sends all scripts back."""
+        batches = {at: decode_batch(self._replica.submitted[at][2]) for at in positions}
+        calls = [batch.ops for batch in batches.values()]
+        drafted = None
+        if all(set(map(type, some)) == {ScriptCalls} for some in calls):
+            drafted = yield from self._run_scripts(self._shard.number, undrafted.time_ms, calls)
+        if drafted is None or not self._rewrite(batches, drafted):
+            self._proposal = undrafted
+            return
+        left = positions[len(drafted.answers) :]
+        count = left[0] if left else undrafted.batch_count
+        self._proposal = Proposal(undrafted.time_ms, 1 + count)
+
+    def _rewrite(self, batches: dict[int, Batch], drafted: Drafted) -> bool:
+        """Puts the effects and the answers among the submitted batches. False if the log can't take the effects."""
+        submitted = self._replica.submitted
+        try:
+            effects = encode_batch(self._shard.origin, 0, [effects_of(drafted.draft)])
+        except ValueError:
+            return False
+        for (at, batch), answers in zip(batches.items(), drafted.answers, strict=False):
+            peer, seq, _ = submitted[at]
+            submitted[at] = peer, seq, encode_batch(batch.origin, batch.seq, answers)
+        submitted.insert(0, (None, 0, effects))
+        keep_for_install(self._replica.machine.keyspace, drafted.draft)
+        return True

@@ -1,0 +1,110 @@
+"""Checks the commands that a script calls, and carries them out on a draft.
+
+The leader (leader.py) and the slow path (attempts.py) each have a subclass, which says what becomes of a command that
+needs more than one shard's keys.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from types import GeneratorType
+from typing import Any
+
+from riverbus import commands
+from riverbus.commands import FACTS, Answered, Command, Order, Publish, XAdd, in_database, name_of, touched_by
+from riverbus.core.access.rights import Denial, Rights
+from riverbus.core.handlers.atomic import PARTS
+from riverbus.core.handlers.connection import PONG, time_reply
+from riverbus.core.handlers.parts import first_refusal
+from riverbus.core.loop.steps import Steps, Task
+from riverbus.core.model.levels import AT_HOME
+from riverbus.core.model.refusals import NOT_IN_SCRIPT
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.state.drafts.draft import Draft
+from riverbus.messages import OK, XADD, ErrorReply, Reply
+
+ON_DRAFTS = PARTS - {Publish, commands.PublishOnce, commands.PublishRun, commands.FlushAll, commands.FlushDatabase}
+ON_DRAFTS -= {commands.ChannelGroupCreate}  # no stamp covers the channel of a name that is apart
+MAY_BLOCK = {kind for kind in PARTS if hasattr(kind, "block_ms")}
+
+
+class ScriptCaller(ABC):
+    """Implements `Caller`. `rights` and `database` are those of the present script."""
+
+    def __init__(self, registry: Registry, draft: Draft) -> None:
+        self.draft = draft
+        self.rights: Rights | None = None
+        self.database = 0
+        self._registry = registry
+        self._backend = registry.backend
+        self._counts = registry.counters.commands
+
+    def is_allowed(self, command: Command) -> bool:
+        return self.rights is None or self.rights.denial(command) is None
+
+    def call(self, command: Any) -> Reply | Steps:
+        if self.rights is not None and (denial := self.rights.denial(command)) is not None:
+            return self._deny(denial)
+        if type(command) is commands.Select:
+            self.database = command.number if self._backend.view.level >= AT_HOME else 0
+            return OK
+        return self._carry_out(in_database(command, self.database) if self.database else command)
+
+    def _carry_out(self, command: Any) -> Steps:
+        """Carries out a command that is allowed, and has the names of its database."""
+        kind = type(command)
+        may_be_refused = kind is Answered or self._backend.view.has_special_rules
+        if may_be_refused and (refusal := first_refusal(self._backend, [command])) is not None:
+            return self.draft.refuse(refusal)
+        if kind in MAY_BLOCK and command.block_ms is not None:
+            command = command._replace(block_ms=None)  # as in EXEC
+
+        if kind in ON_DRAFTS:
+            return (yield from self._use_keys(command))
+        if kind is Publish and command.kind == XADD:
+            return (yield from self._use_keys(XAdd(command.channel, command.payloads[0])))
+        if kind is Publish and command.style == "receivers":
+            error = self._count(command) or (yield from self._publish(command))
+            return error or self._registry.fanout.receivers(command.channel, command.kind)
+        if kind is Answered:
+            return command.reply
+        if kind is commands.Ping:
+            return self._count(command) or (PONG if command.text is None else command.text)
+        if kind is commands.Time:
+            return self._count(command) or time_reply(self._backend.wall_ms())
+        if FACTS[kind].order in (Order.FREE, Order.READ) or kind in (commands.ScriptExists, commands.ScriptFlush):
+            return self.draft.charge(command) or (yield from self._ask_node(command))
+        return self.draft.refuse(NOT_IN_SCRIPT)
+
+    def _count(self, command: Command) -> ErrorReply | None:
+        self._counts[name_of(command)] += 1
+        return self.draft.charge(command)
+
+    def _use_keys(self, command: Command) -> Steps:
+        names = touched_by(command)
+        if (refusal := (yield from self._open(command, names))) is not None:
+            return self.draft.refuse(refusal)
+        self._counts[name_of(command)] += 1
+        reply = self._execute(command, names)
+        return (yield from reply) if type(reply) is GeneratorType else reply
+
+    @abstractmethod
+    def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:
+        """Waits until the command may use its names, or returns why it may not."""
+
+    @abstractmethod
+    def _execute(self, command: Command, names: Sequence[bytes]) -> Reply | Steps:
+        """Gives the command the form that it has in the log, and runs it on the draft."""
+
+    @abstractmethod
+    def _publish(self, command: Publish) -> Task[ErrorReply | None]:
+        """Adds a message to the effects."""
+
+    @abstractmethod
+    def _ask_node(self, command: Command) -> Steps:
+        """Answers a command about the connection, the node or all keys."""
+
+    @abstractmethod
+    def _deny(self, denial: Denial) -> Reply:
+        """Answers a command that the script's user may not run."""

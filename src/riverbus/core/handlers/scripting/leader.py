@@ -1,0 +1,263 @@
+"""Runs the scripts of a leader's next entry, one after the other, on one draft. consensus/drafting.py says when.
+
+The shard's writes wait meanwhile, so nothing can conflict, and everything here has to be short. A script is sent back
+without effect if it is long or large, if it needs another shard or its own node, or if one of its commands is refused.
+It then takes the slow path, which alone decides about errors. The later scripts of its connection are sent again.
+
+To undo a script, a new draft gets the effects of the scripts before it. That is also done when a command finds a page
+of a stream missing halfway through its work. The script then begins again once the page has been read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+from riverbus import commands, limits
+from riverbus._native import NotYet
+from riverbus.commands import FACTS, Command, Publish, ScriptAnswers, ScriptCalls, XAdd, in_database, touched_by
+from riverbus.commands.scripts import UserStamp, Verdict
+from riverbus.core.access.rights import Denial
+from riverbus.core.consensus.drafting import Drafted
+from riverbus.core.consensus.reservations import Reservations, names_awaited_by
+from riverbus.core.handlers.parts import SEEDED, bounded
+from riverbus.core.handlers.scripting.calls import MAY_BLOCK, ON_DRAFTS, ScriptCaller
+from riverbus.core.local.state import machines_of
+from riverbus.core.loop.cold_reads import fetching, waiting_for, without_blocking
+from riverbus.core.loop.steps import Steps, Task
+from riverbus.core.model.refusals import SCRIPT_KILLED
+from riverbus.core.model.rules import NONE
+from riverbus.core.ports.interfaces import Interpreter, Script, ScriptAborted
+from riverbus.core.ports.writes import ack_of
+from riverbus.core.sessions.registry import Registry
+from riverbus.core.sessions.writing import needs_node_size
+from riverbus.core.state.drafts.effects import draft_of_entry
+from riverbus.core.state.keys.estimate import BOUND
+from riverbus.messages import ErrorReply, Reply
+
+# These go into the log as they are, and their facts give all their names.
+_DIRECT = {kind: FACTS[kind] for kind in ON_DRAFTS - {*MAY_BLOCK, *SEEDED, *BOUND, commands.Erase, commands.Move}}
+_XADD = FACTS[XAdd]
+_new = tuple.__new__  # makes a named tuple in half the time
+
+
+class _SentBack(Exception):
+    def __init__(self, verdict: Verdict, reserved: tuple[bytes, ...] = ()) -> None:
+        self.verdict = verdict
+        self.reserved = reserved
+
+
+def run_on_draft(
+    registry: Registry, reservations: Reservations, shard: int, time_ms: int, batches: Sequence[Sequence[ScriptCalls]]
+) -> Task[Drafted | None]:
+    """Runs the scripts of as many batches as one entry takes. See `RunScripts`."""
+    if registry.interpreter is None:
+        return None
+    overdue_at = registry.backend.time() + limits.DRAFT_OVERDUE_S
+    caller = _DraftCaller(registry, reservations, shard, time_ms)
+    with closing(_DraftRun(registry, registry.interpreter, caller).run(batches)) as steps:
+        while True:
+            is_overdue = registry.backend.time() >= overdue_at
+            step = partial(steps.throw, _SentBack("slow path")) if is_overdue else partial(next, steps)
+            try:
+                cost = without_blocking(caller.draft.store.volume, step)
+            except StopIteration as end:
+                return Drafted(caller.draft, end.value)
+            except (_SentBack, NotYet, OSError):  # between two scripts
+                return None
+            yield cost
+
+
+class _DraftRun:
+    """Goes through the scripts until the draft is full, and makes their answers."""
+
+    def __init__(self, registry: Registry, interpreter: Interpreter, caller: _DraftCaller) -> None:
+        self._registry = registry
+        self._interpreter = interpreter
+        self._caller = caller
+        self._ends_at = registry.backend.time() + limits.DRAFT_S
+        self._is_full = False
+        self._sources: dict[bytes, bytes] = {}  # by digest
+        self._user: tuple[str, UserStamp] | None = None  # whose rights the caller has
+        self._pages: list[object] = []  # they stay in memory while they are referred to
+
+    def run(self, batches: Sequence[Sequence[ScriptCalls]]) -> Task[list[list[ScriptAnswers]]]:
+        answers: list[list[ScriptAnswers]] = []
+        if self._registry.warming is not None and self._caller.real.store.absent:
+            names = [name for batch in batches for scripts in batch for name in names_awaited_by(scripts)]
+            yield from self._registry.warming.fetching([(name, None) for name in names])
+        for batch in batches:
+            if self._is_full:
+                break
+            answers.append([])
+            for scripts in batch:
+                answers[-1].append((yield from self._answer(scripts)))
+        return answers
+
+    def _answer(self, scripts: ScriptCalls) -> Task[ScriptAnswers]:
+        """Runs the scripts of one connection, until one of them is sent back."""
+        caller = self._caller
+        caller.scripts = scripts
+        first_effect = len(caller.draft.effects)
+        replies: list[bytes] = []
+        verdict: Verdict = "again"
+        reserved: tuple[bytes, ...] = ()
+        try:
+            if self._user != (scripts.user, scripts.user_stamp):
+                self._take_rights(scripts)
+            for call in scripts.calls:
+                if self._is_full:
+                    break
+                source = self._sources.get(call.digest) or self._find_source(call)
+                script = Script(source, call.digest, call, scripts.protocol, is_urgent=True)
+                replies.append((yield from self._run_one(script)))
+        except _SentBack as sent_back:
+            verdict, reserved = sent_back.verdict, sent_back.reserved
+        kinds = list(map(type, caller.draft.effects[first_effect:]))
+        messages = kinds.count(Publish) + kinds.count(XAdd)
+        return _new(ScriptAnswers, (tuple(replies), messages, verdict, reserved))
+
+    def _take_rights(self, scripts: ScriptCalls) -> None:
+        if self._registry.scripting.user_stamps.of(scripts.user) != scripts.user_stamp:
+            raise _SentBack("slow path")
+        self._user = scripts.user, scripts.user_stamp
+        self._caller.rights = self._registry.users.rights(scripts.user)
+
+    def _find_source(self, call: commands.ScriptCall) -> bytes:
+        known = self._registry.scripts
+        source = known.get(call.digest)
+        if source is None:
+            if call.source is None or known.learn(call.source) != call.digest:
+                raise _SentBack("with source")
+            source = call.source
+        self._sources[call.digest] = source
+        return source
+
+    def _run_one(self, script: Script, fetches: int = 0) -> Task[bytes]:
+        """Runs a script, and returns its encoded reply. Raises _SentBack, after which the draft has nothing of it."""
+        caller, draft = self._caller, self._caller.draft
+        caller.database = caller.scripts.database
+        kept = len(draft.effects)
+        draft.work_max = draft.work + limits.DRAFT_WORK
+        draft.size_max = draft.size + limits.DRAFT_BYTES
+        try:
+            reply = yield from self._interpreter.run(script, caller)
+            data = _encoded(reply) if isinstance(reply, ErrorReply) else reply.data
+            if draft.refusal is not None or draft.work > draft.work_max or len(data) > limits.DRAFT_BYTES:
+                raise _SentBack("slow path")
+            if draft.store.cut.refused or draft.store.disk_refusals:
+                raise _SentBack("slow path")
+            draft.size += len(data)
+        except (_SentBack, ScriptAborted, NotYet, OSError) as error:
+            caller.undo(kept, is_damaged=isinstance(error, NotYet | OSError))
+            data = yield from self._after_failure(error, script, fetches)
+        finally:
+            is_large = caller.draft.work >= limits.DRAFT_WORK or caller.draft.size >= limits.DRAFT_BYTES
+            self._is_full = is_large or self._registry.backend.time() >= self._ends_at
+        return data
+
+    def _after_failure(self, error: Exception, script: Script, fetches: int) -> Task[bytes]:
+        """Returns the reply to a script that was undone, or raises _SentBack."""
+        if isinstance(error, _SentBack):
+            raise _SentBack(error.verdict, error.reserved)
+        if isinstance(error, ScriptAborted) and error.error == SCRIPT_KILLED:
+            return _encoded(SCRIPT_KILLED)
+        if not isinstance(error, NotYet) or fetches == limits.DRAFT_FETCHES_MAX:
+            raise _SentBack("slow path")
+        [job] = error.args
+        try:
+            yield from waiting_for(job)
+            self._pages.append(job.finish())
+        except OSError:
+            raise _SentBack("slow path") from None
+        return (yield from self._run_one(script, fetches + 1))
+
+
+def _encoded(error: ErrorReply) -> bytes:
+    return b"-%b\r\n" % error.text.encode(errors="surrogateescape")
+
+
+class _DraftCaller(ScriptCaller):
+    """Carries out the commands of the present `scripts` on the draft of a shard's next entry."""
+
+    scripts: ScriptCalls
+
+    def __init__(self, registry: Registry, reservations: Reservations, shard: int, time_ms: int) -> None:
+        machine = machines_of(registry)[shard]
+        super().__init__(registry, draft_of_entry(machine.keyspace, machine.applied_index + 1, time_ms))
+        self.real = machine.keyspace
+        self._shard = shard
+        self._reservations = reservations
+        view = self._backend.view
+        self._checks_names = len(view.shards) > 1 or reservations.is_active or self.real.store.absent > 0
+        self._checks_appends = view.has_special_rules or needs_node_size(registry)
+        self._opened: set[bytes] = set()  # names that any script may use
+
+    def undo(self, kept: int, is_damaged: bool) -> None:
+        """Keeps only so many effects. `is_damaged`: a command has broken off, so the copies can't be trusted."""
+        old = self.draft
+        old.refusal = None
+        if len(old.effects) == kept and not is_damaged:
+            return
+        draft = self.draft = draft_of_entry(self.real, old.index, old.time_ms)
+        for command in old.effects[:kept]:
+            if type(command) is Publish:
+                draft.publish(command)
+            else:
+                draft.run(command, touched_by(command))
+        if draft.store.cut.refused or draft.store.disk_refusals:  # a smaller copy of a stream frees less
+            raise OSError("the effects don't fit into a new draft")
+        self._registry.queue.spend(limits.WORK_US * draft.work)
+        draft.work += old.work  # so a draft is soon full if many scripts are undone
+        draft.size = old.size
+
+    def call(self, command: Any) -> Reply | Steps:
+        """Runs the command at once if none of the checks of `ScriptCaller.call` concerns it."""
+        if type(command) is XAdd:
+            is_bounded = command.trim is None or command.trim.references == "keepref"
+            facts = _XADD if is_bounded and not self._checks_appends else None
+        else:
+            facts = _DIRECT.get(type(command))
+        if facts is None or (self.rights is not None and self.rights.denial(command) is not None):
+            return super().call(command)
+        if self.database:
+            command = in_database(command, self.database)
+        names = facts.keys_of(command)
+        if self._checks_names and not self._opened.issuperset(names):
+            return self._carry_out(command)
+        self._counts[facts.name if isinstance(facts.name, str) else facts.name(command)] += 1
+        return self.draft.run(command, names)
+
+    def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:
+        for name in names if self._checks_names else ():
+            if name in self._opened:
+                continue
+            if self._backend.shard_of(name) != self._shard:
+                raise _SentBack("stay")
+            if not self._reservations.is_reserved(name):
+                self._opened.add(name)
+            elif name not in names_awaited_by(self.scripts):
+                raise _SentBack("again", (name,))
+            if self.real.store.absent:
+                yield from fetching(self.real.store.volume, partial(self.real.store.log_of, name))
+        return None
+
+    def _execute(self, command: Command, names: Sequence[bytes]) -> Reply | Steps:
+        if type(command) is commands.Erase:
+            raise _SentBack("stay")
+        return self.draft.run(bounded(self._registry, command), names)
+
+    def _publish(self, command: Publish) -> Task[ErrorReply | None]:
+        view = self._backend.view
+        if view.has_special_rules and ack_of(command, view.rule_of) == NONE:
+            raise _SentBack("stay")  # such a message is in no entry
+        yield from self._open(command, (command.channel,))
+        return self.draft.publish(command)
+
+    def _ask_node(self, command: Command) -> Steps:
+        raise _SentBack("stay")
+
+    def _deny(self, denial: Denial) -> Reply:
+        raise _SentBack("slow path")  # ACL LOG names the connection

@@ -1,0 +1,103 @@
+"""Runs a job at its client's node, optimistically. docs/reference/scripts.md lists the scripts that come here.
+
+The log goes on meanwhile, so a key may change under the script. That is a conflict: nothing is done, the keys are
+reserved (consensus/reservations.py), and the job runs again. It keeps its reservations for as long as it runs.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from itertools import islice
+
+from riverbus import limits
+from riverbus._native import NotYet
+from riverbus.commands import Eval, declared_names
+from riverbus.core.handlers.scripting.attempts import Attempt, Connection
+from riverbus.core.handlers.scripting.commits import Commit, Conflict, release, renew, reserve
+from riverbus.core.handlers.scripting.jobs import Job
+from riverbus.core.loop.cold_reads import without_blocking
+from riverbus.core.loop.steps import Steps, Task
+from riverbus.core.model.refusals import REPLY_TOO_LARGE, SCRIPT_CONFLICT
+from riverbus.core.ports.interfaces import ScriptAborted
+from riverbus.core.sessions.session import Session
+from riverbus.messages import NULL_ARRAY, Reply, reply_bytes
+
+
+def run_here(session: Session, job: Job, connection: Connection) -> Steps:
+    """Runs a job until it has no conflict, and returns its reply."""
+    names = [name for command in job.commands for name in declared_names(command)]
+    stale_shards = set(map(session.backend.shard_of, names)) - job.fresh_shards
+    if stale_shards and (error := (yield from connection.await_read_index(stale_shards))) is not None:
+        return error
+
+    locks = session.registry.scripting.locks
+    only_reads = all(isinstance(command, Eval) and command.is_read_only for command in job.commands)
+    unlock = yield from locks.acquire(() if only_reads else names)
+    reply: Reply = SCRIPT_CONFLICT
+    while job.conflicts < limits.SCRIPT_TRIES:
+        attempt = Attempt(session, job, connection)
+        try:
+            reply = yield from _try(attempt, names)
+            break
+        except Conflict:
+            job.conflicts += 1
+        if job.conflicts == 1 and (only_reads or attempt.used.keys() - names):
+            unlock()
+            unlock = yield from locks.acquire([*names, *attempt.used])
+    if job.reserved:
+        release(session, job)
+    unlock()
+    return reply
+
+
+def _try(attempt: Attempt, names: list[bytes]) -> Steps:
+    """Runs the job once, commits its effects, and returns its reply. Raises Conflict."""
+    session, job = attempt.session, attempt.job
+    try:
+        if not (yield from attempt.begin(names)):
+            return NULL_ARRAY
+        if not (yield from _run_and_check(attempt)):
+            return (yield from reserve(attempt))
+        is_exec = job.watched is not None
+        if is_exec and sum(map(reply_bytes, attempt.replies)) > limits.OUTBOX_REPLIES_BYTES_MAX:
+            return job.refused(REPLY_TOO_LARGE)
+        refusal = attempt.drop_refused_effects()
+        error = yield from Commit(attempt).run()
+    except ScriptAborted as aborted:
+        return aborted.error
+    except OSError as unreadable:
+        return job.refused(session.registry.reads.report(unreadable))
+    if attempt.messages:
+        seconds = session.backend.time() - job.pending.began
+        session.counters.count_publishes(attempt.messages, seconds, error is not None)
+    return error or refusal or (attempt.replies if is_exec else attempt.replies[0])
+
+
+def _run_and_check(attempt: Attempt) -> Task[bool]:
+    """Runs the job's commands, and renews its reservations meanwhile. False if it has stopped them for a conflict."""
+    now = attempt.session.backend.time
+    checked_at = renewed_at = now()
+    with closing(attempt.run()) as steps:
+        for cost in steps:
+            if now() >= checked_at + limits.SCRIPT_CHECK_S and type(cost) is int:  # it waits for nothing
+                checked_at = now()
+                if _is_bound_to_conflict(attempt):
+                    return False
+            if attempt.job.reserved and now() >= renewed_at + limits.SCRIPT_RENEWAL_S:
+                renewed_at = now()
+                renew(attempt)
+            yield cost
+    return True
+
+
+def _is_bound_to_conflict(attempt: Attempt) -> bool:
+    """True if a key has changed, and that matters. It checks only what it can without waiting."""
+    stamps = attempt.stamps
+    may_only_read = not attempt.effects and not attempt.job.conflicts
+    if may_only_read and stamps.are_of_one_state:
+        return False
+    names = islice(stamps.by_name, limits.SCRIPT_CHECKED_NAMES_MAX)
+    try:
+        return not without_blocking(attempt.draft.store.volume, lambda: all(map(stamps.is_current, names)))
+    except NotYet:
+        return False

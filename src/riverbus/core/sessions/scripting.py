@@ -1,0 +1,93 @@
+"""What the scripts of all connections of a node share. core/handlers/scripting/ runs them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from xxhash import xxh3_128_digest
+
+from riverbus import limits
+from riverbus.commands.scripts import UserStamp
+from riverbus.core.access.rules import User, bytes_of
+from riverbus.core.access.users import Users
+from riverbus.core.loop.cold_reads import Gate, waiting_for
+from riverbus.core.loop.steps import Task
+from riverbus.core.ports.interfaces import Clock
+
+
+class Scripting:
+    def __init__(self, clock: Clock, users: Users) -> None:
+        self.user_stamps = UserStamps(users)
+        self.locks = KeyLocks()
+        self.staying: dict[bytes, float] = {}  # by digest: until when a script is not sent to leaders
+        self._clock = clock
+        self._passed_over: list[Callable[[], None]] = []
+        self._due: list[Callable[[], None]] = []
+
+    def at_end_of_turn(self, send: Callable[[], None], was_passed_over: bool = False) -> None:
+        """Has a connection's scripts sent when all of this turn have come. Those left out of a draft go first."""
+        if not self._due and not self._passed_over:
+            self._clock.schedule(self._clock.time(), self._send_all)
+        (self._passed_over if was_passed_over else self._due).append(send)
+
+    def _send_all(self) -> None:
+        due = self._passed_over + self._due
+        self._passed_over, self._due = [], []
+        for send in due:
+            send()
+
+    def let_stay(self, digest: bytes) -> None:
+        """Keeps a script on the slow path for a while, so that it does not begin at the leader each time."""
+        if len(self.staying) >= limits.SCRIPT_STAYING_MAX:
+            self.staying.clear()
+        self.staying[digest] = self._clock.time() + limits.SCRIPT_STAYS_S
+
+
+class KeyLocks:
+    """Lets the scripts of the slow path take turns on their keys, in order of arrival.
+
+    The locks only avoid conflicts within this node; the log detects all others. A script asks for all of its locks at
+    once, so there is no deadlock.
+    """
+
+    def __init__(self) -> None:
+        self._last: dict[bytes, Gate] = {}  # by name: opens when the last script that has asked for it is done
+
+    def acquire(self, names: Iterable[bytes]) -> Task[Callable[[], None]]:
+        """Waits for the scripts that have asked before, and returns the function that releases the locks."""
+        gate = Gate(is_closed=True)
+        own = dict.fromkeys(names, gate)
+        ahead = dict.fromkeys(filter(None, map(self._last.get, own)))
+        self._last.update(own)
+
+        def release() -> None:
+            for name in own:
+                if self._last[name] is gate:
+                    del self._last[name]
+            gate.open()
+
+        for each in ahead:
+            yield from waiting_for(each)
+        return release
+
+
+class UserStamps:
+    """Two nodes judge a user's commands alike if they have the same stamp for it.
+
+    Its version is not enough, because a configured user has none, and the configuration may differ between nodes.
+    """
+
+    def __init__(self, users: Users) -> None:
+        self._users = users
+        self._known: dict[str, tuple[User, UserStamp]] = {}
+
+    def of(self, name: str) -> UserStamp | None:
+        """Returns the stamp of a user, or None if there is no such user."""
+        if (user := self._users.get(name)) is None:
+            return None
+        if (known := self._known.get(name)) is None or known[0] is not user:
+            if len(self._known) >= limits.ACL_USERS_MAX:
+                self._known.clear()
+            rules = "\n".join([each.describe() for each in (user.root, *user.selectors)])
+            known = self._known[name] = user, (user.created, user.version, xxh3_128_digest(bytes_of(rules)))
+        return known[1]

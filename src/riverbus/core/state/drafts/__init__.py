@@ -1,0 +1,1 @@
+"""Working copies of keys, on which scripts and transactions run before they change anything."""

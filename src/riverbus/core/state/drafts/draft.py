@@ -1,0 +1,341 @@
+"""A draft is a keyspace of working copies. Commands run on it as on a shard's, and change nothing there.
+
+Scripts use `run`, which borrows a name at its first write. Until then, reads go to the shard. admission.py borrows all
+names of a transaction at once. To drop a draft undoes everything.
+
+Copies are cheap: collections are persistent, and channels share their chunks. But a stream may have many groups, so its
+copy has only the parts that commands have needed so far. A command that needs more gets a larger copy, on which that
+stream's writes are replayed. In the same way, a publish to a channel is carried out only when somebody uses its name.
+
+A borrowed name is either a *value*, which holds a string, a collection or nothing, or else a *log*. A leader installs
+the copies of values when the entry commits, and executes only the writes to logs again (effects.py).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property
+from types import GeneratorType, NoneType
+from typing import Any
+from zlib import crc32
+
+from msgspec.structs import replace
+
+from riverbus import limits
+from riverbus._native import Channel, size_of
+from riverbus.commands import APART_PREFIX, FACTS, Publish
+from riverbus.core.loop.steps import LazyArray, Steps
+from riverbus.core.model.refusals import REPLY_TOO_LARGE, SCRIPT_TOO_LARGE, SCRIPT_TOO_LONG
+from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.model.slots import PARTITIONS
+from riverbus.core.state import pubsub
+from riverbus.core.state.channels.store import Store
+from riverbus.core.state.drafts.store import COPY_EPOCH, DraftStore
+from riverbus.core.state.drafts.stream_parts import ENTRIES, KEY_ONLY, WHOLE, Parts, parts_for
+from riverbus.core.state.execute import ON_STREAMS, ON_VALUES, READS, WRITES
+from riverbus.core.state.idempotency.keys import PublishKeys
+from riverbus.core.state.idempotency.sequences import Sequences
+from riverbus.core.state.keys.deletions import Deletions
+from riverbus.core.state.keys.expiries import Expiries
+from riverbus.core.state.keys.key import Key, StreamKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.keys.lifetime import make_implicit
+from riverbus.core.state.operations import AnyCommand
+from riverbus.core.state.replies import LIMIT_ERRORS, Deferred, Outcome
+from riverbus.messages import ErrorReply, Reply, Status, reply_bytes
+
+_COMMAND_BYTES, _ITEM_BYTES = 256, 32  # the encoding of a command, and of each of its keys or ids, at most
+_SMALL_BYTES = 1024  # a command or a reply up to this size adds nothing to the work of one small write
+_FRAMING_BYTES = 8  # of a string in a reply, about
+_REPLY_UNIT_BYTES = 2 * limits.COPIED_BYTES_OF_WRITE  # so much of a reply counts as one small write
+_REPLY_ITEM_BYTES = _REPLY_UNIT_BYTES // limits.READ_ELEMENTS_PER_WRITE
+_PARTS_MAX, _REPLAYED_MAX = 4, 1024  # beyond these, a stream is copied whole, which bounds the replays
+_SCALARS = frozenset((NoneType, int, float, Status))
+_LOG_WRITES = WRITES | {Publish: pubsub.publish}
+
+
+class Draft(Keyspace):
+    """Holds copies of a few names. It has none of a shard's tables, so it costs a few microseconds.
+
+    Memory has no limit, unless `limit_memory` is called. `source_of` finds the shard of a name, if there are several.
+    """
+
+    store: DraftStore
+    partitions: Any
+    is_small = True
+    cataloged = _other_bytes = 0
+    freeable: Iterator[int] = iter(())  # memory of keys that are flushed and not copied, counted when a write needs it
+    bytes_before_script = 0  # the memory in use when a script began, while it may still get an overdraft
+    publish_keys: Any = cached_property(lambda _: PublishKeys())
+    sequences: Any = cached_property(lambda _: Sequences())
+    deletions: Any = cached_property(lambda _: Deletions())
+
+    def __init__(self, real: Keyspace, source_of: Callable[[bytes, Parts], Keyspace] | None = None) -> None:
+        self.base_on(real, real.time_ms)
+        self.index = 1
+        self.partitions, self.others = defaultdict(dict), {}
+        self.flushed, self.changes = [], []
+        self.is_admitted = self.wants_events = False
+        self.count = self.expired = self.digest = 0
+        self._expiries = Expiries()
+        self._source_of = source_of
+        self._partial: dict[bytes, tuple[Parts, list[AnyCommand]]] = {}  # logs with their parts, and their writes
+
+        self.work = self.size = 0  # of the commands that were run
+        self.work_max = self.size_max = UNLIMITED
+        self.refusal: ErrorReply | None = None  # the first limit that one of them has met
+        self.effects: list[AnyCommand] = []  # all writes. Even one that fails may have freed an expired key
+        self.outcome: Outcome = None  # of the last write
+
+        self.values: set[bytes] = set()
+        self.log_writes: list[AnyCommand] = []
+        self.deleted: dict[bytes, int] = {}  # the version of the last deleted key of each name
+        self.is_installable = True  # no value has become a log
+
+    def base_on(self, real: Keyspace, time_ms: int) -> None:
+        """Takes a shard's level and a time, which stands still from now on. Nothing may be borrowed yet."""
+        self._real = real
+        self.store = DraftStore(real.store)
+        self.time_ms = time_ms
+
+    def limit_memory(self) -> None:
+        """Leaves further writes as much memory and disk space as the shard has."""
+        store, real = self.store, self._real.store
+        store.memory_max, store.explicit_bytes = real.memory_max, real.explicit_bytes
+        store.stored_max, store.stored_bytes = real.stored_max, real.stored_bytes
+
+    # --- the commands of scripts --------------------------------------------------------------------------------------
+
+    def run(self, command: AnyCommand, names: Sequence[bytes]) -> Reply | Steps:
+        """Carries out a command that touches these names, and counts its work. A long read returns a task."""
+        size = _COMMAND_BYTES + size_of(command, _ITEM_BYTES)
+        if size <= _SMALL_BYTES and self.work < self.work_max and self.size + size <= self.size_max:
+            self.size += size
+            self.work += 1
+        elif (refusal := self.charge(command)) is not None:
+            return refusal
+
+        kind = type(command)
+        has_copies = kind in ON_VALUES and self.values.issuperset(names)
+        if (write := WRITES.get(kind)) is None:
+            space = self if has_copies else self._space_to_read(command, names)
+            outcome = READS[kind](space, command, self.time_ms)
+        else:
+            self.effects.append(command)
+            outcome = self.outcome = write(self, command) if has_copies else self._borrow_and_write(command, names)
+        is_small = type(outcome) in _SCALARS or (type(outcome) is bytes and len(outcome) <= _SMALL_BYTES)
+        return outcome if is_small else self._charge_reply(outcome, is_read=write is None)
+
+    def publish(self, command: Publish) -> ErrorReply | None:
+        """Adds a message to the effects. Returns the error if its channel is a stream, or on a full disk."""
+        name, real = command.channel, self._real.store
+        channel = real.get(name)
+        self.effects.append(command)
+        is_stream = channel is not None and channel.is_explicit
+        is_disk_full = self.store.stored_bytes >= self.store.stored_max > 0
+        if not (is_stream or is_disk_full or name in self.store.sources):
+            self.log_writes.append(command)
+            self._partial.setdefault(name, (KEY_ONLY, []))[1].append(command)
+            return None
+        separates_stream = is_stream and real.keeps_apart(name)
+        self._need(name, WHOLE if separates_stream else KEY_ONLY)
+        replies: Any = self._write_to_log(command, name)
+        return replies[0] if isinstance(replies[0], ErrorReply) else None
+
+    def charge(self, command: AnyCommand) -> ErrorReply | None:
+        """Counts the size of a command, and the work that its arguments show. Returns a refusal beyond the limits."""
+        work_of = FACTS[type(command)].work
+        self.work += 1 if work_of is None else work_of(command)
+        self.size += _COMMAND_BYTES + size_of(command, _ITEM_BYTES)
+        if self.work > self.work_max:
+            return self.refuse(SCRIPT_TOO_LONG)
+        return self.refuse(SCRIPT_TOO_LARGE) if self.size > self.size_max else None
+
+    def refuse(self, error: ErrorReply) -> ErrorReply:
+        """Notes that the effects must not be logged, even if the script catches this error."""
+        self.refusal = self.refusal or error
+        return error
+
+    def _charge_reply(self, outcome: Outcome, is_read: bool) -> Reply | Steps:
+        if type(outcome) is GeneratorType:
+            return self._read_in_steps(outcome)
+        reply = outcome.render() if type(outcome) is Deferred else outcome
+        if type(reply) is ErrorReply:
+            return self.refuse(reply) if not is_read and reply in LIMIT_ERRORS else reply
+        weight = size_of((reply,), _REPLY_ITEM_BYTES)
+        self.work += weight // _REPLY_UNIT_BYTES
+        most = limits.OUTBOX_REPLIES_BYTES_MAX
+        is_too_large = is_read and weight > most and reply_bytes(reply) > most
+        return self.refuse(REPLY_TOO_LARGE) if is_too_large else reply
+
+    def _read_in_steps(self, steps: Steps) -> Steps:
+        reply = yield from steps
+        if type(reply) is not LazyArray:
+            return self._charge_reply(reply, is_read=True)
+        items: list[Reply] = []
+        room = limits.OUTBOX_REPLIES_BYTES_MAX
+        for chunk in reply.chunks:
+            if isinstance(chunk, int):
+                yield chunk
+                continue
+            work = size_of((chunk,), _REPLY_ITEM_BYTES) // _REPLY_UNIT_BYTES
+            self.work += work
+            room -= size_of((chunk,), _FRAMING_BYTES)
+            if room < 0 or self.work > self.work_max:
+                return self.refuse(REPLY_TOO_LARGE if room < 0 else SCRIPT_TOO_LONG)
+            items += chunk
+            yield limits.WORK_US * work
+        return items if reply.wrap is None else reply.wrap(items)
+
+    def _space_to_read(self, command: AnyCommand, names: Sequence[bytes]) -> Keyspace:
+        parts = parts_for(command) if type(command) in ON_STREAMS else KEY_ONLY
+        first = names[0]
+        if len(names) == 1 and first not in self.store.sources and first not in self._partial:
+            return self._real if self._source_of is None else self._source_of(first, parts)
+        for name in names:
+            self._need(name, parts)
+        return self
+
+    def _borrow_and_write(self, command: AnyCommand, names: Sequence[bytes]) -> Outcome:
+        kind = type(command)
+        if len(names) > 1:
+            parts = WHOLE  # the write could not be replayed for one of its names
+        else:
+            parts = parts_for(command) if kind in ON_STREAMS else KEY_ONLY
+        had_values = not self.values.isdisjoint(names)
+        for name in names:
+            self._need(name, parts)
+        if kind in ON_VALUES and self.values.issuperset(names):
+            return WRITES[kind](self, command)
+        self.values.difference_update(names)
+        if had_values:
+            self.is_installable = False
+        return self._write_to_log(command, names[0])
+
+    def _write_to_log(self, command: AnyCommand, name: bytes) -> Outcome:
+        """Carries out a write that the shard will execute again. So it must not count for what is installed."""
+        self.log_writes.append(command)
+        if name in self._partial:
+            self._partial[name][1].append(command)
+        installed = self.digest, self.expired
+        outcome = _LOG_WRITES[type(command)](self, command)
+        self.digest, self.expired = installed
+        return outcome
+
+    # --- copies -------------------------------------------------------------------------------------------------------
+
+    def _need(self, name: bytes, parts: Parts) -> None:
+        """Makes sure that the draft has a copy of the name with these parts. Copying counts against no limit."""
+        store = self.store
+        is_borrowed = name in store.sources
+        if is_borrowed and name not in self._partial:
+            return
+        had, writes = self._partial.get(name) or (KEY_ONLY, [])
+        if is_borrowed and parts <= had and len(writes) < _REPLAYED_MAX:
+            return
+        parts = WHOLE if len(had) >= _PARTS_MAX or len(writes) >= _REPLAYED_MAX else had | parts
+        real = self._real if self._source_of is None else self._source_of(name, parts)
+
+        counts = store.explicit_bytes, store.stored_bytes, self.digest, self.expired
+        if is_borrowed:
+            self._give_back(name)
+        is_stream = type(self.borrow(name, real, parts)) is StreamKey
+        if is_stream and not parts >= WHOLE:
+            self._partial[name] = parts, writes
+        else:
+            self._partial.pop(name, None)
+        if not is_stream:
+            self.values.add(name)
+        self.is_admitted = True
+        for command in writes:
+            _LOG_WRITES[type(command)](self, command)
+        self.is_admitted = False
+        store.explicit_bytes, store.stored_bytes, self.digest, self.expired = counts
+
+    def borrow(self, name: bytes, real: Keyspace, parts: Parts = WHOLE) -> Key | None:
+        """Copies a key with its channel, but of a stream only these parts. Returns the copy of the key."""
+        store = self.store
+        key = real.find(name)
+        channels = [real.store.get(name)]
+        if real.store.may_have_apart:
+            channels.append(real.store.get(APART_PREFIX + name))
+            store.may_have_apart = True
+            store.sources[APART_PREFIX + name] = real.store
+        store.sources[name] = real.store
+        if isinstance(key, StreamKey) and not parts >= WHOLE:
+            key = replace(key, groups={group: key.groups[group].frozen() for group in key.groups.keys() & parts})
+        elif key is not None:
+            key = key.frozen()
+        for channel in filter(None, channels):
+            stream = key if channel.is_explicit and isinstance(key, StreamKey) else None
+            self._borrow_channel(channel, real.store, stream, parts)
+        if key is not None:
+            key.epoch = COPY_EPOCH
+            self.adopt(key)
+        return key
+
+    def _borrow_channel(self, channel: Channel, real: Store, stream: StreamKey | None, parts: Parts) -> None:
+        store = self.store
+        if stream is not None and not parts >= ENTRIES:
+            copy = Channel(channel.queued, channel.name, channel.rule, None, COPY_EPOCH, channel.last_id)
+            if channel.is_on_disk:
+                store.to_disk(copy)
+        else:
+            copy = channel.frozen()
+            copy.rule = channel.rule if store.applies_rules else store.window_for(channel.name)
+            copy.home, copy.epoch = None, COPY_EPOCH
+            copy.wipes = store.wipes if channel.wipes == real.wipes else UNLIMITED
+        store.partitions[0][channel.name] = copy
+        if stream is not None:
+            stream.flushes = 0
+            copy.stream, copy.is_explicit = stream, True
+        elif real.is_deleted(channel):
+            copy.stream = channel.stream
+            make_implicit(store, copy, self.time_ms)
+
+    def _give_back(self, name: bytes) -> None:
+        """Forgets the copies of a name, so that it can be borrowed again."""
+        if (key := self.find(name)) is not None:
+            self.leave(key)
+        for log_name in (name, APART_PREFIX + name):
+            self.store.partitions[0].pop(log_name, None)
+
+    # --- where it differs from a shard's keyspace ---------------------------------------------------------------------
+
+    def _note_deletion(self, key: Key) -> None:
+        self.deleted[key.name] = key.version
+
+    def expiry_event(self, event: str, key: StreamKey) -> None:
+        """Does nothing, because no client reads a copy."""
+
+    def _reclaim(self, memory: int) -> bool:
+        while memory > self.store.room:
+            if (freed := next(self.freeable, None)) is None:
+                self._grant_overdraft()
+                return memory <= self.store.room
+            self.store.explicit_bytes -= freed
+        return True
+
+    def _grant_overdraft(self) -> None:
+        """Raises the limit, once, for a script that has freed memory. So a worker can take a job from a full queue."""
+        store = self.store
+        freed = self.bytes_before_script - store.explicit_bytes
+        if not self.bytes_before_script or freed <= 0:
+            return
+        wanted = self.bytes_before_script + freed + limits.SCRIPT_OVERDRAFT_BYTES
+        ceiling = store.memory_max + store.memory_max // limits.OVERDRAFT_SHARE
+        store.memory_max = min(max(store.memory_max, wanted), ceiling)
+        self.bytes_before_script = 0
+
+    def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
+        """Keeps the key in a partition, because there is no catalog."""
+        if key.is_cataloged and is_there:
+            self.partitions[crc32(key.name) % PARTITIONS][key.name] = key
+        elif key.is_cataloged:
+            del self.partitions[crc32(key.name) % PARTITIONS][key.name]
+
+    def flush(self) -> None:
+        self.partitions = list(self.partitions.values())
+        super().flush()
+        self.partitions = defaultdict(dict)

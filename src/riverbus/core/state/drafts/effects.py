@@ -1,0 +1,97 @@
+"""Applies the effects of the scripts that a leader has run on a draft.
+
+The effects are the first operation of their entry, and name its index. By Raft's log matching they meet the state on
+which the scripts ran, on every replica. So nothing is checked or refused here.
+
+A follower executes them. The leader still has the draft, and installs its copies instead. That must give the same
+state, which the running hash checks. So the leader may always drop its draft, and act as a follower.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from riverbus import limits
+from riverbus.commands import Transaction
+from riverbus.core.ports.results import CREATED
+from riverbus.core.state.drafts.draft import Draft
+from riverbus.core.state.execute import execute_each
+from riverbus.core.state.keys.key import CollectionKey, Key, StringKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.operations import AnyCommand
+
+
+def draft_of_entry(space: Keyspace, index: int, time_ms: int) -> Draft:
+    """Returns a draft on which commands have the results that they will have in this entry, which is the next one."""
+    draft = Draft(space)
+    draft.index, draft.time_ms = index, time_ms
+    draft.store.applies_rules = True
+    draft.limit_memory()
+    return draft
+
+
+def effects_of(draft: Draft) -> Transaction:
+    return Transaction((), tuple(draft.effects), drafted_for=draft.index)
+
+
+def keep_for_install(space: Keyspace, draft: Draft) -> None:
+    """Leaves a draft with its keyspace until its effects are applied, if it can be installed."""
+    frees_flushed_keys = space.flushed or space.store.hidden or space.store.database_flushes  # any write may do so
+    space.install_draft = partial(_install, draft) if draft.is_installable and not frees_flushed_keys else None
+
+
+def apply_effects(space: Keyspace, effects: Transaction) -> int:
+    """Applies the effects and returns 1. If another entry has taken their index, it does nothing and returns 0."""
+    install, space.install_draft = space.install_draft, None
+    if effects.drafted_for != space.index:
+        return 0
+    if install is None or space.wants_events:
+        _execute(space, effects.commands)
+    else:
+        install(space)
+    space.effects_index = space.index
+    return 1
+
+
+def _execute(space: Keyspace, writes: Sequence[AnyCommand]) -> None:
+    space.is_admitted = True
+    try:
+        execute_each(space, writes, [], limits.OUTBOX_REPLIES_BYTES_MAX)
+    finally:
+        space.is_admitted = False
+
+
+def _install(draft: Draft, space: Keyspace) -> None:
+    values = draft.values
+    for name in filter(values.__contains__, draft.store.sources):  # the order of a set would vary from run to run
+        old, new = space.find(name), draft.find(name)
+        if name in draft.deleted:
+            if old is not None:
+                space.remove(old)
+                old = None
+            space.deletions.add(name, draft.deleted[name])  # also a key that came and went aborts a WATCH
+        if old is not None:
+            _update(space, old, new)
+        elif new is not None:
+            new.epoch = space.store.epoch
+            space.adopt(new)
+    space.changes += [each for each in dict.fromkeys(draft.changes) if each[1] == CREATED and each[2] in values]
+    space.digest += draft.digest
+    space.expired += draft.expired
+    space.work += len(values)
+    _execute(space, draft.log_writes)
+
+
+def _update(space: Keyspace, key: Key, copy: Any) -> None:
+    """Gives a string or a collection the contents of its copy."""
+    space.touch(key)
+    space.store.charge_keys(copy.memory - key.memory)
+    if isinstance(key, StringKey):
+        key.first, key.appended = copy.first, copy.appended
+    elif isinstance(key, CollectionKey):
+        key.items, key.charged = copy.items, copy.charged
+    if key.expire_ms != copy.expire_ms:
+        space.set_expiry(key, copy.expire_ms)
+    key.version = copy.version

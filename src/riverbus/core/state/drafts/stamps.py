@@ -1,0 +1,89 @@
+"""Stamps say whether the names that a script has used have changed since.
+
+Only a script on the slow path needs them, because entries are applied while it runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from struct import Struct
+
+from riverbus.core.state.channels.store import Store
+from riverbus.core.state.drafts.stream_parts import ENTRIES, Parts
+from riverbus.core.state.keys.key import Key, StreamKey
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.messages import SEQ_MAX
+
+_pack = Struct("<6Q").pack
+_IS_APART = 1 << 63
+WITHOUT_GROUPS = slice(-8)
+ALWAYS = b""
+NEVER = b"\xff" * 16
+
+
+def stamp_of(space: Keyspace, name: bytes, now_ms: int) -> bytes:
+    """Returns the version of everything under a name. A script's writes count only if its stamps are still current.
+
+    Unlike the version that WATCH compares, it covers a channel without a key, and other names never change it. It
+    matches by prefix. Its end covers the groups and settings of a stream, and a script that used neither leaves it out.
+    """
+    key, store = space.see(name, now_ms), space.store
+    version = 0 if key is None else key.version + 1
+    if not store.may_have_apart or (log_name := store.log_name(name)) == name:
+        return _stamp(store, name, key, version)
+    stamp = _stamp(store, log_name, key, version | _IS_APART)
+    # Without the rule, a script that deletes the stream goes on with the channel.
+    return stamp if store.keeps_apart(name) else _stamp(store, name, None, version) + stamp
+
+
+def _stamp(store: Store, name: bytes, key: Key | None, version: int) -> bytes:
+    channel = store.get(name)
+    if channel is None:
+        last = store.tombstones.get(name) or 0
+        return _pack(version, last >> 64, last & SEQ_MAX, 0, 0, 0)
+    if type(key) is StreamKey:
+        revision = max(key.version, key.revision)
+        return _pack(version, channel.last_ms, channel.last_seq, channel.length, channel.added, revision)
+    return _pack(version, channel.last_ms, channel.last_seq, 0, 0, 0)
+
+
+class Stamps:
+    """Collects the stamps of one run of a script. The names may belong to several shards."""
+
+    def __init__(self, keyspace_of: Callable[[bytes], Keyspace], time_ms: int = 0) -> None:
+        self.time_ms = time_ms  # at which the script runs
+        self.by_name: dict[bytes, bytes] = {}  # NEVER: the name has changed during the run
+        self._keyspace_of = keyspace_of
+        self._states: set[tuple[Keyspace, int]] = set()  # the shards that it has read, and at which entries
+        self._stamped_at: dict[bytes, tuple[Keyspace, int]] = {}
+
+    def source_of(self, name: bytes, parts: Parts) -> Keyspace:
+        """Stamps a name whose parts are about to be read or copied, and returns its keyspace."""
+        real = self._keyspace_of(name)
+        state = real, real.index
+        with_groups = not parts <= ENTRIES
+        if self._stamped_at.get(name) == state and not with_groups:
+            return real
+        self._states.add(state)
+        self._stamped_at[name] = state
+        stamp = stamp_of(real, name, self.time_ms)
+        before = self.by_name.get(name)
+        channel = real.store.log_of(name)
+        has_later_ids = channel is not None and self.time_ms < channel.last_ms <= real.time_ms
+        has_changed = before is not None and not stamp.startswith(before)
+        if has_later_ids or has_changed:
+            self.by_name[name] = NEVER
+        elif with_groups:
+            self.by_name[name] = stamp
+        elif before is None:
+            self.by_name[name] = stamp[WITHOUT_GROUPS]
+        return real
+
+    @property
+    def are_of_one_state(self) -> bool:
+        """True if all reads saw one state of one name, or of one shard. Later changes then do them no harm."""
+        return NEVER not in self.by_name.values() and (len(self.by_name) <= 1 or len(self._states) <= 1)
+
+    def is_current(self, name: bytes) -> bool:
+        """True if the name is unchanged, as far as this node knows."""
+        return stamp_of(self._keyspace_of(name), name, self.time_ms).startswith(self.by_name[name])

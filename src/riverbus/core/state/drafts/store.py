@@ -1,0 +1,69 @@
+"""The channels of a draft. They are in no heap, catalog or snapshot."""
+
+from __future__ import annotations
+
+from riverbus._native import Channel
+from riverbus.commands import APART_PREFIX
+from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.state.channels.ranking import Ranking
+from riverbus.core.state.channels.store import Store
+from riverbus.core.state.channels.windows import Window
+from riverbus.messages import MessageId
+
+COPY_EPOCH = -1  # no shard has it, so whatever a copy shares with its original is copied before it changes
+
+
+class DraftStore(Store):
+    """Holds copies of channels. It asks the store that a name was borrowed from for its rule and its past."""
+
+    ranking = Ranking([])  # never built
+    snapshot = mixed = None
+    due_ms = UNLIMITED
+    hidden = disk_refusals = 0
+
+    def __init__(self, real: Store) -> None:
+        self.sources: dict[bytes, Store] = {}  # by borrowed name
+        self.volume = real.volume
+        self.partitions, self.database_flushes = [{}], {}
+        self.epoch, self.applies_rules, self.memory_max = COPY_EPOCH, False, UNLIMITED
+        self.level, self.restore_gaps, self.window_ms_max = real.level, real.restore_gaps, real.window_ms_max
+        self.archive, self.stored_max = real.catalog.archive, real.stored_max and UNLIMITED
+
+    def window_for(self, name: bytes) -> Window:
+        return self.sources[name].window_for(name)
+
+    def last_id(self, name: bytes, time_ms: int) -> MessageId:
+        return Store.last_id(self.sources[name] if self.get(name) is None else self, name, time_ms)
+
+    def dropped_id(self, log_name: bytes) -> MessageId:
+        return self.sources[log_name.removeprefix(APART_PREFIX)].dropped_id(log_name)
+
+    def create(self, name: bytes, time_ms: int, on_disk: bool = False) -> Channel:
+        window, last = self.window_for(name), self.sources[name].last_id(name, time_ms)
+        channel = self.partitions[0].setdefault(name, Channel(time_ms, name, window, window, COPY_EPOCH, last))
+        return self.to_disk(channel) if on_disk else channel
+
+    def to_disk(self, old: Channel) -> Channel:
+        old.set_archive(self.archive)
+        old.wipes, old.home = self.wipes, None
+        self.stored_bytes += old.stored()
+        return old
+
+    def to_memory(self, channel: Channel) -> None:
+        self.stored_bytes -= channel.stored()
+        channel.set_archive(None)
+
+    def disk_cut_ms(self, name: bytes, time_ms: int) -> int:
+        return self.sources[name].disk_cut_ms(name, time_ms)
+
+    def on_freed(self, hidden: Channel) -> None:
+        """There is no catalog."""
+
+    def enqueue(self, channel: Channel, window: Window) -> None:
+        """The windows are the shard's, and must not get copies."""
+
+    def forget_messages(self) -> None:
+        self.wipes += 1
+        for channel in self.partitions[0].values():
+            channel.rule = Window(channel.rule.rule, 0)
+            channel.rule.is_retired, channel.rule.cut_ms = True, UNLIMITED
