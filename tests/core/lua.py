@@ -1,10 +1,13 @@
 """Lua without a node: the interpreter, its run queue, and a caller."""
 
+from functools import partial
+from types import SimpleNamespace
+
 from riverbus.commands import Eval
+from riverbus.core.loop.cold_reads import Gate, waiting_for
 from riverbus.core.loop.run_queue import RunQueue
-from riverbus.core.ports.interfaces import Script
+from riverbus.core.ports.interfaces import Script, ScriptAborted
 from riverbus.core.sessions.lua import Codec, LuaInterpreter
-from riverbus.messages import ErrorReply
 from riverbus.wire.redis.encoders import ENCODERS
 from riverbus.wire.redis.table import command_in_script, command_to_check
 
@@ -18,6 +21,7 @@ class Caller:
 
     def __init__(self, answers=None):
         self.answers = answers
+        self.draft = SimpleNamespace(work=0)
         self.commands = []
         self.data = None
         self.is_aborted = False
@@ -28,33 +32,44 @@ class Caller:
         text = self.data.decode(errors="replace")
         return text[1:-2] if text.startswith("-") else text.split()[-1]
 
-    def call(self, command, answer):
+    def call(self, command):
         self.commands.append(command)
-        if self.answers is None:
-            answer(command.key)
-        else:
-            self.answers.append(answer)
+        return command.key if self.answers is None else self._await_answer()
 
-    def ended(self, reply):
-        assert self.data is None
+    def _await_answer(self):
+        gate, replies = Gate(is_closed=True), []
+
+        def answer(reply):
+            replies.append(reply)
+            gate.open()
+
+        self.answers.append(answer)
+        yield from waiting_for(gate)
+        return replies[0]
+
+    def run(self, interpreter, script):
+        try:
+            reply = yield from interpreter.run(script, self)
+        except ScriptAborted as aborted:
+            reply = aborted.error
+            self.is_aborted = True
         self.data = ENCODERS[0](reply)
-
-    def stopped(self, error):
-        assert isinstance(error, ErrorReply)
-        self.is_aborted = True
-        self.ended(error)
 
 
 class Lua:
-    def __init__(self, seed=0):
+    def __init__(self, seed=0, codec=CODEC):
         self.queue = RunQueue()
-        self.interpreter = LuaInterpreter(self.queue, self.queue.add, CODEC, seed)
+        self.interpreter = LuaInterpreter(self.queue, codec, seed)
         self.turns = 0
 
-    def start(self, text, *arguments, answers=None, digest=b""):
+    def start(self, text, *arguments, answers=None, digest=b"", is_urgent=False):
+        """Gives a script its first quantum, if the turn has any budget left. It goes on in the run queue."""
         caller = Caller(answers)
         text = text if isinstance(text, bytes) else text.encode()
-        self.interpreter.run(Script(text, digest, Eval(b"", (), arguments)), caller)
+        task = caller.run(self.interpreter, Script(text, digest, Eval(b"", (), arguments), is_urgent=is_urgent))
+        has_ended = self.queue.left > 0 and self.queue.advance(task)
+        if not has_ended and not self.queue.park(partial(self.queue.add, task)):
+            self.queue.add(task)
         return caller
 
     def settle(self):

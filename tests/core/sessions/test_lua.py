@@ -5,6 +5,7 @@ import json
 import pytest
 
 from riverbus import limits
+from riverbus.core.model.refusals import SCRIPT_NO_MEMORY, SCRIPT_TOO_SLOW
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Members, Verbatim
 from tests.core.lua import GET, Lua
 
@@ -66,6 +67,7 @@ def test_a_script_that_waits_for_a_reply_holds_up_no_other(lua):
     waiting = lua.start(f"return {GET}", answers=answers)
     assert lua.result(f"return {GET} .. {GET}") == "kk"
     answers[0](b"late")
+    lua.settle()
     assert waiting.result == "late"
 
 
@@ -86,6 +88,7 @@ def test_a_script_can_wait_where_lua_can_not_yield(lua, text):
     answers = []
     caller = lua.start(text, answers=answers)
     answers.pop()(b"late")
+    lua.settle()
     assert caller.result == "late"
 
 
@@ -132,6 +135,7 @@ def test_replies_become_lua_values(lua, protocol, reply, seen):
     answers = []
     caller = lua.start(f"redis.setresp({protocol}) return cjson.encode((redis.pcall('get', 'k')))", answers=answers)
     answers.pop()(reply)
+    lua.settle()
     assert json.loads(caller.data.split(b"\r\n")[1]) == json.loads(seen)
 
 
@@ -229,3 +233,26 @@ def test_large_scripts_take_turns_and_small_ones_pass_them(lua, monkeypatch):
         answer(b"k")
         lua.settle()
         assert caller.result == "k1000000"
+
+
+def test_only_an_urgent_script_passes_those_that_wait_for_room(lua, monkeypatch):
+    monkeypatch.setattr(limits, "SCRIPTS_RUNNING_MAX", 1)
+    answers = []
+    running, waiting = lua.start(f"return {GET}", answers=answers), lua.start("return 2")
+    assert lua.start("return 3", is_urgent=True).result == ":3"
+    lua.settle()
+    assert waiting.data is None
+    answers.pop()(b"late")
+    lua.settle()
+    assert (running.result, waiting.result) == ("late", ":2")
+
+
+@pytest.mark.parametrize(
+    ("work", "error"), [("for _ = 1, 1e6 do end", SCRIPT_TOO_SLOW), ("local s = ('x'):rep(6e5)", SCRIPT_NO_MEMORY)]
+)
+def test_an_urgent_script_gets_little_time_and_memory(lua, monkeypatch, work, error):
+    monkeypatch.setattr(limits, "DRAFT_SCRIPT_US", 3000)
+    monkeypatch.setattr(limits, "SCRIPT_SMALL_BYTES", 2**19)
+    urgent = lua.start(f"{work} return 1", is_urgent=True)
+    assert lua.result(f"{work} return 1") == ":1"
+    assert (urgent.result, urgent.is_aborted) == (error.text, True)
