@@ -29,7 +29,7 @@ from riverbus.core.ports.results import AppliedEntry
 from riverbus.core.sessions.lua import Codec, LuaInterpreter
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import CODES, refusal_at
-from riverbus.limits import COMMIT_WAIT_S, SCRIPT_ROUND_S, TICK_S
+from riverbus.limits import COMMIT_WAIT_S, TICK_S
 from riverbus.messages.peer import Health, PeerMessage, SubscriberCounts, WatchCounts
 from riverbus.messages.pusher import App
 from riverbus.sim.clients import RESP2, RESP3
@@ -257,10 +257,9 @@ class SimNode(SimProcess):
 
     def _after_turn(self, next_at: float | None) -> None:
         assert self.engine is not None
-        turns = self.engine.turns
-        wait_s = SCRIPT_ROUND_S if turns.dirty <= turns.rounds.open.keys() else COMMIT_WAIT_S
-        is_woken = self.has_turn or (next_at is not None and next_at <= self.monotonic_s() + wait_s)
-        if turns.dirty and not is_woken:
+        waiting = self.engine.turns.dirty
+        is_woken = self.has_turn or (next_at is not None and next_at <= self.monotonic_s() + COMMIT_WAIT_S)
+        if waiting and not is_woken and not all(map(self.engine.is_draft_held_up, waiting)):
             self._observer.on_wait_without_timer(self.id)
 
     def _check(self, core: Engine | Gateway) -> None:
@@ -345,6 +344,14 @@ class ObservedEngine(Engine):
         observer.members.watch(self)
         if observer.time_checker is not None:
             observer.time_checker.watch(self.clocks)
+
+    def is_draft_held_up(self, shard: int) -> bool:
+        """True if the shard's scripts wait for an event that will bring a turn: a commit, the disk, or their delay."""
+        drafter, replica = self.drafters[shard], self.shards[shard].replica
+        is_log_applied = self.log.last_index(shard) == replica.machine.applied_index
+        has_begun = drafter._task is not None
+        may_be_screened = replica.is_alone and replica.machine.catalog.has_cold
+        return drafter.is_busy and (has_begun or may_be_screened or not is_log_applied)
 
     def may_apply(self, shard: int) -> bool:
         """It is asked right before each entry."""
