@@ -3,46 +3,57 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from typing import Self
 
-from riverbus import limits
 from riverbus.commands import (
     Command,
     Eval,
-    Order,
+    Exec,
     Publish,
-    ScriptCall,
     ScriptExists,
     ScriptFlush,
     ScriptKill,
     ScriptLoad,
+    declared_names,
 )
 from riverbus.core.delivery import cluster_query
-from riverbus.core.delivery.replies import PendingReply
 from riverbus.core.handlers.reads import expect
 from riverbus.core.handlers.scripting.jobs import Job
 from riverbus.core.handlers.scripting.queue import ScriptQueue
-from riverbus.core.handlers.scripting.sources import fetch, flush_scripts, script_of
+from riverbus.core.handlers.scripting.sources import fetch, flush_scripts
 from riverbus.core.loop.steps import NOTHING
-from riverbus.core.model.levels import DRAFTS
 from riverbus.core.model.refusals import NO_INTERPRETER, NO_SCRIPT_RUNS
-from riverbus.core.sessions.client_memory import command_bytes
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
-from riverbus.messages import OK, ErrorReply, Reply
+from riverbus.messages import OK, Reply
 
 SCRIPTS = (Eval, ScriptLoad)  # the commands that need the interpreter
-_FREE = Order.FREE  # an enum lookup takes as long as a call
-_new = tuple.__new__  # makes a named tuple in half the time
+
+
+class BatchedScript(Job):
+    """Lets the first scripts of all idle connections start together, without their pipelines."""
+
+    @staticmethod
+    def takes(session: Session, command: Eval) -> bool:
+        claimed = session.registry.blocked.claims.newest
+        follows_pop = bool(claimed) and not claimed.keys().isdisjoint(declared_names(command))
+        is_idle = not session.commands_in_flight and not session.writes_in_flight
+        return is_idle and not follows_pop and session.registry.interpreter is not None
+
+    @classmethod
+    def start_all(cls, registry: Registry, batch: list[Self]) -> None:
+        for job in batch:
+            ScriptQueue(job.session).add(job)
 
 
 def evaluate(session: Session, command: Eval | ScriptLoad) -> Reply:
     """Handles EVAL, its related commands, and SCRIPT LOAD."""
     if session.registry.interpreter is None:
         return NO_INTERPRETER
-    pipeline = session.pipeline
-    job = Job((command,), None, PendingReply(pipeline, _FREE), command_bytes(command))
-    if type(command) is Eval and session.backend.view.level >= DRAFTS and job.size <= limits.DRAFT_BYTES:
-        _address(session, job, command)
-    queue = pipeline.execution if isinstance(pipeline.execution, ScriptQueue) else ScriptQueue(session)
+    job = _new_job(session, command)
+    job.runs_here = type(command) is ScriptLoad
+    execution = session.pipeline.execution
+    queue = execution if isinstance(execution, ScriptQueue) else ScriptQueue(session)
     queue.add(job)
     return NOTHING
 
@@ -57,23 +68,18 @@ def exec_with_scripts(session: Session, queued: Sequence[Command], watched: Mapp
             singles += [command._replace(payloads=[payload]) for payload in command.payloads]
         else:
             singles.append(command)
-    size = sum(map(command_bytes, singles))
-    ScriptQueue(session).add(Job(singles, watched, PendingReply(session.pipeline, _FREE), size))
+    job = _new_job(session, Exec())
+    job.queued, job.watched = singles, watched
+    job.runs_here = True
+    ScriptQueue(session).add(job)
     return NOTHING
 
 
-def _address(session: Session, job: Job, command: Eval) -> None:
-    """Prepares a job for the leader of its shard, if its script is known, may write, and has the keys of one shard."""
-    backend = session.backend
-    script = script_of(session.registry.scripts, command)
-    if isinstance(script, ErrorReply) or script.is_read_only:
-        return
-    shards = {0} if len(backend.view.shards) == 1 else set(map(backend.shard_of, command.keys))
-    if len(shards) == 1:
-        [job.shard] = shards
-        job.source = script.text
-        sent_source = script.text if command.command == "eval" else None
-        job.call = _new(ScriptCall, (script.digest, sent_source, command.keys, command.arguments))
+def _new_job(session: Session, command: Command) -> Job:
+    job = BatchedScript(session, command, session.pipeline.command_name, ())
+    if session.pipeline.is_muted:
+        session.pipeline.adopt(job).is_muted = True
+    return job
 
 
 def exists(session: Session, command: ScriptExists) -> Reply:

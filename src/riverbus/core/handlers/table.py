@@ -9,7 +9,7 @@ from __future__ import annotations
 from types import FunctionType
 from typing import Any
 
-from riverbus.commands import FACTS, ListMove, Order, PopFirst, XRead, XReadGroup, types_taken_by
+from riverbus.commands import FACTS, Eval, ListMove, Order, PopFirst, XRead, XReadGroup, types_taken_by
 from riverbus.core.handlers import (
     channels,
     client_list,
@@ -78,5 +78,6 @@ def _usual(command: Any, order: Order) -> Handler:
 HANDLERS: dict[type, Handler] = _own()
 HANDLERS |= {kind: _usual(kind, facts.order) for kind, facts in FACTS.items() if kind not in HANDLERS and facts.order}
 BATCHED: dict[type, type[Batched]] = {XRead: tails.TailReader, XReadGroup: groups.GroupRead}
+BATCHED[Eval] = scripts.BatchedScript
 BATCHED |= dict.fromkeys((PopFirst, ListMove), pops.BlockingPop)
 BATCHED |= {kind: keys.KeyRead for kind, handler in HANDLERS.items() if handler is keys.read and kind not in SEEDED}

@@ -183,12 +183,12 @@ def ack_of(command: Command, rule_of: Callable[[bytes], ChannelRule]) -> str | E
 
 
 def split_by_shard(write: Write, shard_of: ShardOf) -> dict[int, Write]:
-    if (
-        write.tickets is not None and write.plain_count
-    ):  # a plain write has its one name first, and DEL has it in a tuple
+    if write.shards:
+        return split(write, write.shards)
+    if write.tickets is not None and write.plain_count:  # a plain write has its one name first, and DEL in a tuple
         names = [name if type(name) is bytes else name[0] for name in map(itemgetter(0), write.commands)]
         return split(write, list(map(shard_of, names)))
-    return split(write, write.shards or [shard_of(FACTS[type(each)].keys_of(each)[0]) for each in write.commands])
+    return split(write, [shard_of(FACTS[type(each)].keys_of(each)[0]) for each in write.commands])
 
 
 def split(write: Write, labels: Sequence[Label]) -> dict[Label, Write]:
@@ -216,6 +216,9 @@ def _picked(write: Write, positions: list[int], tickets: Tickets) -> Write:
     commands, client = list(map(write.commands.__getitem__, positions)), tickets.only_connection
     part = Write(commands, write.done, client, write.slot, write.ack, write.plain_count and tickets.count, tickets.size)
     part.tickets, part.is_held, part.grace_s = tickets, write.is_held, write.grace_s
+    if write.shards:  # scripts, whose tickets don't have their size
+        part.shards = [write.shards[at] for at in positions]
+        part.plain_count = 0
     return part
 
 

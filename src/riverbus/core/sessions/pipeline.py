@@ -463,7 +463,6 @@ class Pipeline:
 
     def begin_execution(self, execution: Execution, whole: PendingReply) -> None:
         """`whole` is the slot of EXEC's reply. Nothing else is carried out, or delivered, before it."""
-        self.execution = None  # a queue of scripts begins again with each
         self.expect(whole, is_alone=True)
         self.execution = execution
         self._session.hold_behind(whole.slot)
@@ -479,7 +478,7 @@ class Pipeline:
         if not session.is_closed:
             assert session.is_alone or self._exclusive is None
             assert session.has_long_replies == bool(self._long.tasks)
-            assert self.execution is None or self._exclusive is not None
+            assert self.execution is None or session.is_alone
             assert self._backlog_bytes == sum(map(command_bytes, self._backlog))
             was_plain, had_rights, was_direct = self._is_plain, self._rights, session.is_direct
             self.update_plain()

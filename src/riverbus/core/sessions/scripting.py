@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from xxhash import xxh3_128_digest
 
@@ -19,28 +20,18 @@ class Scripting:
     def __init__(self, clock: Clock, users: Users) -> None:
         self.user_stamps = UserStamps(users)
         self.locks = KeyLocks()
-        self.staying: dict[bytes, float] = {}  # by digest: until when a script is not sent to leaders
+        self._staying: dict[bytes, float] = {}  # by digest: until when a script is not sent to leaders
         self._clock = clock
-        self._passed_over: list[Callable[[], None]] = []
-        self._due: list[Callable[[], None]] = []
+        self.due: list[Any] = []  # the `ScriptQueue`s whose first scripts leave at the end of this turn
 
-    def at_end_of_turn(self, send: Callable[[], None], was_passed_over: bool = False) -> None:
-        """Has a connection's scripts sent when all of this turn have come. Those left out of a draft go first."""
-        if not self._due and not self._passed_over:
-            self._clock.schedule(self._clock.time(), self._send_all)
-        (self._passed_over if was_passed_over else self._due).append(send)
-
-    def _send_all(self) -> None:
-        due = self._passed_over + self._due
-        self._passed_over, self._due = [], []
-        for send in due:
-            send()
+    def stays(self, digest: bytes) -> bool:
+        return digest in self._staying and self._clock.time() < self._staying[digest]
 
     def let_stay(self, digest: bytes) -> None:
         """Keeps a script on the slow path for a while, so that it does not begin at the leader each time."""
-        if len(self.staying) >= limits.SCRIPT_STAYING_MAX:
-            self.staying.clear()
-        self.staying[digest] = self._clock.time() + limits.SCRIPT_STAYS_S
+        if len(self._staying) >= limits.SCRIPT_STAYING_MAX:
+            self._staying.clear()
+        self._staying[digest] = self._clock.time() + limits.SCRIPT_STAYS_S
 
 
 class KeyLocks:

@@ -5,35 +5,37 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-import msgspec
-
-from riverbus.commands import Command, ScriptCall
-from riverbus.core.delivery.replies import PendingReply
+from riverbus.commands import Command, Order
 from riverbus.core.loop.cold_reads import Gate, waiting_for
 from riverbus.core.loop.steps import Task
-from riverbus.core.sessions.registry import Registry
+from riverbus.core.sessions.registry import Batched, Registry
 from riverbus.core.sessions.transaction import aborted
 from riverbus.messages import ErrorReply
 
 Answer = Callable[[Any], None]
 
 
-class Job(msgspec.Struct, eq=False):
-    """One script, or an EXEC with scripts among its commands."""
+class Job(Batched):
+    """One script, or an EXEC with scripts among its commands. It has the slot of its reply."""
 
-    commands: Sequence[Command]
-    watched: Mapping[bytes, int] | None  # None: it is no EXEC
-    pending: PendingReply
-    size: int
+    order = Order.FREE  # its queue holds up the connection
+    size = 0
+    queued: Sequence[Command] = ()  # of an EXEC
+    watched: Mapping[bytes, int] | None = None  # None: it is no EXEC
 
-    call: ScriptCall | None = None  # what the leader of `shard` is sent. None: it takes the slow path
-    shard: int = 0
-    source: bytes = b""
+    # On its way to the leader
+    sends_source = False  # also with EVALSHA
     awaited: tuple[bytes, ...] = ()  # see `ScriptCalls`
 
+    # On the slow path
+    runs_here = False
     fresh_shards: frozenset[int] = frozenset()  # a read index of these has passed that began after the job came
-    conflicts: int = 0
+    conflicts = 0
     reserved: frozenset[bytes] = frozenset()  # by its conflicts
+
+    @property
+    def commands(self) -> Sequence[Command]:
+        return self.queued or (self.command,)
 
     def refused(self, error: ErrorReply) -> ErrorReply:
         """Returns the reply which says that nothing was done, for this reason."""

@@ -39,7 +39,7 @@ from riverbus.messages import ErrorReply, Reply
 
 # These go into the log as they are, and their facts give all their names.
 _DIRECT = {kind: FACTS[kind] for kind in ON_DRAFTS - {*MAY_BLOCK, *SEEDED, *BOUND, commands.Erase, commands.Move}}
-_XADD = FACTS[XAdd]
+_XADD, _PUBLISH = FACTS[XAdd], FACTS[Publish]
 _new = tuple.__new__  # makes a named tuple in half the time
 
 
@@ -215,11 +215,14 @@ class _DraftCaller(ScriptCaller):
 
     def call(self, command: Any) -> Reply | Steps:
         """Runs the command at once if none of the checks of `ScriptCaller.call` concerns it."""
-        if type(command) is XAdd:
+        kind = type(command)
+        if kind is XAdd:
             is_bounded = command.trim is None or command.trim.references == "keepref"
             facts = _XADD if is_bounded and not self._checks_appends else None
+        elif kind is Publish:
+            facts = _PUBLISH if command.style == "receivers" and not self._checks_appends else None
         else:
-            facts = _DIRECT.get(type(command))
+            facts = _DIRECT.get(kind)
         if facts is None or (self.rights is not None and self.rights.denial(command) is not None):
             return super().call(command)
         if self.database:
@@ -228,6 +231,9 @@ class _DraftCaller(ScriptCaller):
         if self._checks_names and not self._opened.issuperset(names):
             return self._carry_out(command)
         self._counts[facts.name if isinstance(facts.name, str) else facts.name(command)] += 1
+        if kind is Publish:
+            error = self.draft.charge(command) or self.draft.publish(command)
+            return error or self._registry.fanout.receivers(command.channel, command.kind)
         return self.draft.run(command, names)
 
     def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:

@@ -68,7 +68,7 @@ def _try(attempt: Attempt, names: list[bytes]) -> Steps:
     except OSError as unreadable:
         return job.refused(session.registry.reads.report(unreadable))
     if attempt.messages:
-        seconds = session.backend.time() - job.pending.began
+        seconds = session.backend.time() - job.began
         session.counters.count_publishes(attempt.messages, seconds, error is not None)
     return error or refusal or (attempt.replies if is_exec else attempt.replies[0])
 

@@ -113,8 +113,9 @@ def changed(space: Keyspace, key: CollectionKey, event: str) -> None:
     if space.wants_events:
         space.event(key.event_class, event, key.name)
     if not items:
-        space.remove(key)
-        space.event("g", "del", key.name)
+        space.leave(key)
+        if space.wants_events:
+            space.event("g", "del", key.name)
 
 
 def store(space: Keyspace, name: bytes, kind: type[CollectionKey], items: Items, event: str) -> Reply:

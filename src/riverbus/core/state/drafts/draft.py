@@ -272,7 +272,7 @@ class Draft(Keyspace):
             self._borrow_channel(channel, real.store, stream, parts)
         if key is not None:
             key.epoch = COPY_EPOCH
-            self.adopt(key)
+            self.add(key)  # no entry ends on a draft, so it needs no heap of expiries
         return key
 
     def _borrow_channel(self, channel: Channel, real: Store, stream: StreamKey | None, parts: Parts) -> None:

@@ -257,29 +257,26 @@ class Keyspace:
 
     def refile(self, key: StreamKey, memory: int, log_name: bytes = b"") -> None:
         """The key of a disk stream grows by `memory`, and so may leave the catalog or enter it. It was touched."""
-        self._unfile(key)
+        partition = self.partitions[crc32(key.name) % PARTITIONS]
+        if not (key.is_on_disk and self._leaves_catalog(key)):
+            del partition[key.name]
+            self.store.charge_keys(-key.memory)
         key.is_on_disk, key.log_name = True, log_name or key.log_name
         key.memory += memory
-        self._file(key)
+        if not self._enters_catalog(key):
+            partition[key.name] = key
+            self.store.charge_keys(key.memory)
 
-    def _file(self, key: Key) -> None:
-        if type(key) is StreamKey and key.is_on_disk:
-            key.is_cataloged = key.memory == key.record_memory()
-            self._file_on_disk(key, True)
-            if key.is_cataloged:
-                return
-        partition = self.partitions[crc32(key.name) % PARTITIONS]
-        assert key.name not in partition
-        partition[key.name] = key
-        self.store.charge_keys(key.memory)
+    def _enters_catalog(self, key: StreamKey) -> bool:
+        """Files the key of a disk stream. False if its record can't hold all of it, so that it needs a partition."""
+        key.is_cataloged = key.memory == key.record_memory()
+        self._file_on_disk(key, True)
+        return key.is_cataloged
 
-    def _unfile(self, key: Key) -> None:
-        if type(key) is StreamKey and key.is_on_disk:
-            self._file_on_disk(key, False)
-            if key.is_cataloged:
-                return
-        del self.partitions[crc32(key.name) % PARTITIONS][key.name]
-        self.store.charge_keys(-key.memory)
+    def _leaves_catalog(self, key: StreamKey) -> bool:
+        """Undoes `_enters_catalog`, and returns the same."""
+        self._file_on_disk(key, False)
+        return key.is_cataloged
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
         catalog = self.store.catalog
@@ -336,22 +333,23 @@ class Keyspace:
         self.add(key)
         return key
 
-    def add(self, key: Key) -> None:
-        self._enter(key)
-        if self.wants_events:
-            self.event("n", "new", key.name)
-
-    def _enter(self, key: Key) -> None:
-        self._file(key)
+    def add(self, key: Key, is_new: bool = True) -> None:
+        if not (type(key) is StreamKey and key.is_on_disk and self._enters_catalog(key)):
+            partition = self.partitions[crc32(key.name) % PARTITIONS]
+            assert key.name not in partition
+            partition[key.name] = key
+            self.store.charge_keys(key.memory)
         self.count += 1
         if self.store.database_flushes and (flush := self.store.flush_of(key)):
             flush.spared[key.name] = None
         if key.name.startswith(OTHERS):
             self.count_in_database(key.name, 1, key.expire_ms != NO_EXPIRY)
+        if self.wants_events and is_new:
+            self.event("n", "new", key.name)
 
     def adopt(self, key: Key) -> None:
         """Like `add`, without the event: the key is from a snapshot, is renamed, or replaces one of another type."""
-        self._enter(key)
+        self.add(key, is_new=False)
         if key.expire_ms != NO_EXPIRY:
             self._expiries.enter(key)
 
@@ -365,8 +363,11 @@ class Keyspace:
 
     def leave(self, key: Key) -> None:
         """Deletes a key, but leaves the channel of a stream to the caller."""
-        self.touch(key)
-        self._unfile(key)
+        if key.epoch != self.store.epoch or type(key) is StreamKey:
+            self.touch(key)
+        if not (type(key) is StreamKey and key.is_on_disk and self._leaves_catalog(key)):
+            del self.partitions[crc32(key.name) % PARTITIONS][key.name]
+            self.store.charge_keys(-key.memory)
         self.count -= 1
         self._note_deletion(key)
         if self.store.database_flushes and (flush := self.store.flush_of(key)):

@@ -1,0 +1,181 @@
+"""Submits the scripts of a turn as writes, and hands the leaders' answers to their connections' queues."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from itertools import islice
+from operator import attrgetter
+from typing import Any, Protocol
+
+import msgspec
+
+from riverbus import limits
+from riverbus._native import Tickets
+from riverbus.commands import Eval, ScriptAnswers, ScriptCall, ScriptCalls, UserStamp
+from riverbus.core.delivery.replies import error_reply
+from riverbus.core.handlers.scripting.jobs import Job
+from riverbus.core.handlers.scripting.sources import script_of
+from riverbus.core.model.levels import DRAFTS
+from riverbus.core.ports.interfaces import Script
+from riverbus.core.ports.writes import Result, Write
+from riverbus.core.sessions.registry import Registry
+from riverbus.messages import DiskFull, Encoded, ErrorReply, NotAccepted, OutcomeUnknown, Reply
+
+_CALL_BYTES = limits.SCRIPT_CALL_WORK * limits.WRITE_BYTES  # what a route charges for a script, beside its size
+_ONLY_SHARD = frozenset({0})
+_new = tuple.__new__  # makes a named tuple in half the time
+
+
+class Queue(Protocol):
+    """What this file needs of a `ScriptQueue`."""
+
+    jobs: deque[Job]
+    was_passed_over: bool
+
+    def start(self) -> None: ...
+
+    def finish(self, reply: Reply) -> None: ...
+
+
+class _Outgoing(msgspec.Struct):
+    """The next write to a shard, with a command for each connection."""
+
+    commands: list[ScriptCalls] = []
+    first_jobs: list[Job] = []
+    calls: int = 0
+    size: int = 0
+
+
+def send_due(registry: Registry) -> None:
+    """Sends the first scripts of all queues that are due. Those that no leader can run take the slow path."""
+    due: list[Queue] = sorted(registry.scripting.due, key=attrgetter("was_passed_over"), reverse=True)
+    registry.scripting.due = []
+    sender = _Sender(registry)
+    for queue in due:
+        if queue.jobs and not sender.add(queue.jobs):
+            queue.jobs[0].runs_here = True
+            queue.start()
+    for shard in list(sender.outgoing):
+        sender.submit(shard)
+
+
+class _Sender:
+    """Gathers the writes of one turn. It looks each script and each user up once."""
+
+    def __init__(self, registry: Registry) -> None:
+        self.outgoing: dict[int, _Outgoing] = defaultdict(_Outgoing)  # by shard
+        self._registry = registry
+        self._scripts: dict[tuple[str, bytes], Script | None] = {}
+        self._user_stamps: dict[str, UserStamp | None] = {}
+
+    def add(self, jobs: deque[Job]) -> bool:
+        """Adds the first jobs of a connection, as far as one leader can run them. False if there are none."""
+        first, backend = jobs[0], self._registry.backend
+        session = first.session
+        if session.user not in self._user_stamps:
+            self._user_stamps[session.user] = self._registry.scripting.user_stamps.of(session.user)
+        stamp = self._user_stamps[session.user]
+        is_user_deleted = stamp is None or stamp[0] != session.user_created
+        if is_user_deleted:
+            return False
+
+        calls: list[ScriptCall] = []
+        shard = size = 0
+        for job in islice(jobs, limits.SCRIPT_CALLS_MAX):
+            if job.runs_here or job.size > limits.DRAFT_BYTES or size >= limits.ENTRY_BYTES_TARGET:
+                break
+            command: Eval = job.command
+            script = self._scripts.get((command.command, command.script)) or self._script_for_leader(command)
+            shards = _ONLY_SHARD if len(backend.view.shards) == 1 else set(map(backend.shard_of, command.keys))
+            if script is None or len(shards) != 1 or (calls and shard not in shards):
+                break
+            [shard] = shards
+            source = script.text if job.sends_source or command.command == "eval" else None
+            calls.append(_new(ScriptCall, (script.digest, source, command.keys, command.arguments)))
+            size += job.size + (len(script.text) if job.sends_source else 0)
+        if not calls:
+            return False
+
+        fields = tuple(calls), session.user, stamp, session.protocol, session.database, first.awaited
+        outgoing = self.outgoing[shard]
+        outgoing.commands.append(_new(ScriptCalls, fields))
+        outgoing.first_jobs.append(first)
+        outgoing.calls += len(calls)
+        outgoing.size += size
+        if outgoing.size + _CALL_BYTES * outgoing.calls >= limits.ENTRY_BYTES_TARGET:
+            self.submit(shard)
+        return True
+
+    def _script_for_leader(self, command: Eval) -> Script | None:
+        """Returns the command's script, if it is known here, may write, and was not sent back a moment ago."""
+        registry = self._registry
+        if registry.backend.view.level < DRAFTS:
+            return None
+        script = script_of(registry.scripts, command)
+        if isinstance(script, ErrorReply) or script.is_read_only or registry.scripting.stays(script.digest):
+            return None
+        self._scripts[command.command, command.script] = script
+        return script
+
+    def submit(self, shard: int) -> None:
+        outgoing = self.outgoing.pop(shard)
+        tickets = Tickets.of(outgoing.first_jobs)
+        write = Write(outgoing.commands, _on_written, tickets.only_connection, self._registry, tickets=tickets)
+        write.shards = [shard] * len(outgoing.commands)
+        write.plain_count = limits.SCRIPT_CALL_WORK * outgoing.calls
+        write.size = outgoing.size
+        self._registry.backend.submit(write)
+
+
+def _on_written(write: Write) -> None:
+    """Answers the scripts of a write, which may be a part of the one that was submitted, and starts the next ones."""
+    assert write.tickets is not None
+    registry: Registry = write.slot
+    commands: Any = write.commands
+    messages = 0
+    for session, sent, result in zip(write.tickets.connections(), commands, write.results, strict=True):
+        if type(result) is ScriptAnswers:
+            messages += result.messages
+            session.published += result.messages
+        if session.is_closed:
+            continue
+        queue: Queue = session.pipeline.execution
+        if type(result) is ScriptAnswers:
+            for data in result.replies[: len(sent.calls)]:
+                queue.finish(_error_in(data) if data.startswith(b"-") else _new(Encoded, (data,)))
+            if len(result.replies) < len(sent.calls) and queue.jobs:
+                _follow_verdict(queue.jobs[0], sent.calls[len(result.replies)], result)
+            queue.was_passed_over = not result.replies
+        else:
+            _on_unanswered(queue, len(sent.calls), result)
+        if queue.jobs:
+            queue.start()
+    if messages:
+        registry.counters.published_messages += messages
+        registry.counters.count_publishes(messages, registry.backend.time() - write.submitted_at, False)
+
+
+def _follow_verdict(job: Job, call: ScriptCall, answers: ScriptAnswers) -> None:
+    if answers.verdict == "again" and len(job.awaited) < limits.SCRIPT_TRIES:
+        job.awaited += answers.reserved
+    elif answers.verdict == "with source" and not job.sends_source:
+        job.sends_source = True
+    else:
+        job.runs_here = True
+        if answers.verdict == "stay":
+            job.session.registry.scripting.let_stay(call.digest)
+
+
+def _on_unanswered(queue: Queue, count: int, result: Result) -> None:
+    """Fails so many jobs if the shard takes no writes. Otherwise its leader has only declined to run them."""
+    if isinstance(result, NotAccepted | OutcomeUnknown) and not isinstance(result, DiskFull):
+        for _ in range(count):
+            queue.finish(error_reply(result))
+    else:  # even with a full disk, they may read and delete
+        for job in islice(queue.jobs, count):
+            job.runs_here = True
+
+
+def _error_in(data: bytes) -> ErrorReply:
+    """Decodes an error, so that it is counted."""
+    return ErrorReply(data[1:-2].decode(errors="surrogateescape"))
