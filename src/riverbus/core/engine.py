@@ -142,6 +142,7 @@ class Engine(CoreBase):
             self._ask,
             self.unready,
             self.registry.counters,
+            self.registry.request_budget,
         )
 
     def _follow_members(self) -> None:

@@ -15,6 +15,8 @@ from msgspec import Meta
 _U64 = Annotated[int, Meta(ge=0)]  # msgspec checks it where it decodes
 _new = tuple.__new__  # makes a NamedTuple in half the time
 
+LOW_MEMORY = "This limit follows the memory of the smallest node or this edge (limits.memory): add memory, or use parts"
+
 
 class MessageId(NamedTuple):
     """Position of a message in its channel: `ms-seq`, as a Redis stream id. Both parts are unsigned 64 bits."""

@@ -14,7 +14,13 @@ from typing import Annotated, Any, Literal, TypeAlias
 from msgspec import Meta, Raw, Struct, msgpack
 
 from riverbus.commands import Dismiss, PresenceUpdate, WebClientsLost
-from riverbus.limits import FAILOVER_WAIT_S, FEED_TAILS_AT_ONCE, STREAM_NODE_ENTRIES, STREAM_PAGE_BYTES
+from riverbus.limits import (
+    FAILOVER_WAIT_S,
+    FEED_TAILS_AT_ONCE,
+    REQUEST_BYTES_MAX,
+    STREAM_NODE_ENTRIES,
+    STREAM_PAGE_BYTES,
+)
 from riverbus.messages import MessageId
 from riverbus.messages.http_streams import Start
 from riverbus.messages.pusher import App
@@ -303,6 +309,7 @@ class Pulse(Record, tag=43):
     is_catching_up: bool = False  # it has yet to get entries from a leader that the gateway has seen already
     is_cut_off: bool = False  # it reaches no majority now
     wait_s: float = FAILOVER_WAIT_S  # its setting
+    request_bytes: int = REQUEST_BYTES_MAX  # see core/model/request_budget.py
 
 
 class Fed(Record, tag=44):

@@ -29,7 +29,7 @@ from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.channel_rules import rules_of, stated_of
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.config.machine import cache_of, capacity_of, client_memory_of
+from riverbus.runtime.config.machine import cache_of, capacity_of, client_memory_of, request_bytes_of
 from riverbus.runtime.config.restored import completed
 from riverbus.runtime.disk.identity import Identity, open_identity, open_log
 from riverbus.runtime.disk.snapshots import SnapshotStore
@@ -148,6 +148,7 @@ class Driver(Turning):
     def _configure_clients(self, engine: Engine, clients: ClientServer) -> None:
         config, registry = self.config, engine.registry
         clients.configure(self._sessions_max(), config.limits.connections_per_address, rates_of(config))
+        registry.request_budget.set_own(request_bytes_of(config))
         registry.client_memory.budget_bytes = client_memory_of(config)
         registry.fanout.remote.budget_bytes = registry.client_memory.budget_bytes // limits.REMOTE_COUNTS_PART
         engine.deadline.wait_s = config.limits.failover_wait / 1000

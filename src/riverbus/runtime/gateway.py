@@ -23,7 +23,7 @@ from riverbus.runtime.clients.drain import send_away
 from riverbus.runtime.clients.rates import rates_of
 from riverbus.runtime.clients.server import ClientConnection, ClientServer
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.config.machine import client_memory_of
+from riverbus.runtime.config.machine import client_memory_of, request_bytes_of
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.descriptors import descriptor_budget
 from riverbus.runtime.feeds.link import Link
@@ -85,6 +85,7 @@ class GatewayDriver(Process):
         self.pusher.web_clients_max = sessions_max = descriptor_budget(config.limits.sessions, self.processes)
         self.clients.configure(sessions_max, config.limits.connections_per_address, rates_of(config))
         self.gateway.registry.client_memory.budget_bytes = client_memory_of(config)
+        self.gateway.registry.request_budget.set_own(request_bytes_of(config, has_log=False))
 
     async def listen(self) -> None:
         """Opens the ports for Redis clients and for browsers. Raises OSError."""

@@ -13,7 +13,7 @@ from riverbus.runtime.config.config import Config, ConfigError, edge_problems, n
 from riverbus.runtime.config.users import Section
 
 _SECTIONS = ("history", "channel", "user", "acl", "app", "durable", "log")
-_FIXED_LIMITS = frozenset(("cache", "snapshot_log", "snapshot_age"))  # they need a restart
+_FIXED_LIMITS = frozenset(("memory", "cache", "snapshot_log", "snapshot_age"))  # they need a restart
 
 
 class Reloaded(NamedTuple):

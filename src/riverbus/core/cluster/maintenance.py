@@ -29,6 +29,7 @@ from riverbus.core.loop.timers import Timers
 from riverbus.core.model.counters import CURSORS_EVICTED, Counters
 from riverbus.core.model.levels import ADDED_APPS, LINKS, MEMBERSHIP
 from riverbus.core.model.presence import notified_count
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import RULES_SHARD, commanded_to_bytes
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.storage.history.maintenance import HistoryMaintenance
@@ -55,6 +56,7 @@ class Maintenance:
     _ask: AskNodes
     _unready: Callable[[], list[str]]  # why this node can't serve now
     _counters: Counters
+    _requests: RequestBudget
 
     def __post_init__(self) -> None:
         self._next_at = self._unstalled_at = 0.0
@@ -66,7 +68,7 @@ class Maintenance:
         self.successors = Successors(self._settings.members, self._timers, self._clocks)
         self._leads_since: dict[int, float] = {}  # by shard
         self._leaders: dict[int, int] = {}  # by shard: the last that was known
-        self.agreement = Agreement(self._settings, self._ask, self.on_agreement, self._is_restored)
+        self.agreement = Agreement(self._settings, self._ask, self.on_agreement, self._is_restored, self._requests)
         self.retention = Retention(self._shards, self._timers, self.agreement)
         self.disk_budget = DiskBudget(self._shards, self.agreement)
         self.sweeper = Sweeper(self._shards, self._settings.storage, self._timers, self._clocks)

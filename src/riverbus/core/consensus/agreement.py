@@ -11,6 +11,7 @@ nothing: it isn't counted. The leaders propose the rules (cluster/maintenance.py
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -21,7 +22,9 @@ import msgspec
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.model.levels import FITTED_BUDGET, ON_DISK, UPGRADE_IS_UNDER_WAY
 from riverbus.core.model.membership import OLDER, NodeFacts, name_of
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import Capacity, ChannelRule, DiskCapacity, Rules, rules_from_bytes, rules_to_bytes
+from riverbus.limits import REQUEST_BYTES_MAX
 
 AskNodes = Callable[[Sequence[int], bytes, Callable[[list[bytes]], None]], None]  # nodes, a question; their answers
 _DIFFERENCES_SHOWN = 5  # one warning shows so many differences of a node's configuration
@@ -36,6 +39,7 @@ class Statement(msgspec.Struct, tag=True, frozen=True):
     started_ms: int = 0  # by its own clock
     capacity: Capacity | msgspec.UnsetType = msgspec.UNSET
     disk: DiskCapacity | msgspec.UnsetType = msgspec.UNSET
+    request_bytes: int | msgspec.UnsetType = msgspec.UNSET  # only if its memory allows less than the full size
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -50,6 +54,7 @@ class Agreement:
     _ask: AskNodes
     _on_change: Callable[[], None]  # another node has stated something new
     _is_restored: Callable[[], bool] = lambda: False
+    _request_budget: RequestBudget = dataclasses.field(default_factory=RequestBudget)
 
     def __post_init__(self) -> None:
         self._heard: dict[int, Statement | None] = {}  # by peer: its last statement, None if its version has none
@@ -205,7 +210,9 @@ class Agreement:
         rules = rules_to_bytes(self.own_rules)
         capacity = self._capacity if settings.members.membership.level >= FITTED_BUDGET else None
         room = capacity or msgspec.UNSET, self.own_disk or msgspec.UNSET
-        return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *room)
+        own_bytes = self._request_budget.own_bytes
+        request_bytes = own_bytes if own_bytes < REQUEST_BYTES_MAX else msgspec.UNSET
+        return Statement(rules, dict(settings.stated), settings.facts, settings.started_ms, *room, request_bytes)
 
     def _on_answers(self, peer: int, answers: Sequence[bytes]) -> None:
         for answer in answers:
@@ -219,6 +226,8 @@ class Agreement:
             self._on_change()
 
     def _count(self) -> None:
+        sizes = [each.request_bytes for each in self._heard.values() if each is not None and each.request_bytes]
+        self._request_budget.follow(min(sizes, default=REQUEST_BYTES_MAX))
         stated = Counter(each.rules for each in self._voters_statements if each is not None)
         rules, nodes = stated.most_common(1)[0] if stated else (b"", 0)
         self._most_stated = rules

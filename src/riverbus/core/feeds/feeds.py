@@ -340,6 +340,7 @@ class Feeds:
             self._node.is_unfit(),
             is_cut_off=not self._node.turns.has_majority,
             wait_s=self._backend.wait_s,
+            request_bytes=self.registry.request_budget.size,
         )
 
     def flush(self) -> None:

@@ -260,6 +260,7 @@ class Gateway(CoreBase):
         if not len(pulse.terms) == len(pulse.times_ms) == len(self.routes) or not pulse.nodes:
             raise BadMessage("a pulse of other shards")
         self._pulse, self._pulse_at, self.deadline.wait_s = pulse, self.timers.now, pulse.wait_s
+        self.registry.request_budget.follow(pulse.request_bytes)
         for route, term in zip(self.routes, pulse.terms, strict=True) if self._home.is_attached else ():
             route.on_term(term)
             self._dirty.add(route.shard)

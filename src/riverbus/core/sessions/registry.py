@@ -27,6 +27,7 @@ from riverbus.core.loop.cold_reads import ColdReads
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.counters import CLIENTS_MEMORY
 from riverbus.core.model.refusals import CLIENTS_MEMORY_FULL, PIPELINE_TOO_LARGE
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.sessions.admission import Admission, Pause
 from riverbus.core.sessions.applied import Applied
 from riverbus.core.sessions.client_memory import ClientMemory
@@ -96,6 +97,7 @@ class Registry(Delivery):
         self.durable = DurableNames(self)
         self.applied = Applied(self, self.durable, self.settings, self.users, self.on_user_changed)
         self.client_memory = ClientMemory()
+        self.request_budget = RequestBudget()
         self.interpreter: Interpreter | None = None  # the runtime provides it where scripts can run
         self.scripting = Scripting(backend, self.users)
         self.hung_up = HungUp(backend)

@@ -28,7 +28,7 @@ from riverbus.core.model.membership import name_of
 from riverbus.core.model.status import Status
 from riverbus.runtime.admin.members import lacking
 from riverbus.runtime.config.config import Config
-from riverbus.runtime.config.machine import memory_bytes
+from riverbus.runtime.config.machine import memory_of
 from riverbus.runtime.peers.links import PeerLinks
 from riverbus.runtime.stalls import StallWatch
 from riverbus.text_files import read_text
@@ -101,7 +101,7 @@ class MachineWatch:
             now=self._pace(_NOW_S),
             minute=self._pace(_MINUTE_S),
             memory_bytes=system.resident_bytes() + status.gateways.workers_memory_bytes,
-            memory_bytes_max=memory_bytes(),
+            memory_bytes_max=memory_of(config),
             files=system.open_files(),
             files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             disk_free_bytes=disk.f_bavail * disk.f_frsize,

@@ -24,6 +24,7 @@ from riverbus import limits, system
 from riverbus._native import Intake, write_each
 from riverbus.commands import Command, count_of
 from riverbus.core.access.logins import host_of
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.ports.interfaces import ReplyEncoder
 from riverbus.core.pusher.tally import CLIENTS, HOST_CLIENTS, Tally
 from riverbus.core.sessions.registry import Registry
@@ -80,7 +81,7 @@ class ClientConnection(ClientSocket):
     def __init__(self, clients: ClientServer) -> None:
         self._clients = clients
         self._fresh_bytes = 0  # received since the session was weighed (core/sessions/client_memory.py)
-        self._protocol = self.protocol_type()
+        self._protocol = self.protocol_type(command_bytes=clients.request_budget.command_bytes)
         self._ahead: ReadAhead | None = None  # while there is one, it gets all new input
         self._is_lost = False  # the socket is gone; `session` stays until it has the rest of the input
         self._deadline: asyncio.TimerHandle | None = None
@@ -533,6 +534,10 @@ class ClientServer:
                 connection.read_again(session)
 
     # --- connections ask ----------------------------------------------------------------------------------------------
+
+    @property
+    def request_budget(self) -> RequestBudget:
+        return self._registry.request_budget
 
     def refusal(self, host: str, is_short: bool) -> bytes | None:
         """The error for a new connection that has to be closed, or None to accept it.

@@ -65,6 +65,7 @@ def _of_apps(config: Config) -> Iterator[str]:
 
 def _small_sizes(config: Config) -> Iterator[str]:
     sizes = [
+        ("limits.memory", config.limits.memory, _NODE_BYTES_MIN),
         ("limits.retained", config.limits.retained, _NODE_BYTES_MIN),
         ("limits.stored", config.limits.stored, _NODE_BYTES_MIN),
         ("limits.cache", config.limits.cache, _NODE_BYTES_MIN),

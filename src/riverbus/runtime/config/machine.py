@@ -28,7 +28,7 @@ def workers_of(config: Config) -> int:
     cores = usable_cores()
     if cores < _CORES_FOR_WORKERS_MIN:
         return 0
-    fitting = min(cores - _CORES_OF_NODE, memory_bytes() // _WORKERS_PART // _WORKER_BYTES, WORKERS_MAX)
+    fitting = min(cores - _CORES_OF_NODE, memory_of(config) // _WORKERS_PART // _WORKER_BYTES, WORKERS_MAX)
     return fitting if fitting > 1 else 0
 
 
@@ -40,17 +40,24 @@ def client_memory_of(config: Config) -> int:
     """limits.client_memory. If that is 0, a quarter of the memory, but at most CLIENT_MEMORY_BYTES_DEFAULT."""
     if config.limits.client_memory:
         return config.limits.client_memory
-    return max(limits.CLIENT_MEMORY_BYTES_MIN, min(limits.CLIENT_MEMORY_BYTES_DEFAULT, memory_bytes() // 4))
+    return max(limits.CLIENT_MEMORY_BYTES_MIN, min(limits.CLIENT_MEMORY_BYTES_DEFAULT, memory_of(config) // 4))
 
 
 def cache_of(config: Config) -> int:
     """limits.cache. If that is 0, a part of the memory, but at most CACHE_BYTES_DEFAULT."""
-    return config.limits.cache or min(limits.CACHE_BYTES_DEFAULT, memory_bytes() // _CACHE_PART)
+    return config.limits.cache or min(limits.CACHE_BYTES_DEFAULT, memory_of(config) // _CACHE_PART)
+
+
+def request_bytes_of(config: Config, has_log: bool = True) -> int:
+    """The size of the largest request that this process has memory for. Without a log, it makes half the copies."""
+    part = limits.REQUEST_PART if has_log else limits.REQUEST_PART // 2
+    fitting = memory_of(config) // part // MIB * MIB
+    return max(limits.REQUEST_BYTES_MIN, min(fitting, limits.REQUEST_BYTES_MAX))
 
 
 def capacity_of(config: Config) -> Capacity:
     """How much this node can retain beside its other budgets."""
-    memory = memory_bytes()
+    memory = memory_of(config)
     left = memory - _processes_bytes(config) - config.journal.size - client_memory_of(config) - cache_of(config)
     fitting = max(left // _COPIES // MIB * MIB, memory // _RETAINED_PART_MIN)
     return Capacity(min(fitting, limits.NODE_RETAINED_BYTES_DEFAULT), not config.limits.retained)
@@ -63,7 +70,7 @@ def retained_of(config: Config) -> int:
 
 def memory_warnings(config: Config) -> dict[str, str]:
     """A warning, by subject, if the settings need more memory than there is."""
-    memory, retained = memory_bytes(), retained_of(config)
+    memory, retained = memory_of(config), retained_of(config)
     is_least = retained <= memory // _RETAINED_PART_MIN  # on the smallest machines, even the defaults need some luck
     needed = _processes_bytes(config) + _COPIES * retained + config.journal.size + cache_of(config)
     needed += config.limits.client_memory if is_least else client_memory_of(config)
@@ -82,6 +89,12 @@ def memory_warnings(config: Config) -> dict[str, str]:
         f"killed above {memory // MIB} MiB; give it more memory, or lower {' or '.join(named)}. A limits.retained "
         "below what is stored drops history"
     }
+
+
+def memory_of(config: Config) -> int:
+    """limits.memory, if it is set and the process may have so much."""
+    available = memory_bytes()
+    return min(available, config.limits.memory or available)
 
 
 def memory_bytes() -> int:

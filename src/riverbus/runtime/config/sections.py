@@ -286,6 +286,11 @@ class Channel(Section):
 
 
 class Limits(Section):
+    memory: Bytes = Field(
+        default=0,
+        description="memory that the default budgets and the size of requests follow; 0: that of the machine or "
+        "container",
+    )
     retained: Bytes = Field(
         default=0,
         description="memory for keys, and for history that is not on disk; 0: what fits the smallest voter, at most "

@@ -19,7 +19,7 @@ from riverbus.core.access.rules import RuleError, User, check_names, checked_nam
 from riverbus.messages.credentials import trim_password, trim_secret
 from riverbus.quoting import shell_word
 from riverbus.runtime.config.config import Config, ConfigError
-from riverbus.runtime.config.machine import client_memory_of, memory_bytes
+from riverbus.runtime.config.machine import client_memory_of, memory_of
 from riverbus.runtime.config.passwords import Passwords
 from riverbus.runtime.config.users import User as ConfiguredUser
 from riverbus.wire.redis.introspection import find
@@ -118,7 +118,7 @@ def _config_shown(config: Config) -> dict[str, str]:
         "notify-keyspace-events": "",
         "port": str(config.resp.listen.port),
         "process-id": str(os.getpid()),
-        "process-memory-limit": str(memory_bytes()),
+        "process-memory-limit": str(memory_of(config)),
         "process-os": f"{system.sysname} {system.release} {system.machine}",
         "process-run-id": _RUN_ID,
         "proto-max-bulk-len": str(limits.VALUE_BYTES_MAX),

@@ -9,13 +9,14 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple, Self
 
 from riverbus import limits
 from riverbus._native import ProtocolError, ReadModes, RequestReader
 from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Traced
 from riverbus.messages import ErrorReply
+from riverbus.messages.__init__ import LOW_MEMORY
 from riverbus.wire.redis.grammar import Parse
 from riverbus.wire.redis.table import command_of, may_be_shown, parse
 
@@ -144,11 +145,26 @@ class _Mode(NamedTuple):
     malformed: Callable[[str], Command] = _malformed
 
 
-_MODES = ReadModes(
-    unauthenticated=_Mode(_SMALL_LIMITS, partial(parse, is_authenticated=False), stop_after=(Auth, Hello)),
-    normal=_Mode(_Limits(), command_of),
-    traced=_Mode(_Limits(), _parse_traced),
-)
+def _too_large_for_memory(reason: str) -> Command:
+    is_about_bytes = "bytes" in reason
+    return _too_large(f"{reason}. {LOW_MEMORY}" if is_about_bytes else reason)
+
+
+def _logged_in_mode(command_bytes: int) -> _Mode:
+    if command_bytes >= limits.COMMAND_BYTES_MAX:
+        return _Mode(_Limits(), command_of)
+    lowered = _Limits(command_bytes=command_bytes, message_bytes=min(command_bytes, limits.VALUE_BYTES_MAX))
+    return _Mode(lowered, command_of, too_large=_too_large_for_memory)
+
+
+@cache
+def _node_modes(command_bytes: int) -> ReadModes:
+    mode = _logged_in_mode(command_bytes)
+    return ReadModes(
+        unauthenticated=_Mode(_SMALL_LIMITS, partial(parse, is_authenticated=False), stop_after=(Auth, Hello)),
+        normal=mode,
+        traced=mode._replace(parse=_parse_traced),
+    )
 
 
 class RedisProtocol(RequestReader):
@@ -164,8 +180,8 @@ class RedisProtocol(RequestReader):
 
     __slots__ = ()
 
-    def __new__(cls, *, authenticated: bool = False) -> Self:
-        return super().__new__(cls, _MODES, authenticated)
+    def __new__(cls, *, authenticated: bool = False, command_bytes: int = limits.COMMAND_BYTES_MAX) -> Self:
+        return super().__new__(cls, _node_modes(command_bytes), authenticated)
 
 
 def _keeping_login(args: list[bytes]) -> Command:
@@ -173,11 +189,14 @@ def _keeping_login(args: list[bytes]) -> Command:
     return Traced(args, command) if type(command) is not Answered else command
 
 
-_GATEWAY_MODES = ReadModes(
-    unauthenticated=_Mode(_SMALL_LIMITS, _keeping_login, stop_after=(Traced,)),
-    normal=_Mode(_Limits(), command_of, wrapper=Traced),
-    traced=_Mode(_Limits(), lambda args: Traced(args, command_of(args))),
-)
+@cache
+def _gateway_modes(command_bytes: int) -> ReadModes:
+    mode = _logged_in_mode(command_bytes)
+    return ReadModes(
+        unauthenticated=_Mode(_SMALL_LIMITS, _keeping_login, stop_after=(Traced,)),
+        normal=mode._replace(wrapper=Traced),
+        traced=mode._replace(parse=lambda args: Traced(args, command_of(args))),
+    )
 
 
 class GatewayProtocol(RequestReader):
@@ -185,8 +204,8 @@ class GatewayProtocol(RequestReader):
 
     __slots__ = ()
 
-    def __new__(cls, *, authenticated: bool = False) -> Self:
-        return super().__new__(cls, _GATEWAY_MODES, authenticated)
+    def __new__(cls, *, authenticated: bool = False, command_bytes: int = limits.COMMAND_BYTES_MAX) -> Self:
+        return super().__new__(cls, _gateway_modes(command_bytes), authenticated)
 
 
 def parse_forwarded(args: list[bytes], is_authenticated: bool, is_traced: bool) -> Command:

@@ -1,0 +1,44 @@
+"""Derives the limits of commands, transactions, scripts and replies from one size, which follows the memory.
+
+Every node copies a request several times on its way through the log, and again when a start replays it. So the node
+with the least memory decides for all: nodes state their size to each other (consensus/agreement.py), and a home passes
+the result on to its gateways. Requests are refused before the log, so no entry's result depends on this budget.
+
+At the full size, the limits are those of limits.py.
+"""
+
+from __future__ import annotations
+
+from riverbus import limits
+from riverbus.limits import MIB
+from riverbus.messages import ErrorReply
+from riverbus.messages.__init__ import LOW_MEMORY
+
+
+class RequestBudget:
+    """A process has one. `own_bytes` is what its own memory allows, and `size` is in force."""
+
+    def __init__(self) -> None:
+        self.own_bytes = self._others_bytes = limits.REQUEST_BYTES_MAX
+        self._derive()
+
+    def set_own(self, size: int) -> None:
+        self.own_bytes = size
+        self._derive()
+
+    def follow(self, size: int) -> None:
+        """Takes the smallest size that another node, or the home, has stated."""
+        self._others_bytes = max(size, limits.REQUEST_BYTES_MIN)
+        self._derive()
+
+    def _derive(self) -> None:
+        self.size = min(self.own_bytes, self._others_bytes)  # of a transaction, or of a script's commands
+        self.command_bytes = min(self.size, limits.COMMAND_BYTES_MAX)
+        self.unlogged_bytes = 2 * self.size  # of a reply, or of the memory of Lua
+        self.small_scripts = self.unlogged_bytes // limits.SCRIPT_SMALL_BYTES  # as much as one large script
+
+    def refusal(self, usual: ErrorReply, what: str, most_bytes: int) -> ErrorReply:
+        """Returns the error for a request above a limit: the usual one, unless the memory has lowered that limit."""
+        if self.size == limits.REQUEST_BYTES_MAX:
+            return usual
+        return ErrorReply(f"ERR {what} can have {most_bytes // MIB} MiB. Nothing was carried out. {LOW_MEMORY}")
