@@ -29,12 +29,12 @@ class SlowStorage(Storage):
 
 
 class ColdNode(FakeNode):
-    def __init__(self, shards=1):
+    def __init__(self, shards=1, rules=RULES):
         self.trees = SimTrees()
         self.storage = SlowStorage(self.trees.volume(1))
         self.is_disk_stuck = False
         self.fetched = 0
-        super().__init__(RULES, shards)
+        super().__init__(rules, shards)
         add_reports(self.registry)
         for queue in self.queues:
             queue.append(Write([StoredShare(PLENTY)], lambda _: None))
