@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 from riverbus.commands import Eval
 from riverbus.core.loop.cold_reads import Gate, waiting_for
+from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.ports.interfaces import Script, ScriptAborted
 from riverbus.core.sessions.lua import Codec, LuaInterpreter
@@ -53,6 +54,8 @@ class Caller:
         except ScriptAborted as aborted:
             reply = aborted.error
             self.is_aborted = True
+        if script.permit is not None:
+            script.permit.release()
         self.data = ENCODERS[0](reply)
 
 
@@ -60,13 +63,16 @@ class Lua:
     def __init__(self, seed=0, codec=CODEC):
         self.queue = RunQueue()
         self.interpreter = LuaInterpreter(self.queue, codec, seed)
+        self.large = []
         self.turns = 0
 
     def start(self, text, *arguments, answers=None, digest=b"", is_urgent=False):
         """Gives a script its first quantum, if the turn has any budget left. It goes on in the run queue."""
         caller = Caller(answers)
         text = text if isinstance(text, bytes) else text.encode()
-        task = caller.run(self.interpreter, Script(text, digest, Eval(b"", (), arguments), is_urgent=is_urgent))
+        script = Script(text, digest, Eval(b"", (), arguments), is_urgent=is_urgent)
+        script.permit = None if is_urgent else Permit(self.large)
+        task = caller.run(self.interpreter, script)
         has_ended = self.queue.left > 0 and self.queue.advance(task)
         if not has_ended and not self.queue.park(partial(self.queue.add, task)):
             self.queue.add(task)

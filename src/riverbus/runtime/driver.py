@@ -131,7 +131,7 @@ class Driver(Turning):
         self._opened.push_async_callback(self._close_clients, self.clients)
         self._configure_clients(engine, self.clients)
         registry, codec = engine.registry, Codec(command_in_script, command_to_check, ENCODERS)
-        registry.interpreter = LuaInterpreter(registry.queue, codec, random.getrandbits(64))
+        registry.interpreter = LuaInterpreter(registry.queue, codec, random.getrandbits(64), registry.request_budget)
         if self.data is not None:
             self.loop.add_reader(log.fileno(), self._on_log)
         self._begin_turn()  # the engine has to know the time before its first input

@@ -10,9 +10,9 @@ At the full size, the limits are those of limits.py.
 from __future__ import annotations
 
 from riverbus import limits
+from riverbus.core.model import refusals
 from riverbus.limits import MIB
-from riverbus.messages import ErrorReply
-from riverbus.messages.__init__ import LOW_MEMORY
+from riverbus.messages import LOW_MEMORY, ErrorReply
 
 
 class RequestBudget:
@@ -37,8 +37,15 @@ class RequestBudget:
         self.unlogged_bytes = 2 * self.size  # of a reply, or of the memory of Lua
         self.small_scripts = self.unlogged_bytes // limits.SCRIPT_SMALL_BYTES  # as much as one large script
 
-    def refusal(self, usual: ErrorReply, what: str, most_bytes: int) -> ErrorReply:
-        """Returns the error for a request above a limit: the usual one, unless the memory has lowered that limit."""
+    def explained(self, error: ErrorReply) -> ErrorReply:
+        """Returns an error with the limit in force and its remedy, if it is about a limit that the memory lowers."""
         if self.size == limits.REQUEST_BYTES_MAX:
-            return usual
-        return ErrorReply(f"ERR {what} can have {most_bytes // MIB} MiB. Nothing was carried out. {LOW_MEMORY}")
+            return error
+        together = f"{self.size // MIB} MiB together, and each counts 256 bytes more"
+        unlogged = f"{self.unlogged_bytes // MIB} MiB"
+        texts = {
+            refusals.TRANSACTION_TOO_LARGE: f"ERR transaction is too large: its commands can have {together}",
+            refusals.SCRIPT_TOO_LARGE: f"ERR the commands of a script can have {together}",
+            refusals.SCRIPT_NO_MEMORY: f"ERR the script was ended without effect: it can have {unlogged} of memory",
+        }
+        return ErrorReply(f"{texts[error]}. {LOW_MEMORY}") if error in texts else error

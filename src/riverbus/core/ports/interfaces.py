@@ -12,6 +12,7 @@ import msgspec
 
 from riverbus.commands import Command, Eval, ScriptCall
 from riverbus.core.access.users import Access
+from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.status import Status
 from riverbus.core.ports.queries import Answer, Query
@@ -273,6 +274,7 @@ class Script(msgspec.Struct, gc=False):
     protocol: int = 2  # the client's
     is_read_only: bool = False
     is_urgent: bool = False  # a shard's writes wait for it. So it waits for no other script, and must be short
+    permit: Permit | None = None  # to use much memory. Without one, the script is aborted if it needs that
 
 
 class ScriptAborted(Exception):

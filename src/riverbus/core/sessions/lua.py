@@ -2,7 +2,8 @@
 
 A script is a task, which pauses only when its quantum is used up or a command has to wait. Its time is counted in
 steps, not read from a clock. It has a machine to itself until it ends, so a slow one holds up no other.
-Only memory is shared: of the scripts that need much of it, one runs at a time.
+Only memory is shared: a script that needs much of it waits for its permit, which one has at a time. The limits follow
+the node's memory (model/request_budget.py).
 
 A machine keeps the scripts that it has compiled. It is reused, unless it has become large or its script was aborted.
 """
@@ -20,6 +21,7 @@ from riverbus import limits
 from riverbus._native import LuaMachine
 from riverbus.commands import Command
 from riverbus.core.loop.cold_reads import Gate, waiting_for
+from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.refusals import (
@@ -29,6 +31,7 @@ from riverbus.core.model.refusals import (
     SCRIPT_TOO_LARGE,
     SCRIPT_TOO_SLOW,
 )
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.ports.interfaces import Caller, Script, ScriptAborted
 from riverbus.messages import Encoded, ErrorReply, Reply
 
@@ -50,35 +53,39 @@ class _Limits(NamedTuple):
 
 
 class _Run(msgspec.Struct, eq=False):
+    permit: Permit | None
+    idle: list[LuaMachine]  # where its machine goes afterwards
     spent_us: int = 0
     is_killed: bool = False
-    gate: Gate | None = None  # if it needs much memory: open once it may have that
 
 
 class LuaInterpreter:
     """Implements `Interpreter`. Scripts are charged to `queue`, and `seed` decides what `math.random` returns."""
 
-    def __init__(self, queue: RunQueue, codec: Codec, seed: int) -> None:
+    def __init__(self, queue: RunQueue, codec: Codec, seed: int, budget: RequestBudget | None = None) -> None:
+        self._budget = budget or RequestBudget()
         self._queue = queue
         self._codec = codec
         self._seed = seed
         self._idle: list[LuaMachine] = []
+        self._idle_size = self._budget.size  # the budget that those were made for
         self._running: dict[_Run, None] = {}
         self._queued: deque[Gate] = deque()  # of the scripts that wait until fewer are running
-        self._large: list[Gate] = []  # the first script may use much memory, and the others wait for that
 
     def run(self, script: Script, caller: Caller) -> Task[Encoded | ErrorReply]:
         queue, meter, call = self._queue, caller.draft, caller.call
         command_in_script, _, encoders = self._codec
         if queue.left <= 0:
             yield 0
-        if len(self._running) >= limits.SCRIPTS_RUNNING_MAX and not script.is_urgent:
-            yield from self._wait_for_room()
+        if self._running and not script.is_urgent:
+            yield from self._wait_for_room(script.permit)
+        if self._idle_size != self._budget.size:
+            self._idle, self._idle_size = [], self._budget.size
         most_us = limits.DRAFT_SCRIPT_US if script.is_urgent else limits.SCRIPT_TIME_US
-        run = _Run()
+        run = _Run(script.permit, self._idle)
         self._running[run] = None
         try:
-            machine = self._idle.pop() if self._idle else _new_machine()
+            machine = self._idle.pop() if self._idle else self._new_machine()
             event = self._start(machine, script)
             while True:
                 cost_us = machine.cost_us + limits.SCRIPT_CALL_US
@@ -96,16 +103,16 @@ class LuaInterpreter:
                     queue.left -= limits.WORK_US * (meter.work - work_before)
                     event = machine.answer(reply, encoders)
                 elif event[0] in ("returned", "failed"):
-                    return self._end(machine, *event)
+                    return self._end(run, machine, *event)
                 elif event[0] == "checks":
                     event = machine.answer(self._check(event[1], caller), encoders)
                 else:
-                    yield from self._before_resume(event[0], run, script)
+                    yield from self._before_resume(event[0], run.permit)
                     event = machine.resume()
         finally:
             del self._running[run]
-            if run.gate is not None or self._queued:
-                self._wake_next(run)
+            if self._queued and self._has_room:
+                self._queued.popleft().open()
 
     def stop(self) -> bool:
         """Aborts the scripts that have run long. If there are none, it aborts the one that has run longest."""
@@ -115,8 +122,8 @@ class LuaInterpreter:
         long = [run for run in alive if run.spent_us > limits.SCRIPT_LONG_US]
         for run in long or [max(alive, key=lambda run: run.spent_us)]:
             run.is_killed = True
-            if run.gate is not None:
-                run.gate.open()
+            if run.permit is not None:
+                run.permit.cancel_wait()
         return True
 
     def _start(self, machine: LuaMachine, script: Script) -> Any:
@@ -126,13 +133,13 @@ class LuaInterpreter:
         keys, arguments = (None, ()) if asked is None else (tuple(asked.keys), tuple(asked.arguments))
         return machine.start(script.text, script.digest, keys, arguments, script.protocol, self._seed >> 16)
 
-    def _end(self, machine: LuaMachine, kind: str, words: list[bytes]) -> Encoded | ErrorReply:
+    def _end(self, run: _Run, machine: LuaMachine, kind: str, words: list[bytes]) -> Encoded | ErrorReply:
         [data] = words
         if len(data) > limits.OUTBOX_REPLIES_BYTES_MAX:
             raise ScriptAborted(SCRIPT_RESULT_TOO_LARGE)
         is_small = machine.memory_bytes <= limits.SCRIPT_SMALL_BYTES // 2
-        if is_small and len(self._idle) < limits.SCRIPT_MACHINES_IDLE_MAX:
-            self._idle.append(machine)
+        if is_small and len(run.idle) < limits.SCRIPT_MACHINES_IDLE_MAX:
+            run.idle.append(machine)
         return ErrorReply(data.decode(errors="surrogateescape")) if kind == "failed" else Encoded(data)
 
     def _check(self, words: list[bytes], caller: Caller) -> Reply:
@@ -140,39 +147,35 @@ class LuaInterpreter:
         asked = self._codec.command_to_check(words)
         return asked if isinstance(asked, ErrorReply) else int(caller.is_allowed(asked))
 
-    def _before_resume(self, kind: str, run: _Run, script: Script) -> Task[None]:
+    def _before_resume(self, kind: str, permit: Permit | None) -> Task[None]:
         """Waits until a machine that has stopped for this reason may go on. Raises ScriptAborted if it may not."""
         if kind == "paused":
             return
-        if kind != "grows" or script.is_urgent:
-            raise ScriptAborted(SCRIPT_TOO_LARGE if kind == "too large" else SCRIPT_NO_MEMORY)
-        run.gate = Gate(is_closed=bool(self._large))
-        self._large.append(run.gate)
-        yield from waiting_for(run.gate)
-        if run.is_killed:
+        if kind == "too large":
+            raise ScriptAborted(self._budget.explained(SCRIPT_TOO_LARGE))
+        if kind != "grows" or permit is None:
+            raise ScriptAborted(self._budget.explained(SCRIPT_NO_MEMORY))
+        if not (yield from permit.acquire()):
             raise ScriptAborted(SCRIPT_KILLED)
 
-    def _wait_for_room(self) -> Task[None]:
+    @property
+    def _has_room(self) -> bool:
+        return len(self._running) < min(limits.SCRIPTS_RUNNING_MAX, self._budget.small_scripts)
+
+    def _wait_for_room(self, permit: Permit | None) -> Task[None]:
+        if permit is not None and permit.is_granted:
+            return  # it is a later script of an EXEC, and all the running ones may be waiting for its permit
         join = self._queued.append
-        while len(self._running) >= limits.SCRIPTS_RUNNING_MAX:
+        while not self._has_room:
             gate = Gate(is_closed=True)
             join(gate)
             yield from waiting_for(gate)
             join = self._queued.appendleft  # a new script may have taken the room
 
-    def _wake_next(self, ended: _Run) -> None:
-        if ended.gate is not None:
-            self._large.remove(ended.gate)
-            if self._large:
-                self._large[0].open()
-        if self._queued and len(self._running) < limits.SCRIPTS_RUNNING_MAX:
-            self._queued.popleft().open()
-
-
-def _new_machine() -> LuaMachine:
-    memory = limits.SCRIPT_SMALL_BYTES, limits.SCRIPT_MEMORY_BYTES
-    sizes = limits.SCRIPT_COMMANDS_BYTES_MAX, limits.SCRIPT_ERROR_BYTES_MAX
-    try:
-        return LuaMachine(_Limits(limits.SCRIPT_SLICE_US, *memory, *sizes))
-    except OSError:
-        raise ScriptAborted(SCRIPT_NO_MEMORY) from None
+    def _new_machine(self) -> LuaMachine:
+        memory = limits.SCRIPT_SMALL_BYTES, min(limits.SCRIPT_MEMORY_BYTES, self._budget.unlogged_bytes)
+        sizes = min(limits.SCRIPT_COMMANDS_BYTES_MAX, self._budget.size), limits.SCRIPT_ERROR_BYTES_MAX
+        try:
+            return LuaMachine(_Limits(limits.SCRIPT_SLICE_US, *memory, *sizes))
+        except OSError:
+            raise ScriptAborted(SCRIPT_NO_MEMORY) from None

@@ -12,6 +12,7 @@ from riverbus.commands.scripts import UserStamp
 from riverbus.core.access.rules import User, bytes_of
 from riverbus.core.access.users import Users
 from riverbus.core.loop.cold_reads import Gate, waiting_for
+from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import Task
 from riverbus.core.ports.interfaces import Clock
 
@@ -20,6 +21,7 @@ class Scripting:
     def __init__(self, clock: Clock, users: Users) -> None:
         self.user_stamps = UserStamps(users)
         self.locks = KeyLocks()
+        self.large: list[Permit] = []  # the first script may use much memory, and the others wait for that
         self._staying: dict[bytes, float] = {}  # by digest: until when a script is not sent to leaders
         self._clock = clock
         self.due: list[Any] = []  # the `ScriptQueue`s whose first scripts leave at the end of this turn

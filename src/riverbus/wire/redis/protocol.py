@@ -15,8 +15,7 @@ from typing import NamedTuple, Self
 from riverbus import limits
 from riverbus._native import ProtocolError, ReadModes, RequestReader
 from riverbus.commands import Answered, Auth, Command, Hello, Malformed, Traced
-from riverbus.messages import ErrorReply
-from riverbus.messages.__init__ import LOW_MEMORY
+from riverbus.messages import LOW_MEMORY, ErrorReply
 from riverbus.wire.redis.grammar import Parse
 from riverbus.wire.redis.table import command_of, may_be_shown, parse
 

@@ -1,6 +1,9 @@
 """One run of a job on the slow path. It collects the effects, and a stamp of each name that the job uses.
 
 Its publishes are not carried out on the draft, so that a busy channel causes no conflict.
+
+Its effects, its copies of keys and the replies that it reads all take memory. Once they or Lua need much, the attempt
+waits for the node's one permit, and keeps that until its effects are in the log.
 """
 
 from __future__ import annotations
@@ -20,7 +23,8 @@ from riverbus.core.handlers.reads import has_changed
 from riverbus.core.handlers.scripting.calls import ScriptCaller
 from riverbus.core.handlers.scripting.jobs import Answer, Job, awaiting
 from riverbus.core.handlers.scripting.sources import fetch, load_script, script_of
-from riverbus.core.local.state import keyspace_of, keyspaces_by_name, machine_of
+from riverbus.core.local.state import keyspace_of, keyspaces_by_name, machine_of, machines_of
+from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model import refusals
 from riverbus.core.model.sizes import script_bytes_max, script_work_max
@@ -29,8 +33,11 @@ from riverbus.core.sessions.session import Session
 from riverbus.core.state.drafts.draft import Draft
 from riverbus.core.state.drafts.stamps import Stamps
 from riverbus.core.state.execute import ON_STREAMS, WRITES
-from riverbus.core.state.replies import Outcome
+from riverbus.core.state.replies import OUT_OF_MEMORY, Outcome
 from riverbus.messages import ErrorReply, MessageId, Reply
+
+_SMALL_PART = 16  # an attempt needs no permit for this part of the request budget
+_READ_BYTES_PER_WORK = 2 * limits.COPIED_BYTES_OF_WRITE  # the most of a reply that a draft counts as one small write
 
 
 class Connection(Protocol):
@@ -67,7 +74,10 @@ class Attempt(ScriptCaller):
         self.stamps = Stamps(keyspaces_by_name(registry))
         super().__init__(registry, Draft(keyspace_of(registry, 0), self.stamps.source_of))
         self.draft.work_max = script_work_max(session.backend.view.level)
-        self.draft.size_max = script_bytes_max(session.backend.view.level)
+        self._budget = registry.request_budget
+        self.draft.size_max = min(script_bytes_max(session.backend.view.level), self._budget.size)
+        self.draft.reply_max = self._budget.unlogged_bytes
+        self._permit = Permit(registry.scripting.large)
         self.session = session
         self.job = job
         self.replies: list[Reply] = []  # to the job's commands
@@ -107,13 +117,19 @@ class Attempt(ScriptCaller):
             return None
         self.effects = []
         self.messages = 0
-        return self.job.refused(self.draft.refusal)
+        return self.job.refused(self._budget.explained(self.draft.refusal))
+
+    def end(self) -> None:
+        """Frees its memory, and lets the next large script go on."""
+        del self.draft, self.effects, self.replies
+        self._permit.release()
 
     def _run_script(self, command: Eval | ScriptLoad) -> Steps:
         script = yield from self._find(command)
         if isinstance(script, ErrorReply):
             return script
         script.protocol = self.session.protocol
+        script.permit = self._permit
         self.database = command.database if isinstance(command, Eval) else 0
         assert self._registry.interpreter is not None
         reply = yield from self._registry.interpreter.run(script, self)
@@ -166,7 +182,7 @@ class Attempt(ScriptCaller):
         self._uses_published |= command.channel in self.used
         self.messages += 1
         self.effects.append(Effect(command, command, (command.channel,)))
-        yield from ()
+        yield from self._await_memory(self.draft.work)
         return None
 
     def _open(self, command: Command, names: Sequence[bytes]) -> Task[ErrorReply | None]:
@@ -198,7 +214,9 @@ class Attempt(ScriptCaller):
             self.effects.append(effect)
             if type(command) in ON_STREAMS:
                 self._pin_down(effect)
-        return reply
+        if type(reply) is GeneratorType or self._is_large(work_before):
+            return self._finish_large(reply, work_before)
+        return self._budget.explained(reply) if type(reply) is ErrorReply else reply
 
     def _pin_down(self, effect: Effect) -> None:
         """Gives an XADD the id that the script has got, unless the script's own messages may take that."""
@@ -216,3 +234,33 @@ class Attempt(ScriptCaller):
         store = machine_of(self._registry, name).store
         is_apart = store.keeps_apart(name) and store.log_name(name) != name
         return not is_apart
+
+    # --- memory -------------------------------------------------------------------------------------------------------
+
+    def _is_large(self, work_before: int) -> bool:
+        """True if it needs the permit. `work_before` is from before the present command, whose reply counts too."""
+        draft = self.draft
+        reply_bytes = (draft.work - work_before) * _READ_BYTES_PER_WORK
+        return max(draft.size, draft.store.explicit_bytes, reply_bytes) > self._budget.size // _SMALL_PART
+
+    def _finish_large(self, reply: Reply | Steps, work_before: int) -> Steps:
+        """Takes the remaining steps of a command, and waits for memory as soon as it needs much."""
+        while isinstance(reply, GeneratorType):
+            try:
+                yield next(reply)
+            except StopIteration as end:
+                reply = end.value
+            else:
+                yield from self._await_memory(work_before)
+        yield from self._await_memory(work_before)
+        return self._budget.explained(reply) if type(reply) is ErrorReply else reply
+
+    def _await_memory(self, work_before: int) -> Task[None]:
+        """Waits for the permit if it needs that. Raises ScriptAborted if its keys have grown far beyond what fits."""
+        if not self._is_large(work_before):
+            return
+        excess = self.draft.store.explicit_bytes - self._budget.size
+        if excess > 0 and excess > sum(max(0, machine.store.room) for machine in machines_of(self._registry)):
+            raise ScriptAborted(self.job.refused(OUT_OF_MEMORY))
+        if not (yield from self._permit.acquire()):
+            raise ScriptAborted(refusals.SCRIPT_KILLED)

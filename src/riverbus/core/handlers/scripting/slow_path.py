@@ -2,6 +2,9 @@
 
 The log goes on meanwhile, so a key may change under the script. That is a conflict: nothing is done, the keys are
 reserved (consensus/reservations.py), and the job runs again. It keeps its reservations for as long as it runs.
+
+A job gets its locks first, and then perhaps the permit for much memory, which it gives back before it asks for locks
+again. While it waits for the permit, it does not renew its reservations. So no jobs wait for each other in a circle.
 """
 
 from __future__ import annotations
@@ -41,6 +44,8 @@ def run_here(session: Session, job: Job, connection: Connection) -> Steps:
             break
         except Conflict:
             job.conflicts += 1
+        finally:
+            attempt.end()
         if job.conflicts == 1 and (only_reads or attempt.used.keys() - names):
             unlock()
             unlock = yield from locks.acquire([*names, *attempt.used])

@@ -64,6 +64,7 @@ class Draft(Keyspace):
     store: DraftStore
     partitions: Any
     is_small = True
+    reply_max = UNLIMITED  # the bytes of a read's reply, if the node's memory allows fewer than a client may get
     cataloged = _other_bytes = 0
     freeable: Iterator[int] = iter(())  # memory of keys that are flushed and not copied, counted when a write needs it
     bytes_before_script = 0  # the memory in use when a script began, while it may still get an overdraft
@@ -165,7 +166,7 @@ class Draft(Keyspace):
             return self.refuse(reply) if not is_read and reply in LIMIT_ERRORS else reply
         weight = size_of((reply,), _REPLY_ITEM_BYTES)
         self.work += weight // _REPLY_UNIT_BYTES
-        most = limits.OUTBOX_REPLIES_BYTES_MAX
+        most = min(self.reply_max, limits.OUTBOX_REPLIES_BYTES_MAX)
         is_too_large = is_read and weight > most and reply_bytes(reply) > most
         return self.refuse(REPLY_TOO_LARGE) if is_too_large else reply
 
@@ -174,7 +175,7 @@ class Draft(Keyspace):
         if type(reply) is not LazyArray:
             return self._charge_reply(reply, is_read=True)
         items: list[Reply] = []
-        room = limits.OUTBOX_REPLIES_BYTES_MAX
+        room = min(self.reply_max, limits.OUTBOX_REPLIES_BYTES_MAX)
         for chunk in reply.chunks:
             if isinstance(chunk, int):
                 yield chunk
