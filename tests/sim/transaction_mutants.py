@@ -3,12 +3,9 @@
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from riverbus.core.handlers.scripting.guests import Guests
-
 from riverbus.core.engine import Engine
-from riverbus.core.handlers.scripting import commits
-from riverbus.core.state import rehearsal
 from riverbus.core.state.channels.store import Store
+from riverbus.core.state.drafts import stamps
 from riverbus.core.state.execute import execute
 from riverbus.core.state.keys.deletions import Deletions
 from riverbus.sim.swarm import Window
@@ -25,13 +22,13 @@ def admitted_write_by_write():
 
 def only_versions_are_checked():
     """A publish to a channel without a key changes no version, but takes the id that the script was told."""
-    return patch("riverbus.core.state.rehearsal.WITHOUT_GROUPS", slice(8))
+    return patch("riverbus.core.state.drafts.stamps.WITHOUT_GROUPS", slice(8))
 
 
 def stamps_lack_versions():
     """Then only streams and channels conflict, and two scripts may count the same number."""
-    pack = rehearsal._pack
-    return patch.object(rehearsal, "_pack", lambda version, *rest: pack(0, *rest))
+    pack = stamps._pack
+    return patch.object(stamps, "_pack", lambda version, *rest: pack(0, *rest))
 
 
 def deletions_lack_names():
@@ -41,20 +38,6 @@ def deletions_lack_names():
 
 def deletions_leave_nothing():
     return patch.object(Deletions, "add", lambda *_: None)
-
-
-def repeated_request_is_new():
-    """A follower repeats its open requests after a lost link, and the leader runs them again."""
-    return patch.object(Guests, "_is_new", lambda *_: True)
-
-
-def effects_outlive_their_term():
-    """A former leader sends its guests' effects to the next one, which also gets their scripts anew."""
-    return patch.object(commits._Sharers, "refusal_of", lambda *_: None)
-
-
-def _forwarding(*fault_kinds):
-    return ROOMY | {"nodes": 3, "transactors": 12, "fault_kinds": fault_kinds, "fault_pace_s": 0.5, "gateways": 0}
 
 
 @contextmanager
@@ -70,8 +53,6 @@ def reads_between_steps():
 
 
 TRANSACTION_MUTANTS = {
-    "a forwarded script runs twice": Mutant(repeated_request_is_new, ("C23",), _forwarding("reset", "slow_disk")),
-    "a forwarded script runs in two terms": Mutant(effects_outlive_their_term, ("C23",), _forwarding("handover")),
     "reads between two steps": Mutant(reads_between_steps, ("C23",), STEPPED),
     "stamps lack versions": Mutant(stamps_lack_versions, ("C23",), ROOMY | {"transactors": 6}),
     "deletions lack names": Mutant(deletions_lack_names, ("C23",), ROOMY),

@@ -67,6 +67,7 @@ class Access:
     done: float = inf  # stays so unless the result is ok
     result: Result = "info"
     is_ordered: bool = False
+    client: str = ""  # the commands that it sends at one time are a pipeline
 
 
 class Audit(NamedTuple):

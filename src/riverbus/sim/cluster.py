@@ -23,7 +23,7 @@ from riverbus.sim.network import Network
 from riverbus.sim.node import SimNode
 from riverbus.sim.observer import Observer
 from riverbus.sim.process import SimProcess
-from riverbus.sim.swarm import DRAIN_KINDS, Swarm, Weather, Window, draw, with_gateways, with_http_streams
+from riverbus.sim.swarm import DRAIN_KINDS, Swarm, Weather, Window, draw, with_gateways, with_http_streams, with_scripts
 from riverbus.sim.wait_checker import Calm, WaitChecker
 
 WAITS_S = (10.0, 10.0, 3.0, 0.8)  # the short ones make more commands run out of time
@@ -88,6 +88,8 @@ class SimCluster:
             self.swarm = replace(self.swarm, publishes_per_s=options.publishes_per_s)
         self.swarm = with_gateways(self.swarm, Random(f"gateways of {options.seed}"), *options.gateways)
         self.swarm = with_http_streams(self.swarm, Random(f"streams of {options.seed}"), options.has_http_streams)
+        has_faults = options.has_faults and options.changes.get("fault_kinds") != DRAIN_KINDS
+        self.swarm = with_scripts(self.swarm, Random(f"scripts of {options.seed}"), has_faults)
         own = Random(f"wait of {options.seed}")
         self.swarm = replace(self.swarm, wait_s=own.choice(WAITS_S), has_administrator=own.random() < 0.25)
         self.swarm = replace(self.swarm, has_small_steps=own.random() < 0.45 and self.swarm.turn_s <= 0.001)

@@ -2,10 +2,11 @@
 
 Producers fill one large collection of each type, and three queues that blocked consumers keep nearly empty. They also
 make keys that expire, are renamed or are combined, which only count when the replicas are compared.
+Elements have uneven sizes. Some additions come in pipelines, and scripts have the endings of script_workload.py.
 
 C24: a read has every acknowledged element that nobody has taken, and none that was refused or taken before.
 C25: no element is taken twice, or moved twice.
-C26: lists and sorted sets keep the order of their additions, and pops take the oldest element.
+C26: lists and sorted sets keep the order of their additions, also within a pipeline, and pops take the oldest element.
 A pop without a known result may have taken any element, and may have put it back later. So each excuses one.
 """
 
@@ -28,12 +29,14 @@ from riverbus.sim.clients import RESP2, parse_reply
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.history_checker import inspected
 from riverbus.sim.node import SimNode
-from riverbus.sim.reconnecting import Asking, Reconnecting, result_of
+from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
+from riverbus.sim.script_workload import ABORTING, any_ending, mixed_request, uneven_size
 from riverbus.sim.scripts import script_calling
 from riverbus.wire.redis.table import command_of
 
 _PAUSE_S = (0.001, 0.3)
 _BULK = 150  # elements: too many for a packed set or sorted set, and the last ones are too long for a packed hash
+_PIPELINE = (2, 7)  # requests, at least and at most
 _LONG_TTL_S = 10**7  # no clock jumps so far
 
 
@@ -98,26 +101,28 @@ def elements_in(reply: object) -> tuple[bytes, ...]:
 
 
 class _Client(Asking):
-    """Has one request under way at a time, and records it as an access."""
+    """Has one request or pipeline under way at a time, and records each request as an access."""
 
     def _ask(self, key: str, action: Action, lines: list[str], elements: tuple[bytes, ...] = ()) -> None:
         """Several lines are a transaction. With `EVAL` in front, they are a script."""
         requests = [_words(line, key) for line in lines]
+        ending = b""
         if lines[0] == "EVAL":
-            requests = [[b"EVAL", script_calling(requests[1:]), b"1", key.encode()]]
+            ending = any_ending(self.world.swarm, self.random)
+            requests = [[b"EVAL", script_calling(requests[1:], ending), b"1", key.encode()]]
         elif len(lines) > 1:
             requests = [[b"MULTI"], *requests, [b"EXEC"]]
-        access = Access(key, action, elements, self.world.clock.now)
+        access = Access(key, action, elements, self.world.clock.now, client=self.name)
         if key in _CHECKED:
             access.is_ordered = _CHECKED[key].is_ordered
             self.world.accesses.append(access)
-        self.ask(partial(self._on_result, access), *requests)
+        self.ask(partial(self._on_result, access, ending in ABORTING), *requests)
 
-    def _on_result(self, access: Access, reply: object) -> None:
+    def _on_result(self, access: Access, is_aborted: bool, reply: object) -> None:
         leaves = _flat(reply)
         if error := next((str(leaf) for leaf in leaves if isinstance(leaf, hiredis.ReplyError)), ""):
             access.result = result_of(error)
-            if error.startswith(("ERR", "WRONGTYPE", "CROSSSLOT")):
+            if error.startswith(("ERR", "WRONGTYPE", "CROSSSLOT")) and not is_aborted:
                 self.world.violations.append(Violation("C24", access.key, f"a valid {access.action} got {error}"))
         else:
             access.result, access.done = "ok", self.world.clock.now
@@ -133,15 +138,20 @@ class Producer(_Client):
     def __init__(self, world: SimCluster, name: str, random: Random) -> None:
         super().__init__(world, name, random)
         self._own: dict[str, list[bytes]] = {key: [] for key in LARGE}  # acknowledged, and not removed by this client
+        self._next_score = 0
         self.keep_doing(_PAUSE_S, self.poll)
 
     def on_idle(self) -> None:
-        self.random.choices((self._add, self._take, self._read, self._add_brief), (5, 3, 1, 1))[0]()
+        actions = self._add, self._take, self._read, self._add_brief, self._add_pipelined, self._mix
+        self.random.choices(actions, (5, 3, 1, 1, 1.5, 1.5))[0]()
 
     def _addition(self, kind: Kind, count: int) -> tuple[str, tuple[bytes, ...]]:
         """Scores rise with time, so a sorted set has the order of a list."""
-        first = int(self.world.clock.now * 10**7)
-        elements = tuple(f"{first + at}@{self.name}".encode().ljust(at // 2, b".") for at in range(count))
+        first = max(int(self.world.clock.now * 10**7), self._next_score)
+        self._next_score = first + count
+        sizes = [at // 2 for at in range(count)]
+        sizes[self.random.randrange(count)] = uneven_size(self.random)
+        elements = tuple(f"{first + at}@{self.name}".encode().ljust(size, b".") for at, size in enumerate(sizes))
         return " ".join([kind.add, *[_filled(kind.element, each) for each in elements]]), elements
 
     def _in_any_form(self, line: str) -> list[str]:
@@ -153,6 +163,17 @@ class Producer(_Client):
         is_bulk = key in LARGE and len(self._own[key]) < _BULK // 2 and self.random.random() < 0.4
         line, elements = self._addition(_CHECKED[key], _BULK if is_bulk else self.random.randint(1, 3))
         self._ask(key, "add", self._in_any_form(line), elements)
+
+    def _add_pipelined(self) -> None:
+        key = self.random.choice(("list", "list", "queue"))
+        for _ in range(self.random.randint(*_PIPELINE)):
+            line, elements = self._addition(_LIST, 1)
+            lines = ["EVAL", line] if self.random.random() < 0.7 else self._in_any_form(line)
+            self._ask(key, "add", lines, elements)
+
+    def _mix(self) -> None:
+        for _ in range(self.random.randint(*_PIPELINE)):
+            self.ask(ignore, *mixed_request(self.world.swarm, self.random))
 
     def _add_brief(self) -> None:
         key = self.random.choice([*_BRIEF][::2])
@@ -309,7 +330,10 @@ class _History:
 
     def _precedes(self, one: bytes, other: bytes) -> bool:
         first, second = self._added[one], self._added[other]
-        return self._positions[one] < self._positions[other] if first is second else first.done < second.invoked
+        is_one_pipeline = first.invoked == second.invoked and first.client == second.client
+        if first is second or (is_one_pipeline and first.result == "ok"):
+            return self._positions[one] < self._positions[other]
+        return first.done < second.invoked
 
     def _excuses(self, access: Access) -> int:
         return sum(invoked <= access.done for invoked in self._unknown_pops)

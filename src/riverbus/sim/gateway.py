@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from random import Random
@@ -24,7 +23,6 @@ from riverbus.messages import MessageId
 from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.node import SimNode
 from riverbus.sim.process import SimProcess
-from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.protocol import GatewayProtocol
 
 if TYPE_CHECKING:
@@ -35,27 +33,7 @@ _REFUSED_S = (0.001, 0.02)  # until the next node is tried, after one that is do
 _UNANSWERED_S = 0.5  # the same after one that is silent
 _RESTART_S = 0.3  # of a worker
 _WRONG_MS = (0, 0, -700, 60_000, -200_000_000, 200_000_000)
-_TIGHT = {
-    "FEED_RING_BYTES": 150_000,
-    "FEED_KEEP_S": 2.0,
-    "FEED_BACKLOG_BYTES": 3000,
-    "FEED_WORK_PER_TURN": 16,
-    "BEHIND_READ_BYTES": 1500,
-}
-_SMALL_STEPS = {"STEPPED_FROM_WORK": 2, "STEP_WORK": 2}
 _RETRY_S = 0.05  # TCP sends again what has not arrived
-
-
-@contextmanager
-def feed_bounds(swarm: Swarm) -> Iterator[None]:
-    """While it lasts, `limits` has the bounds of this world."""
-    changed = (_TIGHT if swarm.has_tight_feeds else {}) | (_SMALL_STEPS if swarm.has_small_steps else {})
-    usual = {name: getattr(limits, name) for name in changed}
-    vars(limits).update(changed)
-    try:
-        yield
-    finally:
-        vars(limits).update(usual)
 
 
 class SimGateway(SimProcess):

@@ -40,7 +40,7 @@ from riverbus.sim.network import Network, SimLinks
 from riverbus.sim.observer import LogState, Observer
 from riverbus.sim.ports import OpenAccess, SimSnapshots, SimStorage
 from riverbus.sim.process import SimProcess
-from riverbus.sim.scripts import Delayed
+from riverbus.sim.scripts import Paced
 from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.encoders import ENCODERS
 from riverbus.wire.redis.protocol import parse_forwarded
@@ -61,6 +61,7 @@ class SimNode(SimProcess):
         self.disk = Disk(number, random)
         boots = copy(random)  # apart: what a story or a seed has drawn since it was written stays the same
         self._storages = Random(copy(random).getrandbits(64))  # likewise
+        self._scripts = Random(copy(random).getrandbits(32))  # likewise
         super().__init__(number, clock, boots, swarm.turn_s, TICK_S * random.uniform(1 - swarm.drift, 1 + swarm.drift))
         self.network = network
         self.has_history = bool(swarm.stored_bytes)  # on its disk
@@ -152,7 +153,7 @@ class SimNode(SimProcess):
         self._observer.members.on_started(self.id, self.disk.identity.incarnation)
         registry, codec = engine.registry, Codec(command_in_script, command_to_check, ENCODERS)
         lua = LuaInterpreter(registry.queue, codec, self.id)
-        registry.interpreter = Delayed(lua, partial(self._defer_script, engine))
+        registry.interpreter = Paced(lua, self._defer_script, self._scripts, swarm.delayed_scripts)
         engine.deadline.wait_s = swarm.wait_s
         if swarm.gateways:
             engine.feeds.start(parse_forwarded, (RESP2, RESP3), CLUSTER_ID, limits.FEED_KEEP_S)
@@ -163,12 +164,12 @@ class SimNode(SimProcess):
             self.while_running(self._campaign)
         self._tick(self.boot, delay)
 
-    def _defer_script(self, engine: ObservedEngine, step: Callable[[], None]) -> None:
-        def take() -> None:
-            if self.engine is engine:
-                self.on_client_bytes(step)
+    def _defer_script(self, delay_s: float, step: Callable[[], None]) -> None:
+        self.after(delay_s, partial(self.on_client_bytes, step))
 
-        self.clock.after(self.random.uniform(0.0, 0.001), take)
+    def drops_draft(self) -> bool:
+        """Draws whether a leader forgets its draft, which it may always do."""
+        return self._scripts.random() < self._swarm.dropped_drafts
 
     def _campaign(self) -> None:
         for shard in self.input().shards:
@@ -336,6 +337,7 @@ class ObservedEngine(Engine):
         self.checker = HistoryChecker(node, observer.reference, observer.violations) if node.has_history else None
         self._blocking_reads = 0  # before the entry that is being applied
         self._observer = observer
+        self._drops_draft = node.drops_draft
         self._level = settings.facts.levels.high  # the highest that its release knows
         self._groups: dict[int, Electorate] = {}  # by shard: the group after the last applied entry
         self._held: dict[int, int] = {}  # by shard: see MemoryAcks
@@ -356,6 +358,9 @@ class ObservedEngine(Engine):
     def may_apply(self, shard: int) -> bool:
         """It is asked right before each entry."""
         self._blocking_reads = self.settings.storage.volume.blocking_reads
+        keyspace = self.shards[shard].replica.machine.keyspace
+        if keyspace.install_draft is not None and self._drops_draft():
+            keyspace.install_draft = None
         return Engine.may_apply(self, shard)
 
     def on_applied(self, replica: Replica, index: int, applied: AppliedEntry) -> None:
@@ -364,6 +369,8 @@ class ObservedEngine(Engine):
         if replica.machine.store.gate.refused:
             replica.machine.store.gate.refused = 0
             self._observer.on_unwaited(self.settings.node, f"entry {index} of shard {replica.shard}")
+        if replica.machine.keyspace.effects_index == index:
+            self._observer.drafts.on_effects(self.settings.node, replica.machine, applied)
         if index > replica.applied_index:
             self._observer.on_early(self.settings.node, replica.shard, index, replica.term, applied)
         else:

@@ -31,6 +31,7 @@ from riverbus.messages import ID_MAX, ID_MIN, EntryRun, MessageId
 from riverbus.sim.checkers import Event, Violation
 from riverbus.sim.clock import EPOCH_MS
 from riverbus.sim.cluster_checkers import MemberChecker, TimeChecker
+from riverbus.sim.draft_checker import DraftChecker
 
 Runs = Sequence[tuple[bytes, int, MessageId, list[bytes]]]  # channel, kind, first id, payloads
 
@@ -134,6 +135,7 @@ class Observer:
         self.trace = Trace()
         self.violations: list[Violation] = []
         self.members = MemberChecker(self.violations)
+        self.drafts = DraftChecker(self.violations)
         self.reference = Reference()
         self.elections = 0
         self.snapshots_installed = 0

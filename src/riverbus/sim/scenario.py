@@ -160,6 +160,8 @@ class Story:
             "storage": UNSET,
             "wait_s": float(wanted.get("wait", limits.FAILOVER_WAIT_S)),
             "drift": 0.0,
+            "dropped_drafts": 0.0,
+            "delayed_scripts": 0.0,
             "turn_s": 0.0001,
             "fault_kinds": ("crash",),
         }

@@ -1,8 +1,10 @@
-"""Scripts in the simulator. They run in the real Lua, but each of their steps is delayed, so that they interleave."""
+"""Scripts in the simulator. They run in the real Lua, which takes no simulated time, so some are made to wait."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from random import Random
 from types import GeneratorType
 
 from riverbus.commands import Command
@@ -18,12 +20,51 @@ for _, command in ipairs({%b}) do
   reply = redis.pcall(unpack(command))
   if type(reply) == 'table' and reply.err then break end
 end
+%b
 return reply"""
+_LASTS = b"-- lasts "
+_DELAY_S_MAX = 0.001
+_SLICE_S = 0.05
 
 
-def script_calling(commands: Iterable[Sequence[bytes]]) -> bytes:
-    """A script that calls the commands until one fails, and returns the last reply. No word may have `]=]` in it."""
-    return _SCRIPT % b", ".join(b"{%b}" % b", ".join(b"[=[%b]=]" % word for word in words) for words in commands)
+def script_calling(commands: Iterable[Sequence[bytes]], ending: bytes = b"") -> bytes:
+    """Returns a script that calls the commands until one fails, runs the Lua in `ending`, and returns the last reply.
+
+    No word may have `]=]` in it.
+    """
+    tables = [b"{%b}" % b", ".join(b"[=[%b]=]" % word for word in words) for words in commands]
+    return _SCRIPT % (b", ".join(tables), ending)
+
+
+def lasting(seconds: float) -> bytes:
+    """Returns a comment that makes `Paced` keep its script running for so long after the last command."""
+    return _LASTS + b"%g" % seconds
+
+
+class Paced:
+    """Implements `Interpreter`. It delays a share of the scripts, and gives those that are `lasting` their time."""
+
+    def __init__(
+        self, interpreter: Interpreter, after: Callable[[float, Callable[[], None]], None], random: Random, share: float
+    ) -> None:
+        self._interpreter = interpreter
+        self._delayed = Delayed(interpreter, lambda step: after(random.uniform(0.0, _DELAY_S_MAX), step))
+        self._after = after
+        self._random = random
+        self._share = share
+
+    def run(self, script: Script, caller: Caller) -> Task[Encoded | ErrorReply]:
+        interpreter: Interpreter = self._delayed if self._random.random() < self._share else self._interpreter
+        reply = yield from interpreter.run(script, caller)
+        _, is_lasting, rest = script.text.partition(_LASTS)
+        seconds = float(rest.split()[0]) if is_lasting else 0.0
+        for _slice in range(round(seconds / _SLICE_S)):
+            yield from _delay(partial(self._after, _SLICE_S))
+            yield 0  # as Lua pauses, so that the script is checked for conflicts
+        return reply
+
+    def stop(self) -> bool:
+        return self._interpreter.stop()
 
 
 class Delayed:

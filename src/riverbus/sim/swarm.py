@@ -137,6 +137,10 @@ class Swarm:
     gateway_fault_pace_s: float = 3.0
     has_tight_feeds: bool = False  # the bounds of feeds are so small that this world's traffic reaches them
     has_small_steps: bool = False  # nearly every transaction is applied in steps. Each takes a turn, so turns are short
+    has_small_drafts: bool = False  # a few scripts fill a draft, and an endless one is soon aborted
+    dropped_drafts: float = 0.0  # the share of drafts that a leader drops, so that it executes their effects
+    delayed_scripts: float = 0.0  # the share of scripts that wait before each command
+    has_slow_scripts: bool = False  # some scripts outlast a draft, and even a reservation
     stream_readers: int = 0  # of streams over HTTP, which then have their writers too
     crowd: int = 0  # each gateway has one more subscriber, which counts so many times
 
@@ -252,6 +256,17 @@ def with_http_streams(swarm: Swarm, random: Random, is_wanted: bool | None) -> S
     """None: one seed in four has them."""
     is_drawn, readers = random.random() < 0.25, random.choice((3, 6, 9))
     return replace(swarm, stream_readers=readers) if (is_drawn if is_wanted is None else is_wanted) else swarm
+
+
+def with_scripts(swarm: Swarm, random: Random, has_faults: bool) -> Swarm:
+    """Draws how scripts run. A slow one holds up other clients, so it counts as a fault."""
+    return replace(
+        swarm,
+        has_small_drafts=random.random() < 0.4,
+        dropped_drafts=random.choice((0.0, 0.1, 0.5)),
+        delayed_scripts=random.choice((0.05, 0.3)) if has_faults else 0.0,
+        has_slow_scripts=random.random() < 0.5 and has_faults,
+    )
 
 
 def for_restored(swarm: Swarm, size: int, behind_ms: int) -> dict[str, object]:

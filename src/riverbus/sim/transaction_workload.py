@@ -23,14 +23,20 @@ from riverbus.core.model.slots import PARTITIONS
 from riverbus.sim.checkers import Audit, Result, Violation
 from riverbus.sim.cluster import SimCluster
 from riverbus.sim.reconnecting import Asking, Reconnecting, ignore, result_of
+from riverbus.sim.script_workload import ASKS_NODE, any_ending
 from riverbus.sim.scripts import script_calling
 
 _PAUSE_S = (0.0, 0.2)
 _LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
 _POLLS, _POLLS_S = 6, 0.04
 _KEPT_MAX = 100  # operations whose keys are not deleted yet
-_COUNT = script_calling([b"XADD {busy}log MAXLEN 5 * f 1".split(), b"INCR {busy}count".split()])
-CONTENDERS = ((b"EVAL", _COUNT, b"2", b"{busy}log", b"{busy}count"), (b"EVAL", _COUNT, b"0"), (b"INCR", b"{busy}count"))
+_COUNT = [b"XADD {busy}log MAXLEN 5 * f 1".split(), b"INCR {busy}count".split()]
+CONTENDERS = (
+    (b"EVAL", script_calling(_COUNT, ASKS_NODE), b"2", b"{busy}log", b"{busy}count"),  # it takes the slow path
+    (b"EVAL", script_calling(_COUNT), b"2", b"{busy}log", b"{busy}count"),
+    (b"EVAL", script_calling(_COUNT), b"0"),
+    (b"INCR", b"{busy}count"),
+)
 # Two endings of one length. After any common start, they give names of one partition.
 _WATCHED = b"w000000"
 _NEIGHBOUR = next(end for n in count(1) if (crc32(end := b"w%06d" % n) ^ crc32(_WATCHED)) % PARTITIONS == 0)
@@ -74,7 +80,7 @@ class Transactor(Asking):
         self._keys = first, second, third = [f"{{{self.name}:{self._count}}}{at}".encode() for at in range(3)]
         value = b"v" * self.random.randint(1, self._value_bytes_max)
         writes = [(b"INCR", first), (b"SET", second, value), (b"XADD", third, b"*", b"f", b"1")]
-        script = (b"EVAL", script_calling(writes), b"3", *self._keys)
+        script = (b"EVAL", script_calling(writes, any_ending(self.world.swarm, self.random)), b"3", *self._keys)
         forms: list[list[tuple[bytes, ...]]] = [
             [(b"MULTI",), *writes, (b"EXEC",)],
             [script],

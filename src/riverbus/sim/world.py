@@ -18,6 +18,7 @@ from random import Random
 from riverbus import limits
 from riverbus.sim.apps import AppOperators
 from riverbus.sim.backups import Saved, first_states, inherited, restore, reused
+from riverbus.sim.bounds import lowered_limits
 from riverbus.sim.browsers import WebClients
 from riverbus.sim.checkers import Violation, check
 from riverbus.sim.clock import EPOCH_MS, Clock
@@ -32,7 +33,6 @@ from riverbus.sim.collection_workload import (
     compare_replicas,
 )
 from riverbus.sim.faults import Faults
-from riverbus.sim.gateway import feed_bounds
 from riverbus.sim.gateway_faults import GatewayFaults
 from riverbus.sim.gateway_workload import Counter, Watcher, gateway_clients
 from riverbus.sim.group_checkers import check_groups
@@ -130,7 +130,7 @@ class World(SimCluster):
         is_enabled = gc.isenabled()
         gc.disable()
         try:
-            with feed_bounds(self.swarm):
+            with lowered_limits(self.swarm):
                 self.begin()
                 return self.live()
         finally:
