@@ -193,7 +193,10 @@ class Draft(Keyspace):
         parts = parts_for(command) if type(command) in ON_STREAMS else KEY_ONLY
         first = names[0]
         if len(names) == 1 and first not in self.store.sources and first not in self._partial:
-            return self._real if self._source_of is None else self._source_of(first, parts)
+            real = self._real if self._source_of is None else self._source_of(first, parts)
+            reads_channel = parts and real.find(first) is None  # its history ages, and the shard's time is behind
+            if not reads_channel:
+                return real
         for name in names:
             self._need(name, parts)
         return self
