@@ -97,8 +97,8 @@ class MemoryCase:
 AnyCase = Case | MemoryCase
 
 
-def _job_queue(name: str) -> Case:
-    return Case(f"{name}, a concurrency of 20, 3 nodes", loads.JobQueue(name.lower()), 0.3, 0.7, start=_three_nodes)
+def _job_queue(name: str, floor: float = 0.3, aim: float = 0.7) -> Case:
+    return Case(f"{name}, a concurrency of 20, 3 nodes", loads.JobQueue(name.lower()), floor, aim, start=_three_nodes)
 
 
 CASES: dict[str, AnyCase] = {
@@ -112,9 +112,17 @@ CASES: dict[str, AnyCase] = {
     "appends-http": Case(
         "appends over HTTP to 1,000 streams with a live reader each", loads.HTTP_APPENDS, 0.3, 0.8, DURABLE_STREAMS
     ),
-    "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.5, 1),
+    "scripts": Case("scripts: one EVAL does XADD, EXPIRE and PUBLISH", loads.SCRIPTS, 0.3, 0.5),
     "queue-lone": Case("a queue's script of 10 calls on shared keys, 1 caller", loads.LONE_QUEUE, 0.3, 0.6),
-    "queue": Case("a queue's script of 10 calls on shared keys, 50 callers", loads.QUEUE, 0.25, 0.6),
+    "queue": Case("a queue's script of 10 calls on shared keys, 50 callers", loads.QUEUE, 0.3, 0.45),
+    "queue-tls": Case(
+        "a queue's script, 50 callers, TLS and a restricted user",
+        loads.QUEUE,
+        0.3,
+        0.45,
+        _DURABLE_SECURED_REDIS,
+        _secured_node,
+    ),
     "queue-spread": Case(
         "a queue's script, 50 callers at 3 nodes",
         loads.QUEUE,
@@ -124,9 +132,10 @@ CASES: dict[str, AnyCase] = {
         _three_nodes,
         loads.queue_at_leader,
     ),
-    "bullmq": _job_queue("BullMQ"),
+    "bullmq": _job_queue("BullMQ", 0.18, 0.3),
     "bull": _job_queue("Bull"),
     "asynq": _job_queue("asynq"),
+    "multi": Case("MULTI of four writes, 50 clients", loads.MULTI, 0.22, 0.35),
     "rooms": Case("rooms: PUBLISH and SUBSCRIBE", loads.ROOMS, 0.6, 0.9, _VOLATILE_REDIS),
     "rooms-cluster": Case("rooms, 3 nodes", loads.ROOMS, 1.6, 2.5, NATS, _three_nodes),
     "rooms-shards": Case("rooms, 3 nodes, 8 shards", loads.ROOMS, 0.6, 0.8, _ONE_SHARD, _eight_shards),
@@ -135,7 +144,7 @@ CASES: dict[str, AnyCase] = {
     "set-pipelined": Case("SET EX, 50 clients, pipelines of 64", loads.SET_PIPELINED, 0.25, 0.5),
     "groups": Case("3 nodes, 50 groups that take one entry at a time", loads.groups, 0.6, 1, start=_three_nodes),
     "events": Case("3 nodes, POST /events", loads.events, 0.35, 0.7, CENTRIFUGO, _three_nodes),
-    "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.35, 0.7),
+    "centrifugo": Case("Centrifugo's publishes with history", loads.centrifugo, 0.3, 0.5),
     "hash-memory": MemoryCase("memory of a hash of 4 short fields", loads.bytes_per_hash, 0.25, 0.5),
 }
 

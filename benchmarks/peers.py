@@ -53,7 +53,10 @@ REDIS = "redis-server"
 VALKEY = "valkey-server"
 # The only user of a secured server. The names of the loads match the second pattern of each kind.
 USER, PASSWORD = "application", "of-this-measurement-only"
-RIGHTS = f"~cache:* ~{CHANNEL}.* &news.* &{CHANNEL}.* +@read +@write +@pubsub +@connection -@dangerous"
+RIGHTS = (
+    f"~cache:* ~{CHANNEL}.* ~{{{CHANNEL}}}:* &news.* &{CHANNEL}.* "
+    "+@read +@write +@pubsub +@connection +@transaction +@scripting -@dangerous"
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -206,6 +206,19 @@ async def _queue(ports: Ports) -> Round:
     return partial((await ports.connect(ports.resp)).ask, f'EVAL "{_QUEUE_SCRIPT}" 6 {_QUEUE_KEYS} job', _ID)
 
 
+async def _multi(ports: Ports, is_in_other_database: bool = False) -> Round:
+    clients = await ports.connect(ports.resp)
+    if is_in_other_database:
+        await clients.ask("SELECT 3", _OK)
+        await clients.ask("HELLO 3", "%.*")
+
+    async def transact() -> None:
+        clients.send(*loads.MULTI.commands)
+        await clients.expect(_OK + r"(\+QUEUED\r\n){4}\*4\r\n(:\d+\r\n){4}")
+
+    return transact
+
+
 async def _events(ports: Ports) -> Round:
     backends = await ports.connect(ports.http)
 
@@ -338,6 +351,10 @@ COUNTS: dict[str, Callable[[], Awaitable[Counted]]] = {  # they need the loop of
     "groups": partial(_calls_a_message, _groups),
     "scripts": partial(_calls_a_message, _scripts),
     "a queue's script": partial(_calls_a_message, _queue),
+    "MULTI": partial(_calls_a_message, _multi),
+    "MULTI, restricted user, database 3, RESP3": partial(
+        _calls_a_message, partial(_multi, is_in_other_database=True), is_restricted=True
+    ),
     "POST /events": partial(_calls_a_message, _events),
     "POST /streams": partial(_calls_a_message, _appends),
     "tokens over HTTP": partial(_calls_a_message, _tokens_over_http),

@@ -38,6 +38,7 @@ from riverbus.core.delivery.cluster_query import Questions
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.feeds.feeds import Feeds
 from riverbus.core.handlers.scripting.leader import run_on_draft
+from riverbus.core.handlers.short_transactions import ShortTransactions
 from riverbus.core.handlers.table import BATCHED, HANDLERS
 from riverbus.core.local.groups import Groups
 from riverbus.core.local.state import LocalState, report_replacement
@@ -89,6 +90,7 @@ class Engine(CoreBase):
         self.query, self.view = self.local.query, self.local.view
         self.registry = Registry(self, HANDLERS, self.local, settings.storage.reads)
         self.registry.take_directly(HANDLERS, BATCHED)
+        self.registry.short_transactions = partial(ShortTransactions, self.registry)
         self.registry.reports.add("groups", Groups(self, self.local).report)
         self.pusher = PusherService(self.registry, settings.origin)
         self.pusher.add_reports()

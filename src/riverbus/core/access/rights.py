@@ -148,13 +148,14 @@ class Verdicts(dict[_Asked, _Denials]):
 class Rights:
     """The rights of one user who is restricted in some way. `user` is the user's name."""
 
-    __slots__ = ("_grants", "_is_stream", "_verdicts", "user")
+    __slots__ = ("_grants", "_is_stream", "_verdicts", "may_transact", "user")
 
     def __init__(self, user: User, categories: Categories, is_stream: IsStream, verdicts: Verdicts) -> None:
         self._is_stream = is_stream
         self.user = user.name
         self._grants = [_Grants(each, categories) for each in (user.root, *user.selectors)]
         self._verdicts = verdicts
+        self.may_transact = self.denial(commands.Multi()) is None and self.denial(commands.Exec()) is None
 
     def denial(self, command: Command) -> Denial | None:
         """Why the command is refused. As in Redis, the selector that came nearest to allowing it gives the reason."""

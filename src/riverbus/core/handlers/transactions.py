@@ -21,9 +21,17 @@ from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.model.sizes import transaction_bytes_max, transaction_commands_max, transaction_work_max
 from riverbus.core.ports.writes import Result, messages_in
 from riverbus.core.sessions.session import Session
-from riverbus.core.sessions.transaction import Execution, QueuedTransaction, aborted, exec_refused, judged
+from riverbus.core.sessions.transaction import (
+    Execution,
+    QueuedTransaction,
+    aborted,
+    count_publishes,
+    exec_refused,
+    judged,
+    reply_of_exec,
+)
 from riverbus.core.sessions.writing import Plan, follow
-from riverbus.messages import NULL_ARRAY, OK, BusError, ErrorReply, NotAccepted, Reply, Several, reply_bytes
+from riverbus.messages import OK, BusError, ErrorReply, NotAccepted, Reply, Several
 
 NOT_BEGUN = error_reply(NotAccepted("an earlier part of the transaction, in another shard, has failed"))
 _SCRIPTS = frozenset(SCRIPTS)
@@ -204,22 +212,10 @@ def _planned(
     return plan
 
 
-def _count_publishes(session: Session, count: int, began: float, result: Result) -> None:
-    """Those of a transaction that WATCH has called off were never published."""
-    if count and result is not NULL_ARRAY:
-        session.counters.count_publishes(count, session.backend.time() - began, not isinstance(result, list))
-
-
 def _as_one(session: Session, operation: Operation, began: float) -> Plan:
     """The replies of an operation's commands. Anything but a list says why none of them was carried out."""
     [result] = yield {operation.shard: operation.transaction}
-    _count_publishes(session, messages_in(operation.transaction.commands), began, result)
-    if not isinstance(result, list):
-        return aborted(result.text) if isinstance(result, ErrorReply) else result
-    for reply in result:
-        if type(reply) is ErrorReply:
-            session.counters.count_error(reply)
-    return result if reply_bytes(result) <= limits.OUTBOX_REPLIES_BYTES_MAX else refusals.REPLY_TOO_LARGE
+    return reply_of_exec(session, operation.transaction, began, result)
 
 
 def _carry_out(
@@ -258,7 +254,7 @@ def _rest(
         for some in steps_of(operation.transaction.commands):
             count += messages_in(some)
             yield limits.QUANTUM_US // 4
-        _count_publishes(session, count, began, result)
+        count_publishes(session, count, began, result)
         reply = error_reply(result) if isinstance(result, BusError) else result
         if not isinstance(result, list) and operation is operations[0]:
             return aborted(result.text) if isinstance(result, ErrorReply) else reply

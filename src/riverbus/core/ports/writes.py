@@ -33,6 +33,7 @@ from riverbus.limits import MESSAGE_BYTES_MAX
 from riverbus.messages import XADD, BusError, ErrorReply, Reply
 
 NO_KEYS = ErrorReply("NOKEYS this channel has durability none: it remembers no keys. Publish without one")
+APPENDING = frozenset((Publish, PublishOnce, PublishRun, StreamWrite, XAdd))  # the commands that have `payloads_of`
 
 Label = TypeVar("Label")
 Result: TypeAlias = Reply | BusError
@@ -216,7 +217,7 @@ def _picked(write: Write, positions: list[int], tickets: Tickets) -> Write:
     commands, client = list(map(write.commands.__getitem__, positions)), tickets.only_connection
     part = Write(commands, write.done, client, write.slot, write.ack, write.plain_count and tickets.count, tickets.size)
     part.tickets, part.is_held, part.grace_s = tickets, write.is_held, write.grace_s
-    if write.shards:  # scripts, whose tickets don't have their size
+    if write.shards:  # scripts or transactions, whose tickets don't have their size or their count
         part.shards = [write.shards[at] for at in positions]
         part.plain_count = 0
     return part

@@ -27,6 +27,7 @@ from riverbus.commands import (
     Eval,
     Exec,
     Facts,
+    Multi,
     Order,
     Pairs,
     Publish,
@@ -189,6 +190,8 @@ class Pipeline:
         if session.unread_bytes > limits.OUTBOX_UNREAD_BYTES and not is_plain(asked):
             return 0  # until `on_writable`
         facts, registry, queued = FACTS[type(asked)], session.registry, session.transaction
+        if type(asked) is Multi and (taken := self._start_short_transaction(behind, at)) is not None:
+            return taken
         if registry.warming is not None and (self._rights is not None or facts.is_plain is not True):
             self._warming = self._warming or registry.warming.for_command(session, asked, behind, at)
         if self._warming is not None:
@@ -234,6 +237,16 @@ class Pipeline:
         if names_read and tracking is not None and tracking is session.tracking:
             tracking.cache(names_read)
         return 1
+
+    def _start_short_transaction(self, behind: Sequence[Command], at: int) -> int | None:
+        """Like `_start`, for a MULTI. None if its transaction is not short."""
+        begin_batch = self._session.registry.short_transactions
+        if begin_batch is None or not self._is_plain or self._session.tracking is not None or self._queue.left <= 0:
+            return None
+        transactions = begin_batch()
+        taken = transactions.take_all(self._session, behind, at)
+        transactions.submit()
+        return taken
 
     def _defers_to_pops(self, read: Command, in_its_database: Command) -> bool:
         """True if a read or a script has to wait for the pops of blocked clients, which it would overtake."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from riverbus import limits
 from riverbus._native import ReadBase
-from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Order, Publish, in_database, touched_by
+from riverbus.commands import FACTS, PUBLISH_NAMES, Command, Multi, Order, Publish, in_database, touched_by
 from riverbus.core.access.replicated import DEFAULT
 from riverbus.core.access.users import Users
 from riverbus.core.delivery import cluster_query
@@ -39,7 +39,7 @@ from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.scripting import Scripting
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
-from riverbus.core.sessions.writing import Warming, is_allowed_now, start_all
+from riverbus.core.sessions.writing import TransactionBatch, Warming, is_allowed_now, start_all
 from riverbus.messages import MessageId
 
 if TYPE_CHECKING:
@@ -87,6 +87,7 @@ class Registry(Delivery):
         self.batched: dict[Batched, None] = {}  # those that wait for a read index or for the log
         self.replicas = replicas  # opaque here: for the handlers that need more than the port (core/local/state.py)
         self.warming: Warming | None = None  # None while all history is in memory, and no entry takes several turns
+        self.short_transactions: Callable[[], TransactionBatch] | None = None  # begins a batch. Only a node has it
         self.settings = NodeSettings()
         self.slowlog = Slowlog(self.settings)
         self.masters = Masters(backend, self.fanout, self.settings)
@@ -143,6 +144,10 @@ class Registry(Delivery):
         Returns the sessions whose pipelines took part: all others still want to be read, and are logged in.
         """
         left = self._start_directly(sessions, inputs)
+        if left and self.short_transactions and Multi in [type(commands[0]) for commands in left.values()]:
+            transactions = self.short_transactions()
+            transactions.take_inputs(left)
+            transactions.submit()
         for session, commands in left.items():
             session.handle(commands)
         return list(left)

@@ -27,6 +27,7 @@ from riverbus.commands import (
     Exec,
     Order,
     Publish,
+    Transaction,
     Watch,
     count_of,
     in_database,
@@ -35,17 +36,19 @@ from riverbus.commands import (
     touched_by,
     without_database,
 )
-from riverbus.core.delivery.replies import PendingReply
+from riverbus.core.delivery.replies import PendingReply, error_reply
 from riverbus.core.loop.cold_reads import STUCK_REPLY
 from riverbus.core.model.refusals import (
     REPLY_TOO_LARGE,
     TRANSACTION_TOO_LARGE,
 )
 from riverbus.core.model.rules import MEMORY, QUORUM
-from riverbus.core.ports.writes import Write
+from riverbus.core.ports.writes import Result, Write, messages_in
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.writing import admit, is_allowed_now, on_written
 from riverbus.messages import (
+    NULL_ARRAY,
+    BusError,
     Encoded,
     ErrorReply,
     Repeated,
@@ -59,9 +62,9 @@ from riverbus.messages import (
 if TYPE_CHECKING:
     from riverbus.core.sessions.session import Session
 
-_FEW = 64
+FEW_WRITES = 64  # an EXEC of so many may be in flight beside other writes of its connection
 _WEIGHED_BYTES_PER_US = 48  # by `reply_bytes`, if the reply's items are short
-_QUEUED = Status("QUEUED")
+QUEUED = Status("QUEUED")
 _RUNS = frozenset((Several, Repeated, RunIds))  # replies to several commands
 
 
@@ -92,7 +95,7 @@ class QueuedTransaction:
             self.commands.clear()
             return TRANSACTION_TOO_LARGE if count == 1 else Several((TRANSACTION_TOO_LARGE,) * count)
         self.commands.append(command)
-        return _QUEUED if count == 1 else Several((_QUEUED,) * count)
+        return QUEUED if count == 1 else Several((QUEUED,) * count)
 
     def queue_writes(self, session: Session, before: Command, commands: Sequence[Command], at: int) -> int:
         """If `before` is a write that was queued, queues the writes from `at` on, with one answer. Returns how many.
@@ -111,7 +114,7 @@ class QueuedTransaction:
             queued.append(each)
             end += 1
         if end > at:
-            session.pipeline.answer(Encoded(session.encoder.encode(_QUEUED) * (self.command_count - answered)))
+            session.pipeline.answer(Encoded(session.encoder.encode(QUEUED) * (self.command_count - answered)))
         return end - at
 
 
@@ -301,7 +304,7 @@ def names_of_exec(session: Session) -> tuple[bytes, ...]:
     Then EXEC has the order of any write, and others of the connection may be under way beside it.
     """
     queued = session.transaction
-    if queued is None or queued.is_failed or session.watched or len(queued.commands) > _FEW:
+    if queued is None or queued.is_failed or session.watched or len(queued.commands) > FEW_WRITES:
         return ()
     found: list[bytes] = []
     for command in queued.commands:
@@ -337,6 +340,25 @@ def exec_refused(session: Session, refusal: str) -> ErrorReply:
 def aborted(refusal: str) -> ErrorReply:
     """The reply of an EXEC of which nothing was done."""
     return ErrorReply(f"EXECABORT Transaction discarded because of: {refusal.removeprefix('ERR ')}")
+
+
+def reply_of_exec(session: Session, transaction: Transaction, began: float, result: Result) -> Reply:
+    """Makes the reply of an EXEC that was one operation of the log, and counts its messages and errors."""
+    count_publishes(session, messages_in(transaction.commands), began, result)
+    if isinstance(result, BusError):
+        return error_reply(result)
+    if not isinstance(result, list):
+        return aborted(result.text) if isinstance(result, ErrorReply) else result
+    for reply in result:
+        if type(reply) is ErrorReply:
+            session.counters.count_error(reply)
+    return result if reply_bytes(result) <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
+
+
+def count_publishes(session: Session, count: int, began: float, result: Result) -> None:
+    """Counts the messages of a transaction, unless WATCH has aborted it."""
+    if count and result is not NULL_ARRAY:
+        session.counters.count_publishes(count, session.backend.time() - began, not isinstance(result, list))
 
 
 def judged(session: Session, commands: list[Command]) -> list[Command]:

@@ -62,6 +62,16 @@ class Warming(KeyFetcher, Protocol):
         """
 
 
+class TransactionBatch(Protocol):
+    """Gathers transactions that need no queueing (core/handlers/short_transactions.py)."""
+
+    def take_inputs(self, inputs: dict[Session, list[Command]]) -> None: ...
+
+    def take_all(self, session: Session, commands: Sequence[Command], at: int) -> int | None: ...
+
+    def submit(self) -> None: ...
+
+
 def is_allowed_now(session: Session, command: Command) -> bool:
     """For a restricted user. False also if it would take a read from the disk to know."""
     warming, rights = session.registry.warming, session.rights
