@@ -51,6 +51,8 @@ STEP_WORK = 1024  # one step of such a transaction: 5 ms to apply, and up to twi
 CACHED_KEYS_MAX = 10_000  # a connection's keys in CLIENT TRACKING; with more, it must forget the oldest
 WATCHED_MAX = 4096  # keys of a connection: each is looked up by WATCH, and again by EXEC on every node
 WATCHED_BYTES_MAX = 5 * MIB  # their names: they are in the operation of EXEC
+WATCH_TURN_S = 0.1  # a WATCH of a contended key keeps its writers waiting so long: some round trips of a client
+WATCH_WAIT_S = 1.0  # that WATCH waits so long for its turn, and then goes on without one
 # Deleted keys that are remembered for WATCH, in 16 bytes each: 2 MiB for a shard. No partition overflows before some
 # 80,000 names of the shard are written and deleted during one WATCH.
 DELETIONS_PER_PARTITION = 128

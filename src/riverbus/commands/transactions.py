@@ -7,6 +7,9 @@ from typing import NamedTuple
 from riverbus.commands.bounds import Count, Name
 from riverbus.commands.facts import EXISTS, LARGE_WRITES, Order, command
 
+# No key has one of these stamps, so their transactions do nothing. They are signals (core/sessions/watch_turns.py).
+WATCH_RESERVES, WATCH_AWAITS, WATCH_RELEASES = (b"\xff" * 16 + letter for letter in (b"r", b"a", b"e"))
+
 
 @command("multi", is_immediate=True)
 class Multi(NamedTuple): ...

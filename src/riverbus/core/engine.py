@@ -293,6 +293,7 @@ class Engine(CoreBase):
         for batch in applied.results:
             if Transaction in map(type, batch.ops):
                 self._reservations.on_batch(batch, applied.time_ms)
+                self.registry.watch_turns.on_batch(batch)
             if batch.origin == origin:
                 # Replies come first: a publisher that also subscribes gets its message after the reply.
                 (shard.route.on_applied_early if is_early else shard.route.on_applied)(batch)

@@ -5,6 +5,9 @@ parks its own writes to these keys, and its gateways' batches. The script runs a
 way have drained. The owner's next transaction on a key that does not conflict releases it. A write waits only for the
 reservations that it found when it arrived, so it cannot starve either.
 
+A client that watches a contended key reserves it too (sessions/watch_turns.py). Its node counts as another owner for
+that, so that the end of its turn does not release the keys of a script.
+
 Reservations are advisory, and no part of the replicated state: stamps alone make scripts atomic. So a node that misses
 one does no harm, and one whose owner has died just expires. Each further conflict renews it.
 """
@@ -20,6 +23,7 @@ from typing import NamedTuple
 from riverbus import limits
 from riverbus._native import Run
 from riverbus.commands import Command, ScriptCalls, Transaction, stored_name, touched_by
+from riverbus.commands.transactions import WATCH_AWAITS, WATCH_RELEASES, WATCH_RESERVES
 from riverbus.core.loop.timers import Timers
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.ports.writes import Write
@@ -58,10 +62,15 @@ class Reservations:
 
     def on_batch(self, batch: BatchResult, time_ms: int) -> None:
         for command, outcome in zip(batch.ops, batch.outcomes, strict=True):
-            if type(command) is Transaction and (self.is_active or outcome is NULL_ARRAY):
-                self._on_script(batch.origin, command, outcome is NULL_ARRAY, time_ms)
+            if type(command) is not Transaction or not command.stamps:
+                continue
+            signal = command.stamps[0][1]
+            if signal in (WATCH_RESERVES, WATCH_RELEASES):
+                self._on_stamps(_watcher_at(batch.origin), command, signal == WATCH_RESERVES, time_ms)
+            elif signal != WATCH_AWAITS and (self.is_active or outcome is NULL_ARRAY):
+                self._on_stamps(batch.origin, command, outcome is NULL_ARRAY, time_ms)
 
-    def _on_script(self, origin: int, transaction: Transaction, is_conflict: bool, time_ms: int) -> None:
+    def _on_stamps(self, origin: int, transaction: Transaction, is_conflict: bool, time_ms: int) -> None:
         attempt_s = (time_ms - (transaction.time_ms or time_ms)) / 1000
         lease_s = min(max(limits.SCRIPT_RESERVATION_S, _ATTEMPTS * attempt_s), limits.SCRIPT_RESERVATION_S_MAX)
         for name, _ in transaction.stamps:
@@ -108,14 +117,24 @@ class Reservations:
             return self._owners.get(command.channel, {}).values()
         if isinstance(command, ScriptCalls):
             return [each for name in names_awaited_by(command) for each in self._owners.get(name, {}).values()]
-        writes = command.commands if isinstance(command, Transaction) else (command,)
-        queues = [self._owners[name] for each in writes for name in touched_by(each) if name in self._owners]
-        turn = inf
-        if queues and isinstance(command, Transaction):
-            if command.ignores_memory and any(self._origin in queue for queue in queues):
-                return ()  # the rest of an operation of several shards, whose logs may order the owners differently
-            own = (self._owners.get(name, {}).get(self._origin) for name, _ in command.stamps)
-            turn = min((each.number for each in own if each is not None), default=inf)
+        if isinstance(command, Transaction):
+            return self._ahead_of_transaction(command)
+        return [each for name in touched_by(command) for each in self._owners.get(name, {}).values()]
+
+    def _ahead_of_transaction(self, transaction: Transaction) -> Iterable[_Reservation]:
+        """Returns the reservations of its keys. If this node has reserved for it, only the earlier ones count."""
+        awaited = [name for name, stamp in transaction.stamps if stamp == WATCH_AWAITS]
+        names = awaited or [name for each in transaction.commands for name in touched_by(each)]
+        queues = [self._owners[name] for name in names if name in self._owners]
+        if not queues:
+            return ()
+        if transaction.ignores_memory and any(self._origin in queue for queue in queues):
+            return ()  # the rest of an operation of several shards, whose logs may order the owners differently
+        watched = awaited or [name for name, _ in transaction.watched]
+        stamped = [] if awaited else [name for name, _ in transaction.stamps]
+        own = [self._owners.get(name, {}).get(self._origin) for name in stamped]
+        own += [self._owners.get(name, {}).get(_watcher_at(self._origin)) for name in watched]
+        turn = min((each.number for each in own if each is not None), default=inf)
         return [each for queue in queues for each in queue.values() if each.number < turn]
 
     def end_turn(self) -> None:
@@ -128,6 +147,11 @@ class Reservations:
         free = [each for each in parked if not self._park(each._replace(ahead=self._live.keys() & each.ahead))]
         for each in free:
             each.go_on()
+
+
+def _watcher_at(origin: int) -> int:
+    """Returns the owner of a node's reservations for WATCH. No origin is negative."""
+    return ~origin
 
 
 def names_awaited_by(scripts: ScriptCalls) -> list[bytes]:

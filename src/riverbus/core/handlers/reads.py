@@ -12,7 +12,7 @@ from functools import partial
 from riverbus._native import NotYet
 from riverbus.commands import Command, Order
 from riverbus.core.delivery.replies import PendingReply
-from riverbus.core.loop.cold_reads import fetching, without_blocking
+from riverbus.core.loop.cold_reads import Gate, fetching, waiting_for, without_blocking
 from riverbus.core.loop.steps import NOTHING, Made, Steps, Task
 from riverbus.core.ports.queries import KeyHasChanged, KeyVersion
 from riverbus.core.sessions.long_replies import lookups
@@ -37,17 +37,26 @@ def answer_later(session: Session, order: Order = Order.FREE, *, is_alone: bool 
     return partial(session.pipeline.answer_with, pending)
 
 
-def answer_after(session: Session, command: Command, read: Callable[[], Made], act: Callable[[Made], Reply]) -> Reply:
-    """Answers with `act(read())`, for a command that changes its session. Later commands wait for the disk with it."""
+def answer_after(
+    session: Session, command: Command, read: Callable[[], Made], act: Callable[[Made], Reply], gate: Gate | None = None
+) -> Reply:
+    """Answers with `act(read())`, for a command that changes its session. Later commands wait for the disk with it.
+
+    With a `gate`, it reads once that is open.
+    """
     reads = session.registry.reads
-    try:
-        made = without_blocking(reads.volume, read)
-    except NotYet:
-        pending = expect(session, is_alone=True)
-    else:
-        return act(made)
+    if gate is None:
+        try:
+            made = without_blocking(reads.volume, read)
+        except NotYet:
+            pass
+        else:
+            return act(made)
+    pending = expect(session, is_alone=True)
 
     def task() -> Task[None]:
+        if gate is not None:
+            yield from waiting_for(gate)
         try:
             made = yield from fetching(reads.volume, read, lookups(session.backend, command))
             reply = None if session.is_closed else act(made)

@@ -78,7 +78,9 @@ def watch(session: Session, command: commands.Watch) -> Reply:
         session.watched_bytes += sum(map(len, versions)) + 128 * len(versions)
         return OK
 
-    return answer_after(session, command, read, note)
+    turns = session.registry.watch_turns
+    gate = turns.take(session, new_keys) if turns.is_needed(session, new_keys) else None
+    return answer_after(session, command, read, note, gate)
 
 
 def unwatch(session: Session, _: commands.Unwatch) -> Reply:

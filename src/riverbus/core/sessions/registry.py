@@ -39,6 +39,7 @@ from riverbus.core.sessions.masters import Masters
 from riverbus.core.sessions.scripting import Scripting
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.settings import NodeSettings
+from riverbus.core.sessions.watch_turns import WatchTurns
 from riverbus.core.sessions.writing import TransactionBatch, Warming, is_allowed_now, start_all
 from riverbus.messages import MessageId
 
@@ -101,6 +102,7 @@ class Registry(Delivery):
         self.request_budget = RequestBudget()
         self.interpreter: Interpreter | None = None  # the runtime provides it where scripts can run
         self.scripting = Scripting(backend, self.users)
+        self.watch_turns = WatchTurns(backend)
         self.hung_up = HungUp(backend)
         self.by_id: dict[int, Session] = {}
         self.by_user: dict[str, list[Session]] = {}  # made on demand, and valid until a login or the turn's end

@@ -116,6 +116,7 @@ class Session(Subscriber):
     def unwatch(self) -> None:
         self.watched: dict[bytes, int] = {}  # versions by key
         self.is_watch_refused = False  # EXEC has to abort: it may have been sent before the client saw the refusal
+        self.registry.watch_turns.end(self)
 
     def track(self, mode: str | None) -> None:
         """CLIENT TRACKING. None: off"""
@@ -158,6 +159,7 @@ class Session(Subscriber):
         self.track(None)
         self.pipeline.clear()
         self.transaction = None
+        self.registry.watch_turns.end(self)
         self.registry.monitors.remove(self)
         self.registry.forget(self)
         self.registry.client_memory.forget(self)
