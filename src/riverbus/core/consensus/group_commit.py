@@ -268,6 +268,9 @@ class ShardTurns:
         if replica.prefetcher.catalog.has_cold and replica.is_alone:
             if (passed := shard.screen.passed(time_ms)) is None:
                 return False
+            if is_one_entry and passed < count:  # answers that are left over would count with the next draft's effects
+                self.mark(shard.number)
+                return False
             count = min(count, passed)
         if self._disk.is_tight:
             self._proposed_bytes += sum(len(batch) for _, _, batch in replica.submitted[:count])

@@ -1,0 +1,27 @@
+"""Each directed story passes, and fails with the seeded bugs that name it."""
+
+import pytest
+
+from tests.sim import script_stories
+from tests.sim.script_mutants import SCRIPT_MUTANTS
+from tests.sim.stories import Broken, Stage
+
+STORY_OF = SCRIPT_MUTANTS
+STORIES = [
+    *dict.fromkeys(STORY_OF.values()),
+    script_stories.a_lone_node_was_screening_an_empty_entry,
+    script_stories.a_reservation_holds_up_no_other_script_of_the_turn,
+]
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("story", STORIES)
+def test_without_a_bug_the_story_passes(story):
+    Stage().perform(story)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("plant", STORY_OF)
+def test_a_seeded_bug_is_found_by_its_story(plant):
+    with plant(), pytest.raises(Broken):
+        Stage().perform(STORY_OF[plant])
