@@ -112,7 +112,7 @@ class WatchTurns:
         if is_first and not turn.has_reserved:
             turn.has_reserved = True
             # Other nodes hear of a commit later than the leader, so their last writes take one more.
-            passes = 1 if len(self._backend.topology().nodes) == 1 else 2
+            passes = 2 if self._backend.peer_nodes() else 1
             self._submit(turn, WATCH_RESERVES, partial(self._on_logged, turn, passes))
 
     def _on_logged(self, turn: _Turn, passes_left: int, result: Result) -> None:
