@@ -40,7 +40,7 @@ _SCRIPTS = frozenset(SCRIPTS)
 def multi(session: Session, _: commands.Multi) -> Reply:
     if session.transaction is not None:
         return refusals.MULTI_NESTED
-    session.transaction = QueuedTransaction()
+    session.transaction = QueuedTransaction(session.registry.request_budget)
     session.pipeline.update_plain()
     return OK
 

@@ -43,8 +43,9 @@ class RequestBudget:
             return error
         together = f"{self.size // MIB} MiB together, and each counts 256 bytes more"
         unlogged = f"{self.unlogged_bytes // MIB} MiB"
+        count = limits.TRANSACTION_COMMANDS_MAX
         texts = {
-            refusals.TRANSACTION_TOO_LARGE: f"ERR transaction is too large: its commands can have {together}",
+            refusals.TRANSACTION_TOO_LARGE: f"ERR transaction is too large: it can have {count} commands, {together}",
             refusals.SCRIPT_TOO_LARGE: f"ERR the commands of a script can have {together}",
             refusals.SCRIPT_NO_MEMORY: f"ERR the script was ended without effect: it can have {unlogged} of memory",
         }

@@ -42,6 +42,7 @@ from riverbus.core.model.refusals import (
     REPLY_TOO_LARGE,
     TRANSACTION_TOO_LARGE,
 )
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import MEMORY, QUORUM
 from riverbus.core.ports.writes import Result, Write, messages_in
 from riverbus.core.sessions.client_memory import command_bytes
@@ -71,9 +72,10 @@ _RUNS = frozenset((Several, Repeated, RunIds))  # replies to several commands
 class QueuedTransaction:
     """The commands that MULTI gathers."""
 
-    __slots__ = ("bytes", "command_count", "commands", "is_failed")
+    __slots__ = ("_budget", "bytes", "command_count", "commands", "is_failed")
 
-    def __init__(self) -> None:
+    def __init__(self, budget: RequestBudget) -> None:
+        self._budget = budget
         self.commands: list[Command] = []
         self.command_count = 0  # as the client counts: a Publish counts once for each payload
         self.is_failed = False  # something was refused: EXEC will be, too
@@ -90,10 +92,11 @@ class QueuedTransaction:
         count = count_of(command)
         self.bytes += size
         self.command_count += count
-        if _is_too_large(self.command_count, self.bytes):
+        if self._is_too_large(self.command_count, self.bytes):
             self.is_failed = True
             self.commands.clear()
-            return TRANSACTION_TOO_LARGE if count == 1 else Several((TRANSACTION_TOO_LARGE,) * count)
+            error = self._budget.explained(TRANSACTION_TOO_LARGE)
+            return error if count == 1 else Several((error,) * count)
         self.commands.append(command)
         return QUEUED if count == 1 else Several((QUEUED,) * count)
 
@@ -108,7 +111,7 @@ class QueuedTransaction:
         end, answered = at, self.command_count
         while end < len(commands) and FACTS[type(each := commands[end])].is_plain:
             count, size = self.command_count + count_of(each), self.bytes + command_bytes(each)
-            if _is_too_large(count, size) or (rights is not None and not is_allowed_now(session, each)):
+            if self._is_too_large(count, size) or (rights is not None and not is_allowed_now(session, each)):
                 break
             self.command_count, self.bytes = count, size
             queued.append(each)
@@ -117,9 +120,8 @@ class QueuedTransaction:
             session.pipeline.answer(Encoded(session.encoder.encode(QUEUED) * (self.command_count - answered)))
         return end - at
 
-
-def _is_too_large(command_count: int, size: int) -> bool:
-    return command_count > limits.TRANSACTION_COMMANDS_MAX or size > limits.TRANSACTION_BYTES_MAX
+    def _is_too_large(self, command_count: int, size: int) -> bool:
+        return command_count > limits.TRANSACTION_COMMANDS_MAX or size > self._budget.size
 
 
 class Execution:
