@@ -37,6 +37,11 @@ class RequestBudget:
         self.unlogged_bytes = 2 * self.size  # of a reply, or of the memory of Lua
         self.small_scripts = self.unlogged_bytes // limits.SCRIPT_SMALL_BYTES  # as much as one large script
 
+    @property
+    def reply_bytes(self) -> int:
+        """The limit of a read's reply. That of a write is part of its entry's result, so it can't follow the memory."""
+        return min(self.unlogged_bytes, limits.OUTBOX_REPLIES_BYTES_MAX)
+
     def explained(self, error: ErrorReply) -> ErrorReply:
         """Returns an error with the limit in force and its remedy, if it is about a limit that the memory lowers."""
         if self.size == limits.REQUEST_BYTES_MAX:

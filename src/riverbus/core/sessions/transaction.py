@@ -121,7 +121,8 @@ class QueuedTransaction:
         return end - at
 
     def _is_too_large(self, command_count: int, size: int) -> bool:
-        return command_count > limits.TRANSACTION_COMMANDS_MAX or size > self._budget.size
+        size_max = min(limits.TRANSACTION_BYTES_MAX, self._budget.size)
+        return command_count > limits.TRANSACTION_COMMANDS_MAX or size > size_max
 
 
 class Execution:
@@ -163,8 +164,8 @@ class Execution:
 
     @property
     def room_bytes(self) -> int:
-        """The bytes that the rest of the array may take."""
-        return limits.OUTBOX_REPLIES_BYTES_MAX - self._reply_bytes
+        """The bytes that further reads may add to the array."""
+        return self._session.registry.request_budget.reply_bytes - self._reply_bytes
 
     def admits(self, command: Command) -> bool:
         """May the connection's next command start before this has ended?"""
@@ -247,7 +248,10 @@ class Execution:
             return
         self._orders[pending.order] -= 1
         session.count_reply(pending, reply)
-        self._items[self.slots.pop(pending)] = self._bounded(reply)
+        reply = self._bounded(reply)
+        if pending.order is Order.READ and self.room_bytes < 0:  # nothing is lost with the reply to a read
+            reply = REPLY_TOO_LARGE
+        self._items[self.slots.pop(pending)] = reply
         if self._queue:
             session.want_resume()
         else:
