@@ -238,7 +238,7 @@ $(PREVIOUS)/.built-$(PREVIOUS_COMMIT): | $(VENV)/.python
 	@touch $@
 
 # A rolling upgrade from there to here, and back before it is finished; each release's commands with the other's nodes.
-upgrade: setup $(PREVIOUS)/.built-$(PREVIOUS_COMMIT)
+upgrade: setup clients $(PREVIOUS)/.built-$(PREVIOUS_COMMIT)
 	$(PYTEST) -m long -s tests/upgrade
 
 # pip can't resolve to the lowest versions, so uv does. The package itself is the one that `setup` built in place.

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from riverbus.core.sessions.scripting import Scripting
 from tests.core.fakes import FakeClient, FakeNode
 from tests.core.shapes import SHARDED_OLD, SHIPPED, name_of
 from tests.kit.plugin import variation
@@ -30,3 +31,15 @@ def node(make_node) -> FakeNode:
 @pytest.fixture
 def client(node: FakeNode) -> FakeClient:
     return node.connect()
+
+
+@pytest.fixture
+def slow_path(monkeypatch):
+    """Makes every script run at its client's node."""
+    monkeypatch.setattr(Scripting, "stays", lambda *_: True)
+
+
+@pytest.fixture(params=["draft", "slow_path"])
+def each_path(request):
+    if request.param == "slow_path":
+        request.getfixturevalue("slow_path")

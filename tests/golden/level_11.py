@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from riverbus.commands import LevelSet
 from tests.golden.admissions import ADMISSIONS
+from tests.golden.drafted_scripts import DRAFTED_SCRIPTS
 from tests.golden.lapses import LAPSES
 from tests.golden.lasting_producers import PRODUCER_ENTRIES
 from tests.golden.loaded_scripts import LOADED_SCRIPTS
@@ -19,4 +20,5 @@ ENTRIES_OF_11 = [
     *PRODUCER_ENTRIES,
     *LOADED_SCRIPTS,
     *MARKED_OFFSET_ENTRIES,
+    *DRAFTED_SCRIPTS,  # they name their index, so later subjects go below
 ]

@@ -30,14 +30,15 @@ HEADER = Header("0a" * 16, "0.1.0", 2, START_MS, 4, (1, 2, 3), (1, 3))  # of the
 GUARDS = ("[[user]]",)
 
 
-def entry_of(at: int, what: NamedTuple | Rules) -> bytes:
+def entry_of(at: int, what: NamedTuple | Rules | list[NamedTuple]) -> bytes:
     builder = BatchBuilder(1)
     if isinstance(what, Rules):
         builder.add_rules(rules_to_bytes(what))
     elif isinstance(what, Messages):
         builder.add_run(*what)
     else:
-        builder.add_write(what)
+        for command in what if isinstance(what, list) else [what]:
+            builder.add_write(command)
     return encode_entry(START_MS + at * STEP_MS, [builder.finish(at + 1)])
 
 

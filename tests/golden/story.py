@@ -195,7 +195,7 @@ OVERTAKEN = Transaction((), (Increase(b"runs", 1), XAdd(b"raced", _X, _id(0))))
 _STAMP = pack("<6Q", 122, 1700000000840, 0, 2, 8, 123)  # of `wide`, before its script
 _DIGESTS = (0, 2760472423071612736)  # any result, then the id `_id(9000)`
 
-ENTRIES: tuple[NamedTuple | Rules, ...] = (
+ENTRIES: tuple[NamedTuple | Rules | list[NamedTuple], ...] = (  # a list is an entry of several operations
     _RULES,
     Messages(b"chat", int(Kind.PUBLISH), [b"one", b"", b"three"]),
     Messages(b"shared", int(Kind.SPUBLISH), [b"\xff\x00"]),

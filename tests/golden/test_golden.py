@@ -34,9 +34,9 @@ from riverbus.wire.peers.frames import BULK, HANDSHAKE, LINK, FrameDecoder, Fram
 from tests.core.state.batches import results_in
 from tests.core.state.shard import TOO_SMALL, plain
 from tests.core.state.streams.over_http import messages_of, page_of
-from tests.golden import http_streams, level_8, level_9, level_10
+from tests.golden import drafted_scripts, http_streams, level_8, level_9, level_10
 from tests.golden.apps import APP_ROWS
-from tests.golden.record import GUARDS, HEADER, slices_of, torn
+from tests.golden.record import GUARDS, HEADER, entry_of, slices_of, torn
 from tests.golden.revocations import REVOKED
 from tests.golden.story import ENTRIES, FRAMES, LAST, OVERTAKEN, START_MS, STEP_MS, TOO_MUCH, Messages
 
@@ -79,9 +79,11 @@ def snapshot_of(stored: Path, volume: Volume | None = None) -> StateMachine:
     return restore.finish()
 
 
-def meaning_of(data: bytes) -> NamedTuple | Rules:
-    """What an entry of one operation says."""
+def meaning_of(data: bytes) -> NamedTuple | Rules | list[NamedTuple]:
+    """What an entry says, in the form of `ENTRIES`."""
     [batch] = decode_entry(data).batches
+    if len(batch.ops) > 1:
+        return batch.ops
     [op] = batch.ops
     return Messages(op.channel, op.kind, op.payloads()) if isinstance(op, Run) else op
 
@@ -114,6 +116,15 @@ def test_transactions_that_level_5_left_half_done_replay_so_and_level_6_refuses_
     half_done = [[1, OUT_OF_MEMORY.text], [1, TOO_SMALL]]
     assert list(replies_in("zzz-level-5")) == half_done
     assert list(replies_in("zzz-level-6")) == [*half_done, OUT_OF_MEMORY.text, None]
+
+
+def test_drafted_effects_count_only_at_their_index() -> None:
+    machine, first = StateMachine(Rules()), drafted_scripts.FIRST_INDEX
+    entries = [entry_of(at, what) for at, what in enumerate(ENTRIES[: first + 2])]
+    assert tuple(map(meaning_of, entries[-3:])) == drafted_scripts.DRAFTED_SCRIPTS
+    outcomes = [machine.apply(index, data).results[0].outcomes for index, data in enumerate(entries, 1)]
+    assert outcomes[-3:] == [[1, *drafted_scripts.ANSWERS], [0, None], [None]]
+    assert (machine.keyspace.find(b"drafted").value, machine.length(b"drafted:stream")) == (b"1", 2)
 
 
 @each_set
@@ -270,7 +281,7 @@ async def test_a_node_starts_from_a_stored_directory(data: Path, tmp_path: Path)
 def test_every_operation_and_every_frame_is_stored() -> None:
     """Who adds one adds it to `story.py` and stores a new set."""
     newest = entries_of(SETS[-1])
-    said = [meaning_of(data) for _, data in newest]
+    said = [op for _, data in newest for batch in decode_entry(data).batches for op in batch.ops]
     within = [command for one in said if isinstance(one, Transaction) for command in one.commands]
     assert {type(one) for one in (*said, *within)} >= set(TYPES.values())
     assert len(newest) == len(ENTRIES) + len(LAST)

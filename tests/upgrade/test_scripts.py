@@ -27,9 +27,9 @@ async def take_tickets(cluster):
     return [ticket for some in await asyncio.gather(*map(caller, cluster.nodes * CALLERS)) for ticket in some]
 
 
-def cluster_before(tmp_path):
+def cluster_before(tmp_path, **settings):
     need(Path(BEFORE.python))
-    cluster = make_cluster(tmp_path)
+    cluster = make_cluster(tmp_path, **settings)
     for node in cluster.nodes:
         node.program, node.python = BEFORE
     return cluster

@@ -14,24 +14,25 @@ from tests.sim.mutants import NO_DISK
 SCRIPT = b"XLEN s\nXADD s * a 1"
 
 
-def run(home, steps):
-    while steps:
+def run(home, steps, count):
+    for _ in range(count):
         steps.pop(0)()
-    home.settle()
+        home.settle()
 
 
+@pytest.mark.usefixtures("slow_path")
 def test_a_gateways_batches_wait_for_the_second_attempt_and_keep_their_order(home, linked):
     steps = []
     home.registry.interpreter = LineInterpreter(steps.append)
     scripter, publishers, subscriber = home.connect(), [linked.connect() for _ in range(3)], linked.connect()
     subscriber.do("SUBSCRIBE s other")
     scripter.do([b"EVAL", SCRIPT, b"1", b"s"])
-    steps.pop(0)()
+    run(home, steps, 1)
     assert publishers[0].do("PUBLISH s 0") == 1
-    run(home, steps)  # a conflict
+    run(home, steps, 2)  # a conflict
     assert [publishers[1].do("PUBLISH s 1"), publishers[2].do("PUBLISH other 2")] == [[], []]
     home.advance(0.4)  # both are sent again
-    run(home, steps)
+    run(home, steps, 3)
     assert isinstance(scripter.read()[0], bytes)
     assert [each.read() for each in publishers[1:]] == [[1], [1]]
     assert [each for each in subscriber.messages() if len(each) == 1] == [b"0", b"1", b"2"]
@@ -49,6 +50,7 @@ def send_at(world, server, words, replies, times):
 
 @pytest.mark.full
 @pytest.mark.parametrize(("nodes", "workers"), [(1, 1), (3, 0)])
+@pytest.mark.usefixtures("each_path")
 def test_no_script_is_refused_beside_eight_publishers_at_a_gateway(nodes, workers):
     changes = {"nodes": nodes, "gateways": 1, "workers": workers, "publishers": 0, "turn_s": 0.0005}
     world = World(Options(1, has_faults=False, changes=NO_DISK | QUIET | changes))

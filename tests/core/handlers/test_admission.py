@@ -8,6 +8,7 @@ from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.messages import DiskFull
 from riverbus.wire.redis.table import command_of
 from tests.core.fakes import FakeNode, ask, error_text, words_of
+from tests.core.handlers.test_scripts import run_until_write
 from tests.core.line_scripts import LineInterpreter
 
 LARGE = "x" * 2000
@@ -201,9 +202,7 @@ def overtaken(client, commands, line):
     """The reply to `commands` if another client's write comes between their preparation and the log."""
     node = client.node
     client.send(*commands)
-    node.release_reads()
-    node.end_turn()
-    assert any(node.queues)
+    run_until_write(node)
     node.connect().send(*nouns(line))
     for queue in node.queues:
         queue.reverse()
@@ -212,6 +211,7 @@ def overtaken(client, commands, line):
 
 
 @pytest.mark.parametrize(("setup", "line"), [("PING", "PUBLISH b news"), ("XADD b 1 f 0", "XSETID b 9999999")])
+@pytest.mark.usefixtures("slow_path")
 def test_a_script_whose_id_was_taken_runs_again(setup, line):
     client = connect(setup)
     id_ = overtaken(client, [eval_of("INCR a", "XADD b * f 1")], line)
@@ -219,6 +219,7 @@ def test_a_script_whose_id_was_taken_runs_again(setup, line):
 
 
 @pytest.mark.parametrize("option", ["", "CLAIM 60000"])
+@pytest.mark.usefixtures("slow_path")
 def test_a_script_gets_the_entries_that_it_was_told(option):
     client = connect("XADD b 1 f 1", "XADD b 2 f 2", "XGROUP CREATE b g 0")
     read = f"XREADGROUP GROUP g {{}} COUNT 1 {option} STREAMS b >"
@@ -227,6 +228,14 @@ def test_a_script_gets_the_entries_that_it_was_told(option):
     assert ask(client, "GET a") == b"1"
 
 
+def test_at_the_leader_a_script_sees_the_ids_that_its_messages_take():
+    client = connect()
+    assert script(client, "PUBLISH b 1", "XADD b * f 2", "XTRIM b MAXLEN 1") == 1
+    assert "smaller" in error_text(script(client, "INCR a", "PUBLISH d 1", "XADD d 5 f 2"))
+    assert (ask(client, "GET a"), ask(client, "XLEN d")) == (b"1", 1), "as with any error, the earlier writes stay"
+
+
+@pytest.mark.usefixtures("slow_path")
 def test_a_script_that_publishes_to_its_own_stream():
     client = connect()
     assert script(client, "PUBLISH b 1", "XADD b * f 2", "XTRIM b MAXLEN 1", "INCR a") == 1
@@ -243,8 +252,7 @@ def test_the_shard_of_a_script_s_stream_decides():
 def test_a_conflict_in_a_later_shard_is_reported_and_the_script_is_completed():
     client = connect(shards=2)
     client.send(eval_of("XADD a * f 1", "XADD b * f 1"))
-    client.node.release_reads()
-    client.node.end_turn()
+    run_until_write(client.node)
     client.node.connect().send(*nouns("PUBLISH b news"))
     shard = client.node.shard_of(b"b")
     under_way = client.node.queues[shard].pop()
@@ -278,8 +286,7 @@ def test_below_level_6_a_script_writes_nothing_new():
     node = FakeNode(level=5)
     node.registry.interpreter = LineInterpreter()
     node.connect().send(eval_of("XADD b * f 1"))
-    node.release_reads()
-    node.end_turn()
+    run_until_write(node)
     [[noun]] = [write.commands for write in node.queues[0]]
     assert (noun.expected, noun.ignores_memory) == ((), False)
 

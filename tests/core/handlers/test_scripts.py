@@ -39,8 +39,9 @@ from riverbus.core.model.refusals import SCRIPT_KILLED
 from riverbus.core.model.rules import ChannelRule, Rules
 from riverbus.core.ports.interfaces import ScriptAborted
 from riverbus.messages import ID_MAX, ID_MIN, ErrorReply, Reply
+from riverbus.sim.scripts import Delayed
 from tests.core.fakes import FakeClient, FakeNode, error_text, publish, xadd
-from tests.core.line_scripts import as_returned, calling
+from tests.core.line_scripts import LineInterpreter, as_returned, calling
 from tests.core.shapes import several_shards
 
 Script = Callable[..., Generator[Any, Any, Reply]]
@@ -103,6 +104,26 @@ def call(name: str, *keys: bytes, arguments: tuple[bytes, ...] = (), command: st
     return Eval(name.encode(), keys, arguments, command)
 
 
+def run_some_turns(node: FakeNode) -> None:
+    """Does what `settle` does, but also ends while a paused script holds up its shard."""
+    for _ in range(6):
+        node.advance(0)
+        if any(node.queues):
+            node.commit()
+        node.release_reads()
+
+
+def run_until_write(node: FakeNode) -> None:
+    """Lets the scripts that were sent go on until they wait for the log."""
+    for _ in range(10):
+        node.advance(0)
+        if any(node.queues):
+            return
+        node.release_reads()
+    raise AssertionError("no script writes")
+
+
+@pytest.mark.usefixtures("each_path")
 def test_only_the_holder_releases_a_lock(node: FakeNode, client: FakeClient) -> None:
     with_scripts(node, release=release)
     client.do(SetString(b"lock", b"me"))
@@ -111,12 +132,12 @@ def test_only_the_holder_releases_a_lock(node: FakeNode, client: FakeClient) -> 
     assert client.do(Exists((b"lock",))) == 0
 
 
+@pytest.mark.usefixtures("slow_path")
 def test_a_script_whose_key_changes_runs_again(node: FakeNode, client: FakeClient) -> None:
     interpreter = with_scripts(node, add=add)
     other = node.connect()
     client.send(call("add", b"n"))
-    node.release_reads()
-    node.end_turn()
+    run_until_write(node)
     assert client.read() == [], "it waits for the log"
     other.send(SetString(b"n", b"10"))
     queue = node.queues[node.shard_of(b"n")]
@@ -127,6 +148,7 @@ def test_a_script_whose_key_changes_runs_again(node: FakeNode, client: FakeClien
     assert client.do(GetString(b"n")) == b"11"
 
 
+@pytest.mark.usefixtures("each_path")
 def test_scripts_of_one_node_that_change_a_key_take_turns(node: FakeNode) -> None:
     interpreter = with_scripts(node, add=add)
     clients = [node.connect() for _ in range(20)]
@@ -144,8 +166,7 @@ def test_below_level_7_a_script_whose_key_never_rests_gives_up() -> None:
     client.send(call("add", b"n"))
     shard, other = node.shard_of(b"n"), node.connect()
     for number in range(limits.SCRIPT_TRIES):
-        node.release_reads()
-        node.end_turn()
+        run_until_write(node)
         other.send(SetString(b"n", b"%d" % number))
         node.queues[shard].reverse()
         node.commit()
@@ -156,6 +177,7 @@ def test_below_level_7_a_script_whose_key_never_rests_gives_up() -> None:
     assert client.do(GetString(b"n")) == b"%d" % (limits.SCRIPT_TRIES - 1)
 
 
+@pytest.mark.usefixtures("each_path")
 def test_a_script_sees_its_own_writes_and_nobody_does_before_it_ends(node: FakeNode, client: FakeClient) -> None:
     seen: list[Reply] = []
 
@@ -168,18 +190,25 @@ def test_a_script_sees_its_own_writes_and_nobody_does_before_it_ends(node: FakeN
         yield Expire(keys[1], 1000, False)
         return id_
 
-    with_scripts(node, script=script)
+    def pause_before_expire(step: Callable[[], None]) -> None:
+        if len(seen) == 3 and not paused:
+            paused.append(step)
+        else:
+            step()
+
+    paused: list[Callable[[], None]] = []
+    node.registry.interpreter = Delayed(FakeInterpreter(script=script), pause_before_expire)
     client.do(xadd(b"sk"), SetString(b"ks", b"old"))  # both in one shard
     other = node.connect()
     client.send(call("script", b"ks", b"sk"))
-    node.release_reads()
-    node.end_turn()
+    run_some_turns(node)
     assert seen == [b"new", 5000, 2]
     other.send(GetString(b"ks"))
     node.release_reads()
     node.end_turn()
     assert other.read() == [b"old"]
     node.advance(0.05)  # the id that the script got holds, though its entry comes later
+    paused[0]()
     node.settle()
     [id_] = client.read()
     assert client.do(XRange(b"sk", ID_MIN, ID_MAX, None, False))[-1] == [id_, [b"f", b"v"]]
@@ -217,6 +246,7 @@ def test_keys_of_several_shards(node: FakeNode, client: FakeClient) -> None:
     assert sorted(client.do(Keys(b"*"))) == [b"c", b"d"]
 
 
+@pytest.mark.usefixtures("each_path")
 def test_a_script_works_in_the_database_of_its_client(node: FakeNode, client: FakeClient) -> None:
     node.finish_upgrade()
     with_scripts(node, add=add)
@@ -233,6 +263,7 @@ def test_a_script_works_in_the_database_of_its_client(node: FakeNode, client: Fa
     assert other.do(GetString(b"n")) == b"2"
 
 
+@pytest.mark.usefixtures("each_path")
 def test_a_script_may_choose_another_database(node: FakeNode, client: FakeClient) -> None:
     node.finish_upgrade()
 
@@ -256,6 +287,7 @@ def test_what_is_about_the_node_or_all_shards(node: FakeNode, client: FakeClient
     assert error_text(refused[0]) == "ERR This Redis command is not allowed from script"
 
 
+@pytest.mark.usefixtures("each_path")
 def test_a_script_can_not_wait_for_a_message(node: FakeNode, client: FakeClient) -> None:
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         return (yield XRead(keys, (None,), None, 0))
@@ -277,7 +309,7 @@ def test_a_script_has_a_bound_of_work(node: FakeNode, client: FakeClient, monkey
     assert error_text(client.do(call("script", b"k"))).startswith("ERR a script can do as much work")
 
 
-def test_scripts_with_too_much_work_for_a_batch_run_alone(node: FakeNode, client: FakeClient) -> None:
+def test_scripts_with_too_much_work_for_a_draft_succeed(node: FakeNode, client: FakeClient) -> None:
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         yield SetString(b"k", b"v")
         return (yield Del((b"k",) * limits.SHORT_WORK_MAX))
@@ -310,6 +342,7 @@ def test_a_script_gets_no_larger_reply_than_a_client_does(node: FakeNode, client
     assert "too large" in error_text(client.do(call("script")))
 
 
+@pytest.mark.usefixtures("each_path")
 def test_a_script_succeeds_though_the_replies_of_its_writes_are_too_large_together(
     node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -327,6 +360,7 @@ def test_a_script_succeeds_though_the_replies_of_its_writes_are_too_large_togeth
 def test_commands_without_keys_are_work_too(
     node: FakeNode, client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("riverbus.limits.DRAFT_WORK", 10)
     monkeypatch.setattr("riverbus.limits.SCRIPT_WORK_MAX", 10)
     monkeypatch.setattr("riverbus.limits.OLD_SCRIPT_WORK_MAX", 10)
 
@@ -418,6 +452,7 @@ def test_a_script_that_was_run_is_known_to_the_others(nodes: list[FakeNode]) -> 
     assert second.do(call(sha1(b"add").hexdigest(), b"n", command="evalsha")) == 1
 
 
+@pytest.mark.usefixtures("each_path")
 def test_what_a_script_did_before_an_error_stays(node: FakeNode, client: FakeClient) -> None:
     def script(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
         yield SetString(keys[0], b"1")
@@ -428,19 +463,20 @@ def test_what_a_script_did_before_an_error_stays(node: FakeNode, client: FakeCli
     assert client.do(GetString(b"k")) == b"1"
 
 
+@pytest.mark.usefixtures("each_path")
 def test_killing_a_script(node: FakeNode, client: FakeClient) -> None:
-    def add_twice(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
-        yield SetString(b"killed", b"1")
-        return (yield Keys(b"*"))
-
-    with_scripts(node, add=add_twice)
+    steps: list[Callable[[], None]] = []
+    node.registry.interpreter = LineInterpreter(steps.append)
     assert error_text(client.do(ScriptKill())) == "NOTBUSY No scripts in execution right now."
     other = node.connect()
-    other.send(call("add"))
-    node.release_reads()  # it starts, and waits for another read
-    assert client.do(ScriptKill()) == b"OK"
-    assert error_text(other.read()[0]) == "ERR killed"
-    node.settle()
+    other.send(call("SET killed 1\nGET killed", b"killed"))
+    run_some_turns(node)
+    steps.pop()()
+    run_some_turns(node)
+    client.send(ScriptKill())
+    steps.pop()()
+    assert client.do() == b"OK"
+    assert error_text(other.do()) == SCRIPT_KILLED.text
     assert client.do(Exists((b"killed",))) == 0
 
 

@@ -4,12 +4,15 @@ from functools import partial
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus.core.handlers.scripting import forwarding
+from riverbus.core.handlers.scripting import sending
+from riverbus.core.loop.cold_reads import Gate, waiting_for
 from riverbus.core.model.levels import LEVEL
-from riverbus.messages import ErrorReply
-from riverbus.messages.peer import ScriptOutcome, ScriptRequest
+from riverbus.core.model.refusals import SCRIPT_KILLED
+from riverbus.core.ports.interfaces import ScriptAborted
+from riverbus.messages.peer import CheckedForward, Forward, RaftMessage, ScriptOutcome, ScriptRequest
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.network import SimLinks
 from riverbus.sim.swarm import Weather, Window
@@ -18,38 +21,57 @@ from tests.core.line_scripts import LineInterpreter
 from tests.sim.gateway_mutants import QUIET
 from tests.sim.mutants import NO_DISK
 
+SLICE_S = 0.02
+
 
 class Counting(LineInterpreter):
-    """It never ends a script with the line WAIT, until that is stopped."""
+    """Counts its runs. The line `SLEEP seconds` keeps a script running for so long, unless it is stopped."""
 
-    def __init__(self):
+    def __init__(self, node):
         super().__init__()
-        self.runs, self.waiting = 0, []
+        self.runs, self.slept_s = 0, 0.0
+        self._node, self._sleeping = node, []
 
     def run(self, script, caller):
         self.runs += 1
-        if script.text == b"WAIT":
-            self.waiting.append(caller)
-        else:
-            super().run(script, caller)
+        for line in script.text.splitlines():
+            if line.startswith(b"SLEEP"):
+                yield from self._sleep(float(line.split()[1]))
+                continue
+            reply = yield from super().run(replace(script, text=line), caller)
+        return reply
+
+    def _sleep(self, seconds):
+        self._sleeping.append(run := object())
+        try:
+            for _ in range(round(seconds / SLICE_S)):
+                gate = Gate(is_closed=True)
+                self._node.clock.after(SLICE_S, partial(self._node.on_client_bytes, gate.open))
+                yield from waiting_for(gate)
+                self.slept_s += SLICE_S
+                if run not in self._sleeping:
+                    raise ScriptAborted(SCRIPT_KILLED)
+                yield 0  # as Lua pauses
+        finally:
+            self._sleeping = [each for each in self._sleeping if each is not run]
 
     def stop(self):
-        waiting, self.waiting = self.waiting, []
-        for caller in waiting:
-            caller.stopped(ErrorReply("ERR killed"))
-        return bool(waiting)
+        sleeping, self._sleeping = self._sleeping, []
+        return bool(sleeping)
 
 
 class Cluster:
-    def __init__(self, shards=1):
-        changes = {"nodes": 3, "shards": shards, "gateways": 0, "workers": 0, "has_upgrade": False, "wait_s": 10.0}
+    def __init__(self, shards=1, gateways=0):
+        changes = {"nodes": 3, "shards": shards, "gateways": gateways, "workers": 0, "has_upgrade": False}
+        changes |= {"wait_s": 10.0, "has_small_drafts": False, "dropped_drafts": 0.0, "has_tight_feeds": False}
         changes |= {"has_operator": False, "weather": Weather(), "window": Window()}
         self.world = world = World(Options(1, has_faults=False, changes=NO_DISK | QUIET | changes))
         world.begin()
         self.run(1.0)
         self.leader = world.leader_of(world.shard_of("n"), world.nodes)
         self.follower, self.other = [node for node in world.nodes if node is not self.leader]
-        self.interpreters = {node: Counting() for node in (self.leader, self.follower, self.other)}
+        self.gateway = world.gateways[0] if gateways else None
+        self.interpreters = {node: Counting(node) for node in (self.leader, self.follower, self.other)}
         for node, interpreter in self.interpreters.items():
             node.engine.registry.interpreter = interpreter
 
@@ -79,6 +101,7 @@ def script(*lines):
 
 
 COUNT, READ = script("INCR n"), script("GET n")
+ENDLESS = script("INCR n", "SLEEP 60")
 
 
 @pytest.fixture
@@ -131,14 +154,39 @@ def test_a_blocked_client_is_served_before_the_pusher_s_next_script(cluster):
     assert cluster.runs == [1, 0, 0]
 
 
-def test_a_slow_script_holds_up_no_read_and_writes_only_for_one_round(cluster):
-    cluster.send(cluster.leader, script("WAIT"))
+def test_a_slow_script_holds_up_no_read_and_writes_only_until_its_draft_is_overdue(cluster):
+    cluster.send(cluster.leader, ENDLESS)
     assert cluster.run(1.0, lambda: cluster.runs[0])
     written, read = cluster.send(cluster.leader, ("INCR", "n")), cluster.send(cluster.leader, ("GET", "n"))
-    cluster.run(limits.SCRIPT_ROUND_S * 0.8)
+    cluster.run(limits.DRAFT_OVERDUE_S * 0.8)
     assert (written, read) == ([], [None])
-    cluster.run(limits.SCRIPT_ROUND_S)
+    cluster.run(limits.DRAFT_OVERDUE_S * 0.5)
     assert written == [1]
+
+
+@pytest.mark.parametrize(
+    ("scripter", "pusher", "push"),
+    [
+        ("leader", "follower", ("RPUSH", "n", "job")),
+        ("follower", "other", script("RPUSH n job")),
+        ("gateway", "gateway", ("RPUSH", "n", "job")),
+        pytest.param("follower", "follower", ("EVAL", "RPUSH n job", "0"), marks=pytest.mark.variation),
+        pytest.param("follower", "gateway", script("RPUSH n job"), marks=pytest.mark.variation),
+        pytest.param("leader", "other", script("DBSIZE", "RPUSH n job"), marks=pytest.mark.variation),
+    ],
+)
+def test_a_script_of_5_s_on_a_busy_list_ends_and_takes_effect_once(scripter, pusher, push):
+    cluster = Cluster(gateways=int("gateway" in (scripter, pusher)))
+    replies = cluster.send(getattr(cluster, scripter), script("RPUSH n first", "SLEEP 5", "RPUSH n last"))
+    pushed = []
+    for _ in range(32):
+        pushed.append(cluster.send(getattr(cluster, pusher), push))
+        cluster.run(0.2)
+    [length] = replies
+    [items] = cluster.do(cluster.leader, ("LRANGE", "n", "0", "-1"))
+    assert items == [b"job"] * (length - 2) + [b"first", b"last"] + [b"job"] * (34 - length)
+    assert sorted([length - 1, length, *[each for [each] in pushed]]) == list(range(1, 35))
+    assert sum(each.slept_s for each in cluster.interpreters.values()) < 6
 
 
 def test_a_script_has_the_database_and_the_protocol_of_its_client(cluster):
@@ -151,10 +199,10 @@ def test_a_script_has_the_database_and_the_protocol_of_its_client(cluster):
     assert cluster.runs == [3, 0, 0]
 
 
-def test_a_script_that_only_reads_is_not_logged(cluster):
+def test_a_read_only_script_is_not_logged(cluster):
     cluster.do(cluster.leader, ("SET", "n", "1"))
     before = cluster.leader.engine.shards[0].replica.applied_index
-    assert cluster.do(cluster.follower, READ) == [b"1"]
+    assert cluster.do(cluster.follower, ("EVAL_RO", *READ[1:])) == [b"1"]
     assert cluster.leader.engine.shards[0].replica.applied_index == before
 
 
@@ -182,14 +230,14 @@ def test_a_script_that_was_lost_with_its_leader_is_sent_again(cluster, comes_bac
     assert cluster.do(cluster.other, ("GET", "n")) == [b"2"]
 
 
-@pytest.mark.parametrize(("lost", "words"), [(ScriptRequest, COUNT), (ScriptOutcome, READ), (None, COUNT)])
+@pytest.mark.parametrize(("lost", "words"), [((Forward, CheckedForward), COUNT), ((RaftMessage,), READ), ((), COUNT)])
 def test_a_lost_link_neither_loses_a_script_nor_repeats_it(cluster, monkeypatch, lost, words):
     send = SimLinks.send
     cluster.do(cluster.leader, ("SET", "n", "1"))
     with monkeypatch.context() as patched:
-        patched.setattr(SimLinks, "send", lambda links, peer, it: type(it) is lost or send(links, peer, it))
+        patched.setattr(SimLinks, "send", lambda links, peer, it: type(it) in lost or send(links, peer, it))
         replies = cluster.send(cluster.follower, words)
-        cluster.run(0.1, lambda: lost is None and cluster.runs[0])
+        cluster.run(0.1, lambda: not lost and cluster.runs[0])
     assert replies == []
     cluster.follower.on_peer_up(cluster.leader.id)
     cluster.run(0.5)
@@ -198,7 +246,7 @@ def test_a_lost_link_neither_loses_a_script_nor_repeats_it(cluster, monkeypatch,
 
 
 def test_without_a_majority_the_outcome_is_soon_unknown(cluster):
-    replies = cluster.send(cluster.follower, script("WAIT"))
+    replies = cluster.send(cluster.follower, ENDLESS)
     assert cluster.run(1.0, lambda: cluster.runs[0])
     cluster.world.network.cut(cluster.world.network.ways_of([cluster.follower.id]))
     assert cluster.run(limits.FAILOVER_WAIT_S / 2, lambda: replies)
@@ -239,27 +287,63 @@ def test_a_follower_that_has_missed_a_change_of_its_user_can_not_write(cluster):
     assert cluster.do(cluster.leader, ("GET", "n")) == [None]
 
 
-def test_script_kill_reaches_the_leader_and_spares_the_rest_of_the_pipeline(cluster):
-    replies = cluster.send(cluster.follower, COUNT, script("WAIT"), COUNT)
-    cluster.run(0.2)
-    assert cluster.do(cluster.follower, ("SCRIPT", "KILL")) == [b"OK"]
+@pytest.mark.parametrize(("after_s", "runs_at_follower"), [(0.1, 0), (0.5, 1)], ids=["draft", "slow path"])
+@pytest.mark.parametrize("killer", ["follower", "other"])
+def test_script_kill_reaches_any_node_and_spares_the_rest_of_the_pipeline(cluster, killer, after_s, runs_at_follower):
+    replies = cluster.send(cluster.follower, COUNT, ENDLESS, COUNT)
+    cluster.run(after_s)
+    assert cluster.do(getattr(cluster, killer), ("SCRIPT", "KILL")) == [b"OK"]
     cluster.run(0.5)
-    assert list(map(str, replies)) == ["1", "ERR killed", "2"]
+    assert list(map(str, replies)) == ["1", SCRIPT_KILLED.text, "2"]
+    assert cluster.runs[1] == runs_at_follower
 
 
 def test_during_an_upgrade_scripts_run_at_their_own_nodes(cluster, monkeypatch):
-    monkeypatch.setattr(forwarding, "FORWARDED_SCRIPTS", LEVEL + 1)
+    monkeypatch.setattr(sending, "DRAFTS", LEVEL + 1)
     replies = [cluster.send(node, COUNT) for node in cluster.world.nodes]
     cluster.run(1.0)
     assert sorted(replies) == [[1], [2], [3]]
     assert all(cluster.runs)
 
 
-@pytest.mark.parametrize("body", [b"", b"\x95\x01\xa1a\x93\x00\x00\xc4\x00\x02\x91\x95\xc4\x00\x90\x90\xa0\xcc\xff"])
-def test_a_malformed_request_is_counted_and_ignored(cluster, body):
-    engine = cluster.leader.engine
-    cluster.leader.on_messages(cluster.follower.id, [ScriptRequest(0, engine.shards[0].replica.term, 1, 1, 1, body)])
-    assert (engine.bad_messages, cluster.runs) == (1, [0, 0, 0])
+@pytest.mark.parametrize(
+    ("receiver", "terms_ago", "is_answered"), [("leader", 0, True), ("leader", 1, False), ("other", 0, False)]
+)
+def test_only_the_leader_of_its_term_sends_an_old_peer_s_request_back(
+    cluster, monkeypatch, receiver, terms_ago, is_answered
+):
+    node, sent = getattr(cluster, receiver), []
+    monkeypatch.setattr(SimLinks, "send", lambda _, peer, message: sent.append((peer, message)))
+    term = node.engine.shards[0].replica.term - terms_ago
+    node.on_messages(cluster.follower.id, [ScriptRequest(0, term, 5, 7, 1, b"any body")])
+    outcomes = [each for each in sent if type(each[1]) is ScriptOutcome]
+    assert outcomes == [(cluster.follower.id, ScriptOutcome(0, 5, 7, b"\x90"))] * is_answered
+    assert cluster.runs == [0, 0, 0]
+
+
+def test_a_leader_that_lacks_a_script_gets_its_source(cluster):
+    digest = cluster.follower.engine.registry.scripts.learn(b"INCR n").decode()
+    assert cluster.do(cluster.follower, *[("EVALSHA", digest, "1", "n")] * 2) == [1, 2]
+    assert cluster.runs == [2, 0, 0]
+
+
+def test_a_leader_that_knows_other_rights_of_the_user_sends_the_script_back(cluster):
+    cluster.leader.engine.registry.scripting.user_stamps.of = lambda _: (0, 0, b"other rights")
+    assert cluster.do(cluster.follower, COUNT) == [1]
+    assert cluster.runs == [0, 1, 0]
+
+
+@pytest.mark.parametrize("sleep_s", [0, 0.1], ids=["proposed", "running"])
+def test_a_deposed_leader_installs_nothing_of_its_draft(cluster, sleep_s):
+    network = cluster.world.network
+    late = cluster.send(cluster.leader, script(f"SLEEP {sleep_s}", "RPUSH n late"))
+    assert cluster.run(1.0, lambda: cluster.runs[0])
+    network.cut(ways := network.ways_of([cluster.leader.id]))
+    assert cluster.do(cluster.follower, script("RPUSH n early")) == [1]
+    network.mend(ways)
+    assert cluster.run(5.0, lambda: late)
+    lists = [cluster.do(node, ("LRANGE", "n", "0", "-1")) for node in cluster.world.nodes]
+    assert (late, lists) == ([2], [[[b"early", b"late"]]] * 3)
 
 
 def scripts_in(cluster, nodes, seconds):

@@ -7,19 +7,17 @@ import random
 from collections.abc import Generator
 from functools import partial
 from typing import Any
-from unittest.mock import patch
 
 import pytest
-from riverbus.core.handlers.scripting.batches import ScriptBatch
 
 from riverbus import limits
 from riverbus.commands import Eval, GetString
-from riverbus.core.handlers.scripting.attempts import Attempt
-from riverbus.core.state import rehearsal
+from riverbus.core.loop.cold_reads import Gate, waiting_for
+from riverbus.core.state.drafts import draft
 from riverbus.messages import NotAccepted, Reply
 from tests.core.fakes import FakeClient, FakeNode, ask, error_text
 from tests.core.handlers.test_admission import LARGE, connect, eval_of, fill, nouns, overtaken
-from tests.core.handlers.test_scripts import add, call, with_scripts
+from tests.core.handlers.test_scripts import call, run_some_turns, run_until_write, with_scripts
 from tests.core.line_scripts import LineInterpreter
 from tests.core.seeds import seeds
 from tests.core.shapes import newest_level
@@ -29,13 +27,16 @@ def read(keys: Any, arguments: Any) -> Generator[Any, Any, Reply]:
     return (yield GetString(keys[0]))
 
 
+@pytest.mark.usefixtures("slow_path")
 def test_a_script_whose_shard_can_t_be_read_yet_holds_up_no_other(node: FakeNode, client: FakeClient) -> None:
     with_scripts(node, read=read)
     node.connect().send(call("read", b"key"))
-    assert not node.registry.interpreter.callers
+    node.advance(0)
+    assert node.waiting_reads.pop()
     assert client.do(call("read", b"other")) is None
 
 
+@pytest.mark.usefixtures("each_path")
 def test_without_a_majority_a_script_is_refused_as_soon_as_a_write(node: FakeNode, client: FakeClient) -> None:
     with_scripts(node, read=read)
     node.refusal = NotAccepted("no majority")
@@ -51,7 +52,8 @@ def test_pipelined_scripts_share_a_commit_and_other_commands_wait_for_them():
 
 
 @pytest.mark.parametrize("line", [f"SET b {LARGE}", "PUBLISH small 12345"], ids=["by the shard", "by the node"])
-def test_a_script_that_is_refused_leaves_no_trace_in_its_batch(line):
+@pytest.mark.usefixtures("each_path")
+def test_a_script_that_is_refused_leaves_no_trace_among_its_neighbours(line):
     client = connect("SET a 0")
     fill(client, room=1000)
     before, refused, after = client.do(eval_of("INCR a"), eval_of("INCR a", line), eval_of("INCR a"))
@@ -59,15 +61,17 @@ def test_a_script_that_is_refused_leaves_no_trace_in_its_batch(line):
     assert isinstance(refused, Exception)
 
 
+@pytest.mark.usefixtures("slow_path")
 def test_a_script_that_has_read_a_group_conflicts_with_its_consumers():
     client = connect("XADD b 1 f 1", "XGROUP CREATE b g 0")
     assert overtaken(client, [eval_of("INCR a", "XPENDING b g")], "XREADGROUP GROUP g ann STREAMS b >")[0] == 1
 
 
+@pytest.mark.usefixtures("slow_path")
 def test_a_script_claims_no_entry_that_became_idle_before_its_commit():
     client = connect("XADD b 1 f 1", "XGROUP CREATE b g 0", "XREADGROUP GROUP g ann STREAMS b >")
     client.send(eval_of("XCLAIM b g bob 100 1 JUSTID"))
-    client.node.release_reads()
+    run_until_write(client.node)
     client.node.advance(0.2)
     client.node.settle()
     assert client.read() == [[]]
@@ -75,13 +79,15 @@ def test_a_script_claims_no_entry_that_became_idle_before_its_commit():
 
 
 @pytest.mark.parametrize("line", ["XLEN b", "XREVRANGE b + - COUNT 1", "XTRIM b MAXLEN 1"])
+@pytest.mark.usefixtures("slow_path")
 def test_a_script_that_uses_no_group_does_not_conflict_with_consumers(line, monkeypatch):
     client = connect("XADD b 1 f 1", "XGROUP CREATE b g 0")
-    monkeypatch.delattr(ScriptBatch, "conflicted")
+    monkeypatch.setattr(limits, "SCRIPT_TRIES", 1)
     overtaken(client, [eval_of("XADD b 2 f 2", line)], "XREADGROUP GROUP g ann STREAMS b >")
     assert ask(client, "XRANGE b 2 2") == [[b"2-0", [b"f", b"2"]]]
 
 
+@pytest.mark.usefixtures("each_path")
 def test_a_script_may_use_any_number_of_groups():
     client = connect("XADD b 1 f 1", *[f"XGROUP CREATE b {group} 0" for group in range(8)])
     reads = [f"XREADGROUP GROUP {group} ann STREAMS b >" for group in range(8)]
@@ -116,93 +122,89 @@ def test_pipelined_scripts_that_publish_to_one_of_their_keys_share_a_commit():
 
 
 @pytest.mark.parametrize("lines", [["GET a"], ["GET a", "XLEN a"], ["INCR a", "PUBLISH small 12345"]])
+@pytest.mark.usefixtures("slow_path")
 def test_a_script_that_only_reads_or_fails_waits_for_a_read_index(lines):
     client = connect("SET a 1")
     client.send(eval_of(*lines))
-    client.node.end_turn()
-    assert (client.read(), client.node.queues) == ([], [[]])
+    client.node.advance(0)
+    assert (client.read(), client.node.queues, len(client.node.waiting_reads)) == ([], [[]], 1)
     client.node.settle()
     assert len(client.read()) == 1
 
 
-def test_a_script_that_has_only_read_runs_again_if_the_read_index_brings_a_change():
+@pytest.mark.usefixtures("each_path")
+def test_a_script_that_only_reads_sees_what_was_committed_while_it_waited():
     client = connect("SET a 1")
     client.node.connect().send(*nouns("SET a 2"))
     client.send(eval_of("GET a"))
-    client.node.commit()
+    client.node.advance(0)
+    client.node.commit(most=1)
     assert client.do() == b"2"
 
 
+@pytest.mark.usefixtures("each_path")
 def test_a_script_that_only_reads_is_not_starved_by_writes_and_later_scripts():
     client, runs = connect("SET a 0"), 0
     client.send(eval_of("GET a"))
     while not client.read() and (runs := runs + 1) < 10:
         client.node.connect().send(eval_of("GET a"))
         client.node.connect().send(*nouns("INCR a"))
+        client.node.advance(0)
         client.node.commit()
         client.node.release_reads()
         client.node.end_turn()
     assert runs < 4
 
 
+@pytest.mark.usefixtures("each_path")
 def test_scripts_that_share_a_commit_are_judged_again_if_their_rights_change_before_it():
     admin = connect("ACL SETUSER ann on nopass ~* +@all")
     node, client = admin.node, admin.node.connect()
     ask(client, "AUTH ann x")
     admin.send(*nouns("ACL SETUSER ann -incr"))
     client.send(eval_of("INCR a"), eval_of("INCR a"))
+    node.advance(0)
     node.commit(most=1)
     assert [error_text(reply)[:6] for reply in client.do()] == ["NOPERM"] * 2
 
 
 @pytest.mark.parametrize("at", range(3))
-@newest_level
-def test_a_script_that_pauses_holds_up_other_keys_only_for_a_short_time(node, at):
-    def slow(keys, arguments):
-        for command in nouns("INCR e", "GET slow", "INCR e"):
-            reply = yield command
-        return reply
+def test_a_script_that_pauses_holds_up_other_keys_only_for_a_short_time(at):
+    class Pausing(LineInterpreter):
+        def run(self, script, caller):
+            reply = yield from super().run(script, caller)
+            if script.call.keys == (b"e",):
+                yield from waiting_for(gate)
+            return reply
 
-    def call_later(caller, command, answer):
-        if command == GetString(b"slow") and is_paused:
-            paused.append(partial(real_call, caller, command, answer))
-        else:
-            real_call(caller, command, answer)
-
-    with_scripts(node, slow=slow, add=add)
-    real_call, paused, is_paused = Attempt.call, [], True
-    scripts = [call("add", b"a"), call("add", b"a")]
-    scripts.insert(at, call("slow", b"e"))
+    node, gate = FakeNode(), Gate(is_closed=True)
+    node.registry.interpreter = Pausing()
+    scripts = [call("INCR a", b"a"), call("INCR a", b"a")]
+    scripts.insert(at, call("INCR e\nINCR e", b"e"))
     clients = [node.connect() for _ in range(4)]
-    with patch.object(Attempt, "call", call_later):
-        for client, script in zip(clients, scripts, strict=False):
-            client.session.handle([script])
-        node.settle()
-        clients[3].send(call("add", b"i"))
-        node.advance(limits.SCRIPT_PATIENCE_S)
-        node.settle()
-        slow_client = clients.pop(at)
-        assert [client.read() for client in (slow_client, *clients)] == [[], [1], [2], [1]]
-        is_paused = False
-        for step in paused:
-            step()
-        node.settle()
-    assert slow_client.read() == [2]
+    for client, script in zip(clients, scripts, strict=False):
+        client.session.handle([script])
+    run_some_turns(node)
+    clients[3].send(call("INCR i", b"i"))
+    node.advance(limits.DRAFT_OVERDUE_S)
+    node.settle()
+    slow_client = clients.pop(at)
+    assert [client.read() for client in (slow_client, *clients)] == [[], [1], [2], [1]]
+    gate.open()
+    assert slow_client.do() == 2
 
 
+@pytest.mark.usefixtures("each_path")
 def test_a_long_script_replays_only_a_few_writes_when_it_needs_more_of_a_stream(monkeypatch):
     def count(write, *given):
-        rehearsed.append(given)
+        executed.append(given)
         return write(*given)
 
-    client, rehearsed, steps = connect("XADD b * f 1", memory=10**9), [], []
-    monkeypatch.setattr(rehearsal, "WRITES", {kind: partial(count, it) for kind, it in rehearsal.WRITES.items()})
-    client.node.registry.interpreter = LineInterpreter(steps.append)
-    client.send(eval_of(*["XADD b * f 1", "INCR a"] * 500, *[f"XACK b {group} 1" for group in range(8)], "XLEN b"))
-    while steps:
-        steps.pop()()
-    assert client.do() == 501
-    assert len(rehearsed) < 1100
+    client, executed = connect("XADD b * f 1", memory=10**9), []
+    monkeypatch.setattr(draft, "_REPLAYED_MAX", 32)
+    monkeypatch.setattr(draft, "_LOG_WRITES", {kind: partial(count, it) for kind, it in draft._LOG_WRITES.items()})
+    assert client.do(eval_of(*["XADD b * f 1"] * 300, *[f"XACK b {group} 1" for group in range(8)], "XLEN b")) == 301
+    assert 300 < len(executed) < 400
 
 
 @pytest.mark.parametrize(("reads", "is_refused"), [(1, False), (200, True)])
@@ -210,12 +212,14 @@ def test_a_long_script_replays_only_a_few_writes_when_it_needs_more_of_a_stream(
     ("add_", "read_"), [("RPUSH a", "LRANGE b 0 -1"), ("HSET a", "HGETALL b"), ("ZADD a", "ZRANGE b 0 9999 BYSCORE")]
 )
 def test_the_work_of_a_read_counts_what_the_script_has_added(monkeypatch, add_, read_, reads, is_refused):
+    monkeypatch.setattr(limits, "DRAFT_WORK", 2000)
     monkeypatch.setattr(limits, "SCRIPT_WORK_MAX", 2000)
     pairs = "".join(f" {number} {number}" for number in range(1000))
     reply = connect(memory=10**9).do(eval_of(add_ + pairs, "RENAME a b", *[read_] * reads, "EXISTS b"))
     assert "as much work" in error_text(reply) if is_refused else reply == 1
 
 
+@newest_level
 def test_scripts_that_add_and_publish_to_one_name_share_a_commit(node, client):
     def announce(keys, arguments):
         id_ = yield from commands("XADD b MAXLEN ~ 500 * f 1")
@@ -238,7 +242,7 @@ def test_scripts_that_add_and_publish_to_one_name_share_a_commit(node, client):
 
 
 @pytest.mark.parametrize("seed", seeds(10))
-def test_no_script_notices_that_publishes_come_last(seed):
+def test_scripts_that_publish_have_the_same_results_together_as_one_by_one(seed):
     dice = random.Random(seed)
     rare = ["XLEN b", "DEL b", "EXPIRE b 0", "SET b 1", "RENAME b a", "XADD b MAXLEN 2 * f 1", "XTRIM b MAXLEN 3"]
     lines = [*rare, *["XADD b * f 1\nPUBLISH b 1", "PUBLISH b 2", "EXPIRE b 60"] * 4]
@@ -252,7 +256,8 @@ def test_no_script_notices_that_publishes_come_last(seed):
 
 
 @pytest.mark.parametrize("steps_before", range(6))
-def test_a_batch_outlives_the_connection_of_its_first_script(steps_before):
+@pytest.mark.usefixtures("each_path")
+def test_a_script_outlives_the_connection_of_the_one_before_it(steps_before):
     gone, steps = connect(), []
     node, client = gone.node, gone.node.connect()
     node.registry.interpreter = LineInterpreter(steps.append)
@@ -262,7 +267,7 @@ def test_a_batch_outlives_the_connection_of_its_first_script(steps_before):
         if number == steps_before:
             gone.disconnect()
             node.advance(2)
-        node.settle()
+        run_some_turns(node)
         if steps:
             steps.pop(0)()
     assert not hasattr(gone.session, "pipeline")
@@ -270,6 +275,7 @@ def test_a_batch_outlives_the_connection_of_its_first_script(steps_before):
     assert ask(client, "GET b") == b"1"
 
 
+@pytest.mark.usefixtures("each_path")
 def test_scripts_leave_no_reference_cycles():
     client = connect("XADD b 1 f 1", "XGROUP CREATE b g 0")
     scripts = [eval_of("INCR a", line) for line in ("XACK b g 1", "DBSIZE", "PUBLISH small 12345", "DEL b")]
@@ -301,10 +307,13 @@ def test_any_interleaving_of_a_pipeline_has_the_results_of_its_order(seed, shard
     serial, client = (connect(shards=shards, memory=10**9) for _ in range(2))
     client.node.registry.interpreter = LineInterpreter(steps.append)
     client.send(*scripts)
+    for _ in range(1000):
+        if client.session.pipeline.execution is None:
+            break
+        run_some_turns(client.node)
+        if steps:
+            steps.pop(dice.randrange(len(steps)))()
     client.node.settle()
-    while steps:
-        steps.pop(dice.randrange(len(steps)))()
-        client.node.settle()
     assert list(map(repr, client.read())) == [repr(serial.do(script)) for script in scripts]
     reads = nouns("MGET a b c d", *[f"XRANGE s{key} - +" for key in "abcd"])
     assert client.do(*reads) == serial.do(*reads)

@@ -1,20 +1,20 @@
-"""Commands that are tried out: they answer as they will in the log, and change nothing."""
+"""Commands on a draft answer as they will in the log, and change nothing. Stamps notice every change."""
 
 from __future__ import annotations
 
 import random
 
 import pytest
-from riverbus.core.state.rehearsal import Rehearsal, stamp_of
 
 from riverbus.commands import Erase, FlushAll, FlushDatabase, PublishOnce, Transaction, XInfoStream, touched_by
 from riverbus.core.model.levels import LEVEL
+from riverbus.core.state.drafts.draft import Draft
+from riverbus.core.state.drafts.stamps import stamp_of
 from riverbus.core.state.entries import encode_entry
 from riverbus.core.state.execute import query
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.replies import Deferred
 from tests.core.seeds import seeds
 from tests.core.state import traffic
 from tests.core.state.batches import BatchBuilder, results_in
@@ -27,11 +27,11 @@ _NOT_IN_SCRIPTS = (Erase, FlushAll, FlushDatabase, PublishOnce, Transaction)
 @pytest.mark.sampled
 @pytest.mark.parametrize("has_snapshots", [False, True])
 @pytest.mark.parametrize("seed", seeds(8))
-def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
+def test_a_draft_answers_as_the_log_will_and_changes_nothing(
     seed: int, has_snapshots: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("riverbus.core.state.keys.key.BLOCK_ENTRIES", 8)
-    monkeypatch.setattr(traffic, "some_settings", lambda dice: [])  # memory has no limit in a rehearsal
+    monkeypatch.setattr(traffic, "some_settings", lambda dice: [])  # memory has no limit in this draft
     dice = random.Random(seed)
     machine, at_ms = StateMachine(RULES), START_MS
 
@@ -54,11 +54,9 @@ def test_a_rehearsal_answers_as_the_log_will_and_changes_nothing(
             if touched_by(noun) and not isinstance(noun, _NOT_IN_SCRIPTS):
                 script.append(noun)
         at_ms += 1
-        rehearsal = Rehearsal(lambda _: machine.keyspace, at_ms)
-        said = []
-        for noun in script:
-            outcome = rehearsal.execute(noun, touched_by(noun))
-            said.append(plain(outcome.render() if isinstance(outcome, Deferred) else outcome))
+        draft = Draft(machine.keyspace)
+        draft.base_on(machine.keyspace, at_ms)
+        said = [plain(draft.run(noun, touched_by(noun))) for noun in script]
         machine.invariants()
         assert visible(machine) == before
         builder = BatchBuilder(1)
