@@ -98,7 +98,7 @@ def a_full_draft_leaves_scripts_to_the_next(stage):
 
 def a_script_uses_a_key_of_another_shard(stage):
     stage.begin("nodes=3 shards=2")
-    other = next(name for name in "abcdefgh" if stage.world.shard_of(name) != stage.world.shard_of("k"))
+    other = stage.key_beside("k")
     expect(stage.play(f"ann: {script('INCR k', f'INCR {other}')}; GET {other}"), "1 1")
 
 

@@ -36,6 +36,10 @@ class Stage:
             expect(self.world.observed(), [])
         return " ".join(line.removeprefix("(integer) ") for line in lines if not line.startswith("(after"))
 
+    def key_beside(self, key):
+        """Returns a key of another shard."""
+        return next(name for name in "abcdefgh" if self.world.shard_of(name) != self.world.shard_of(key))
+
     def slow_down_commits(self):
         self.play(*[f"disk {node.id} slow" for node in self.world.nodes])
 

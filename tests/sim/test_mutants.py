@@ -41,3 +41,10 @@ def test_the_search_replaces_only_the_runs_that_miss_and_takes_no_other_checker(
     assert mutant_seeds.main(["misnamed", "--seeds", "1"]) == 1
     assert "misnamed" not in load()
     assert "misnamed: NOT FOUND by E7" in capsys.readouterr().out
+
+
+def test_every_seeded_bug_patches_code_that_exists():
+    for mutant in ALL.values():
+        with mutant.plant():  # raises AttributeError otherwise
+            pass
+    assert load().keys() == ALL.keys(), ADVICE

@@ -5,8 +5,9 @@ import pytest
 from tests.sim import script_stories
 from tests.sim.script_mutants import SCRIPT_MUTANTS
 from tests.sim.stories import Broken, Stage
+from tests.sim.transaction_mutants import DIRECTED_MUTANTS
 
-STORY_OF = SCRIPT_MUTANTS
+STORY_OF = SCRIPT_MUTANTS | DIRECTED_MUTANTS
 STORIES = [
     *dict.fromkeys(STORY_OF.values()),
     script_stories.a_lone_node_was_screening_an_empty_entry,

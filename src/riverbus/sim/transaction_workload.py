@@ -4,7 +4,7 @@ Each operation makes three new keys of one shard, and then the client counts the
 effect. The second is large, so where memory is short, that is where it runs out. The third is mostly a stream, to whose
 name a rival publishes meanwhile.
 Some transactions watch a missing name. Before their MULTI a key comes and goes: that one, or another of its partition.
-While they count, all clients also contend for one counter, by pipelines of scripts and plain writes.
+While they count, all clients also contend for one counter, by pipelines of scripts, plain writes and WATCH.
 Where transactions are applied in steps, an onlooker counts the keys again and again while they are made.
 """
 
@@ -29,6 +29,7 @@ from riverbus.sim.scripts import script_calling
 _PAUSE_S = (0.0, 0.2)
 _LARGE_BYTES = 16_000  # some twenty operations fill a shard whose memory is short
 _POLLS, _POLLS_S = 6, 0.04
+_RIVAL_S = 0.08  # about as long as a pipeline of contenders takes
 _KEPT_MAX = 100  # operations whose keys are not deleted yet
 _COUNT = [b"XADD {busy}log MAXLEN 5 * f 1".split(), b"INCR {busy}count".split()]
 CONTENDERS = (
@@ -68,6 +69,8 @@ class Transactor(Asking):
             for words in self.random.choices(CONTENDERS, k=self.random.randrange(4)):
                 self.ask(self._on_ticket, words)
                 self._rival.maybe_send(*CONTENDERS[-1])
+            for _ in range(self.random.choice((0, 0, 0, 3))):
+                self._count_watching()
         elif len(self._kept) > (0 if self._needs_room else _KEPT_MAX):
             self._needs_room = False
             self.ask(ignore, (b"MULTI",), *((b"DEL", key) for key in self._kept.popleft()), (b"EXEC",))
@@ -113,6 +116,24 @@ class Transactor(Asking):
 
         before = (b"WATCH", start + _WATCHED), (b"SET", passing, b"1"), (b"DEL", passing)
         self.ask(on_executed, *before, *transaction, earlier=replies.append)
+
+    def _count_watching(self) -> None:
+        """Increments the counter unless it changes after a read. The rival tries to come between."""
+        replies: list[object] = []
+
+        def on_executed(reply: object) -> None:
+            if not isinstance(reply, list) or not isinstance(ticket := reply[0], int):
+                return
+            self._on_ticket(ticket)
+            watched, read = replies[:2]
+            if watched == b"OK" and isinstance(read, bytes) and ticket != int(read) + 1:
+                self.world.say("C23", self.name, f"it watched the count {int(read)}, and then counted {ticket}")
+
+        increment = _, key = CONTENDERS[-1]
+        requests = (b"WATCH", key), (b"GET", key), (b"MULTI",), increment, (b"EXEC",)
+        self.ask(on_executed, *requests, earlier=replies.append)
+        for _try in range(2):
+            self.world.clock.after(self.random.uniform(0.0, _RIVAL_S), partial(self._rival.maybe_send, *increment))
 
     def _count_early(self, number: int, keys: list[bytes]) -> None:
         def on_counted(reply: object) -> None:

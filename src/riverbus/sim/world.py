@@ -367,11 +367,15 @@ class World(SimCluster):
             self.violations += compare_replicas(self, self._engines())
         if self.swarm.window.is_memory_short:
             return
-        if not self.clock.run_for(UNBLOCKED_S, lambda: are_queues_empty(self.fit_nodes())):
+        if not self.clock.run_for(UNBLOCKED_S, lambda: not self._is_midway() and are_queues_empty(self.fit_nodes())):
             self.violations.append(Violation("C28", "", "a queue has elements while its consumers are blocked"))
 
     def _engines(self) -> list[ObservedEngine]:
         return [node.engine for node in self.fit_nodes() if node.engine is not None]
+
+    def _is_midway(self) -> bool:
+        """True while a replica has applied a part of an entry. No checker can read its state then."""
+        return any(shard.store.is_midway for engine in self._engines() for shard in engine.shards)
 
     def _demand_service(self, fit: list[SimNode]) -> None:
         self.faults.heal(fit)
@@ -461,6 +465,8 @@ class World(SimCluster):
         return reader.has_read_finally
 
     def _have_followers_all(self) -> bool:
+        if self._is_midway():
+            return False
         engine = next(iter(self._serving().values()))
         with inspected(self.nodes):
             return all(client.has_all(engine) for client in self.clients if isinstance(client, Subscribing))
