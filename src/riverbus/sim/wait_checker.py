@@ -46,6 +46,13 @@ def _has_copy(shard: Shard) -> bool:
     return shard.replica.applied_index > 0 and not shard.install.is_behind
 
 
+def _waits_for_reserved_key(gateway: SimGateway) -> bool:
+    """True if its home has parked one of its batches. Its later writes wait, as docs/reference/scripts.md says."""
+    if gateway.home is None or gateway.home.engine is None:
+        return False
+    return any(feed.origin == gateway.origin for feed, _, _ in gateway.home.engine.feeds._parked)
+
+
 class Calm:
     """Knows since when a node or a gateway could have served its clients: the ground truth for "a leader is back".
 
@@ -94,6 +101,8 @@ class Calm:
         if isinstance(server, SimNode):
             return server.is_running and server.engine is not None and all(map(_has_copy, server.engine.shards))
         assert isinstance(server, SimGateway)
+        if self._world.swarm.has_slow_scripts and _waits_for_reserved_key(server):
+            return False
         is_hindered = server.troubles or server.may_be_deceived or self._world.clock.now <= server.lags_until
         return server.is_running and server.can_have_home and not is_hindered
 
