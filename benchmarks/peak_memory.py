@@ -1,8 +1,9 @@
-"""The peak memory of small nodes under the largest requests, from one client and from 20 at once.
+"""The peak memory of small nodes under the largest requests, from 20 clients at once.
 
 Each load gets new processes, which learn their memory from `limits.memory`. Nothing enforces that here, so the peak
-shows by how much they fit. Exits with 1 if a node with its workers, an edge, or a start has needed more.
-Run: python -m benchmarks.peak_memory [--memory MIB] [--clients N] [--at node|follower|worker|edge] [part of a name ...]
+shows by how much they fit. Other keys fill `limits.retained`, but for the room that the load needs.
+Exits with 1 if a node with its workers, an edge, or a start has needed more.
+Run: python -m benchmarks.peak_memory [--memory MIB] [--clients N] [--at node|cluster|worker|edge] [part of a name ...]
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from functools import partial
+from itertools import cycle, repeat
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -24,6 +25,8 @@ from benchmarks.peers import THIS, resp_call, riverbus_nodes
 from riverbus import limits
 from riverbus.client.connection import encode_command
 from riverbus.limits import KIB, MIB
+from riverbus.runtime.config.machine import request_bytes_of
+from riverbus.runtime.config.sections import Config
 
 REPLY_SECONDS_MAX = 120
 Peaks = dict[str, int]  # in MiB, by process
@@ -52,6 +55,8 @@ def loads(budget_mib: int) -> dict[str, Callable[[], Load]]:
         "MULTI of the budget": lambda: Load(_transaction([_set(MIB)] * most)),
         "MULTI of small writes": lambda: Load(_transaction([_set(8)] * small_writes)),
         "MULTI of reads": lambda: Load(_transaction([encode_command(b"GET", b"k")] * 75), [_set(MIB)]),
+        "MULTI of a write and reads": lambda: Load(_transaction([_set(MIB), *[encode_command(b"GET", b"k")] * 75])),
+        "pipeline of SETs": lambda: Load([_set(MIB)] * 32),
         "SET of 32 MiB": lambda: Load([_set(32 * MIB)]),
         "SET of the budget": lambda: Load([_set(value)]),
         "GET of the budget": lambda: Load([encode_command(b"GET", b"k")], [_set(value)]),
@@ -123,12 +128,12 @@ def _process(directory: Path, config: str, port: int, *arguments: str) -> Iterat
 
 
 @contextmanager
-def servers(at: str, memory_mib: int, peaks: Peaks) -> Iterator[int]:
-    """Yields the port for the clients, and then fills in the peaks."""
+def servers(at: str, memory_mib: int, peaks: Peaks) -> Iterator[list[int]]:
+    """Yields the ports for the clients, and then fills in the peaks."""
     config = f'[limits]\nmemory = "{memory_mib}MiB"\n'
-    if at == "follower":
+    if at == "cluster":
         with riverbus_nodes(config) as nodes:
-            yield nodes[1].leader
+            yield [node.leader for node in nodes]
             peaks.update(zip(("leader", "follower", "third"), (peak_mib(node.pid) for node in nodes), strict=True))
         return
     with scratch_directory() as directory:
@@ -144,19 +149,32 @@ def servers(at: str, memory_mib: int, peaks: Peaks) -> Iterator[int]:
             if at == "edge":
                 edge = _process(directory, config, port + 5, "edge", "--homes", home, "--secret-file", str(secret))
                 pids["edge"] = stack.enter_context(edge)
-            yield port + 5 if at == "edge" else port
+            yield [port + 5 if at == "edge" else port]
             peaks.update({name: peak_mib(pid) for name, pid in pids.items()})
         if at == "node":
             with _process(directory, config, port, *serve) as pid:
                 peaks["next start"] = peak_mib(pid)
 
 
+def _fill(port: int, room_mib: int) -> None:
+    """Writes keys until memory is full, and then deletes some of them."""
+    [retained] = re.findall(r"maxmemory:(\d+)", resp_call(port, "INFO", "memory"))
+    keys = [f"filler-{number}" for number in range(int(retained) // MIB)]
+    outcome_of(port, [encode_command(b"SET", key.encode(), b"x" * MIB) for key in keys])
+    resp_call(port, "DEL", *keys[:room_mib])
+
+
+def budget_mib_of(memory_mib: int) -> int:
+    return request_bytes_of(Config(file={"limits": {"memory": memory_mib * MIB}})) // MIB
+
+
 def measure(load: Load, at: str, memory_mib: int, clients: int) -> tuple[Peaks, Counter[str]]:
     peaks: Peaks = {}
-    with servers(at, memory_mib, peaks) as port, ThreadPoolExecutor(clients) as threads:
-        for command in load.preparation:
-            assert outcome_of(port, [command]) == "done"
-        outcomes = Counter(threads.map(partial(outcome_of, port, load.request), range(clients)))
+    with servers(at, memory_mib, peaks) as ports, ThreadPoolExecutor(clients) as threads:
+        _fill(ports[0], max(budget_mib_of(memory_mib), clients) + 2)
+        if load.preparation:
+            assert outcome_of(ports[0], load.preparation) == "done"
+        outcomes = Counter(threads.map(outcome_of, cycle(ports), repeat(load.request), range(clients)))
     return peaks, outcomes
 
 
@@ -164,17 +182,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--memory", type=int, default=512)
     parser.add_argument("--clients", type=int, default=20)
-    parser.add_argument("--at", choices=("node", "follower", "worker", "edge"), default="node")
+    parser.add_argument("--at", choices=("node", "cluster", "worker", "edge"), default="node")
     parser.add_argument("names", nargs="*", default=[""])
     asked = parser.parse_args()
-    budget_mib = min(asked.memory // limits.REQUEST_PART, limits.TRANSACTION_BYTES_MAX // MIB)
     highest = 0
-    for name, make_load in loads(budget_mib).items():
+    for name, make_load in loads(budget_mib_of(asked.memory)).items():
         if any(part in name for part in asked.names):
             peaks, outcomes = measure(make_load(), asked.at, asked.memory, asked.clients)
             memory = ", ".join(f"{process} {peak} MiB" for process, peak in peaks.items())
             replies = ", ".join(f"{count} {outcome}" for outcome, count in outcomes.items())
-            print(f"{name:26}{memory}; {replies}", flush=True)
+            print(f"{name:28}{memory}; {replies}", flush=True)
             highest = max(highest, *peaks.values())
     return int(highest > asked.memory)
 

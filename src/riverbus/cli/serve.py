@@ -147,6 +147,7 @@ def _run_node(config: Config, reread: Callable[[], Config]) -> None:
 
     log = logs.get("process")
     os.umask(0o077)  # a library creates the log's files, with the mode that the process allows
+    collector.fit_allocator(config)
 
     def on_started(node: Node) -> None:
         collector.settle()
@@ -242,6 +243,7 @@ async def _run_edge(config: Config, reread: Callable[[], Config]) -> None:
     loop.add_signal_handler(signal.SIGHUP, process.reload)
     _stop_at_signal("the edge stops", process.leave)
     try:
+        collector.fit_allocator(process.config)
         await process.run(collector.settle)
     except (OSError, GatewayFailure) as error:
         log.critical("the edge stops", reason=output.reason(error))

@@ -1,4 +1,4 @@
-"""Keeps Python's garbage collector from stopping the node.
+"""Keeps Python's garbage collector from stopping the node, and sets how much freed memory the allocator keeps.
 
 A full collection visits every container in the process. With a million channels it takes hundreds of milliseconds, in
 which the node serves no client. So objects that exist after the start are frozen, and later only the two young
@@ -12,10 +12,25 @@ from __future__ import annotations
 
 import gc
 
+from riverbus import limits, system
+from riverbus.runtime.config.machine import request_bytes_of
+from riverbus.runtime.config.sections import Config
+
 YOUNG_CONTAINERS = 10_000  # new containers between two collections of the young generation
 YOUNG_PER_MIDDLE = 2  # so the longest pause is for 30,000: thousands of clients may come at once
 NEVER = 2**31 - 1  # collections of the middle generation before one of the old
 KEPT_BYTES = 24 << 20  # of freed memory, which the allocator keeps
+LARGE_BLOCK_BYTES = 1 << 20  # above the buffers of an ordinary entry
+
+
+def fit_allocator(config: Config) -> None:
+    """Has a process with little memory give large blocks back at once. Call it before the log is replayed.
+
+    Otherwise glibc keeps freed blocks of up to 32 MiB, for each thread. That saves page faults, but adds more than half
+    to the memory that large requests take.
+    """
+    if request_bytes_of(config) < limits.REQUEST_BYTES_MAX:
+        system.return_freed_blocks(LARGE_BLOCK_BYTES, KEPT_BYTES)
 
 
 def settle() -> None:

@@ -17,6 +17,7 @@ from riverbus.system import cgroups
 assert sys.platform == "linux"
 
 _PR_SET_PDEATHSIG = 1
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 # --- files ------------------------------------------------------------------------------------------------------------
 
@@ -91,6 +92,14 @@ def resident_bytes() -> int:
     with suppress(OSError):
         return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     return 0
+
+
+def return_freed_blocks(least_bytes: int, kept_bytes: int) -> None:
+    import ctypes  # few processes need it
+
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:  # musl has none, and needs none
+        mallopt(_M_MMAP_THRESHOLD, least_bytes)
+        mallopt(_M_TRIM_THRESHOLD, kept_bytes)
 
 
 def memory_limit() -> int | None:

@@ -148,6 +148,10 @@ def resident_bytes() -> int:
     return peak_resident_bytes()
 
 
+def return_freed_blocks(least_bytes: int, kept_bytes: int) -> None:
+    """Has malloc give freed blocks of `least_bytes` or more back to the system, and keep `kept_bytes` of the rest."""
+
+
 def memory_limit() -> int | None:
     """The limit of this process' container or service, if it has one."""
     return None
