@@ -9,6 +9,7 @@ mod indexed;
 mod packed;
 mod ranked;
 pub mod reclaim;
+mod rope;
 pub mod table;
 
 use std::hash::Hasher;
@@ -33,6 +34,12 @@ impl Totals {
     fn add(&mut self, pair: Pair) {
         self.size += pair.0.len() + pair.1.len();
         self.digest = self.digest.wrapping_add(digest_of(pair));
+    }
+
+    #[inline(always)]
+    fn include(&mut self, other: Totals) {
+        self.size += other.size;
+        self.digest = self.digest.wrapping_add(other.digest);
     }
 
     fn subtract(&mut self, pair: Pair) {

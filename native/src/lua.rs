@@ -28,6 +28,7 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
+use crate::resp::templates::{list_of, Parts, Templates};
 use host::{Answer, Event, Host, Job, Limits};
 
 type Value<'py> = Bound<'py, PyAny>;
@@ -40,6 +41,9 @@ pub struct LuaMachine {
     /// What the host's `job` and `answer` point into. They are bytes and tuples of bytes, so they are in no cycle.
     inputs: Option<[Py<PyAny>; 4]>,
     answer: Option<Py<PyBytes>>,
+    /// The running script's parser of commands.
+    parse: Option<Py<PyAny>>,
+    parts: Parts,
     /// The estimated time of the last call.
     #[pyo3(get)]
     cost_us: i64,
@@ -74,14 +78,29 @@ impl LuaMachine {
         if matches!(event, Event::Paused | Event::Grows | Event::NoMemory | Event::TooLarge) {
             return Ok((event.name(), PyList::empty(py)).into_pyobject(py)?.into_any());
         }
-        let words = PyList::new(py, self.host.words.borrow_mut().drain(..))?;
         self.answer = None;
-        match event {
-            Event::Calls => return Ok(words.into_any()),
-            Event::Returned | Event::Failed => self.inputs = None,
-            _ => {}
-        }
+        let words = match event {
+            Event::Calls => return self.command(py),
+            Event::Checks => list_of(py, &self.host.words.take())?,
+            _ => {
+                self.inputs = None;
+                self.parts = Parts::default(); // it may hold a large entry of a stream
+                PyList::new(py, self.host.result.take())?
+            }
+        };
         Ok((event.name(), words).into_pyobject(py)?.into_any())
+    }
+
+    /// Parses the command that the script calls. `Templates` reads its strings where Lua has them.
+    fn command<'py>(&mut self, py: Python<'py>) -> PyResult<Value<'py>> {
+        let parse = self.parse.as_ref().expect("a script has started").bind(py);
+        let mut words = self.host.words.borrow_mut();
+        let command = match parse.cast_exact::<Templates>() {
+            Ok(templates) => templates.get().command(py, &words, &mut self.parts),
+            Err(_) => list_of(py, &words).and_then(|words| parse.call1((words,))),
+        };
+        words.clear();
+        command
     }
 }
 
@@ -95,7 +114,16 @@ impl LuaMachine {
             script::serve()
         });
         let host = Box::new(Host::new(limits));
-        Ok(LuaMachine { coroutine, host, last: Event::Returned, inputs: None, answer: None, cost_us: 0 })
+        Ok(LuaMachine {
+            coroutine,
+            host,
+            last: Event::Returned,
+            inputs: None,
+            answer: None,
+            parse: None,
+            parts: Parts::default(),
+            cost_us: 0,
+        })
     }
 
     #[getter]
@@ -103,6 +131,12 @@ impl LuaMachine {
         self.host.memory_bytes()
     }
 
+    #[getter]
+    fn is_resp3(&self) -> bool {
+        self.host.is_resp3.get()
+    }
+
+    #[allow(clippy::too_many_arguments)]
     fn start<'py>(
         &mut self,
         text: Bound<'py, PyBytes>,
@@ -111,6 +145,7 @@ impl LuaMachine {
         arguments: Bound<'py, PyTuple>,
         protocol: u8,
         seed: u64,
+        parse: Py<PyAny>,
     ) -> PyResult<Value<'py>> {
         self.expect(&[Event::Returned, Event::Failed])?;
         let (py, is_run) = (text.py(), keys.is_some());
@@ -122,6 +157,7 @@ impl LuaMachine {
         // SAFETY: `self.inputs` keeps them until the script has ended.
         let job = unsafe { Job { text: view(&text), digest: view(&digest), inputs, is_resp3: protocol == 3 } };
         self.host.assign(job, seed);
+        self.parse = Some(parse);
         self.inputs =
             Some([text.into_any(), digest.into_any(), keys.into_any(), arguments.into_any()].map(Bound::unbind));
         self.run(py)

@@ -19,6 +19,11 @@ pub fn message_id(py: Python<'_>, id: Id) -> PyResult<Bound<'_, PyAny>> {
     named_tuple(CLASS.import(py, "riverbus.messages", "MessageId")?, id)
 }
 
+pub fn range_end(py: Python<'_>, score: f64, is_after: bool) -> PyResult<Bound<'_, PyAny>> {
+    static CLASS: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+    named_tuple(CLASS.import(py, "riverbus.commands", "RangeEnd")?, (score, is_after))
+}
+
 /// `ms-seq`
 pub fn id_text(py: Python<'_>, (ms, seq): Id) -> Bound<'_, PyBytes> {
     PyBytes::new(py, [itoa::Buffer::new().format(ms), "-", itoa::Buffer::new().format(seq)].concat().as_bytes())

@@ -3,11 +3,12 @@
 from collections.abc import Callable
 from typing import Literal, Self, TypeAlias, final
 
+from riverbus.commands import Command
 from riverbus.messages import Reply
 
 __all__ = ["LuaMachine"]
 
-# Why a machine has stopped, and what must follow. A list alone is a command that the script calls: `answer` follows.
+# Why a machine has stopped, and what must follow. A command alone is one that the script calls: `answer` follows.
 _Kind: TypeAlias = Literal[
     "checks",  # the command that `redis.acl_check_cmd` asks about: `answer`, with 1, 0 or an error
     "returned",  # the encoded reply: `start`, for the next script
@@ -17,7 +18,7 @@ _Kind: TypeAlias = Literal[
     "no memory",  # nothing: the machine is of no more use
     "too large",  # likewise; a command has more than `command_bytes`
 ]
-_Event: TypeAlias = list[bytes] | tuple[_Kind, list[bytes]]
+_Event: TypeAlias = Command | tuple[_Kind, list[bytes]]
 
 @final
 class LuaMachine:
@@ -33,6 +34,9 @@ class LuaMachine:
         """The estimated time of the last call. It is the same in every run of a program."""
     @property
     def memory_bytes(self) -> int: ...
+    @property
+    def is_resp3(self) -> bool:
+        """True if the script has asked for replies in RESP3."""
     def start(
         self,
         text: bytes,
@@ -41,6 +45,7 @@ class LuaMachine:
         arguments: tuple[bytes, ...],
         protocol: int,
         seed: int,
+        parse: Callable[[list[bytes]], Command],
     ) -> _Event:
         """Without keys, the text is only compiled. It is cached under its digest, unless that is empty."""
     def answer(self, reply: Reply, encoders: tuple[Callable[[Reply], bytes], Callable[[Reply], bytes]]) -> _Event:

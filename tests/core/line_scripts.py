@@ -11,7 +11,7 @@ from riverbus.sim.scripts import Delayed, script_calling
 from tests.core.lua import CODEC
 
 # A line passes through Lua as one word, because it may have more than `unpack` takes.
-_CODEC = CODEC._replace(command_in_script=lambda words, *rest: CODEC.command_in_script(words[0].split(), *rest))
+_CODEC = CODEC._replace(parsers=[lambda words, parse=parse: parse(words[0].split()) for parse in CODEC.parsers])
 
 
 class LineInterpreter:
@@ -30,13 +30,13 @@ class LineInterpreter:
 
     def run(self, script, caller):
         text = script_calling([line] for line in script.text.splitlines())
-        last = _LastReply(caller)
+        last = _LastReply(caller, script)
         yield from self._lua.run(replace(script, text=text, digest=b""), last)
-        return as_returned(last.reply, script)
+        return last.reply
 
 
 def as_returned(reply, script):
-    return reply if isinstance(reply, ErrorReply) else Encoded(CODEC.encoders[script.protocol - 2](reply))
+    return reply if isinstance(reply, ErrorReply) else Encoded(CODEC.encoders[script.protocol - 2].encode(reply))
 
 
 def calling(caller, command):
@@ -45,11 +45,13 @@ def calling(caller, command):
 
 
 class _LastReply:
-    def __init__(self, caller):
+    def __init__(self, caller, script):
         self.draft = caller.draft
-        self.reply = None
+        self.reply = as_returned(None, script)
+        self._script = script
         self._caller = caller
 
     def call(self, command):
-        self.reply = yield from calling(self._caller, command)
-        return self.reply
+        reply = yield from calling(self._caller, command)
+        self.reply = as_returned(reply, self._script)  # the interpreter empties a long list
+        return reply

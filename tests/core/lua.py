@@ -10,9 +10,9 @@ from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.ports.interfaces import Script, ScriptAborted
 from riverbus.core.sessions.lua import Codec, LuaInterpreter
 from riverbus.wire.redis.encoders import ENCODERS
-from riverbus.wire.redis.table import command_in_script, command_to_check
+from riverbus.wire.redis.table import SCRIPT_PARSERS, command_to_check
 
-CODEC = Codec(command_in_script, command_to_check, ENCODERS)
+CODEC = Codec(SCRIPT_PARSERS, command_to_check, ENCODERS)
 GET = "redis.call('get', 'k')"
 _TURNS_MAX = 100_000
 
@@ -56,7 +56,7 @@ class Caller:
             self.is_aborted = True
         if script.permit is not None:
             script.permit.release()
-        self.data = ENCODERS[0](reply)
+        self.data = ENCODERS[0].encode(reply)
 
 
 class Lua:

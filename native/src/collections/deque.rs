@@ -1,87 +1,90 @@
-//! The Python class `Deque`: the elements of a list, in imbl's vector. `_native.pyi` describes it.
-//!
-//! A change in the middle moves the elements of the shorter side. That costs about as much as the search before it, and
-//! keeps the tree dense, which splitting and joining would not.
+//! The Python class `Deque`: the elements of a list, in a `Rope`. `_native.pyi` describes it.
 
-use std::mem;
-use std::sync::Arc;
+use std::ops::Range;
+use std::{iter, mem};
 
-use imbl::Vector;
 use pyo3::exceptions::PyIndexError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyTuple};
 
-use super::{clipped, measure, reclaim, Totals};
+use super::rope::{Edit, Marks, Rope};
+use super::{clipped, measure, reclaim};
+use crate::payloads::slices_of;
 
-/// The memory of an element beside its string.
+/// What an element is charged beside its string. Short ones take less, but the results of entries depend on the charge.
 const ELEMENT_COST: usize = 48;
-/// A vector with more elements than this has allocated a chunk.
-const INLINE_ELEMENTS: usize = 3;
-const CHUNK_COST: usize = 1024;
-/// So many elements fill half of a chunk.
-const FEW_ELEMENTS: usize = 32;
+/// A list with more than `FEW_ELEMENTS` is charged this for its tree.
+const TREE_COST: usize = 1024;
+const FEW_ELEMENTS: usize = 3;
 /// Redis calls a list of up to so many bytes a listpack.
 const LISTPACK_BYTES: usize = 8192;
-
-type Element = Arc<[u8]>;
 
 #[pyclass(module = "riverbus._native")]
 #[derive(Clone, Default)]
 pub struct Deque {
-    elements: Vector<Element>,
-    totals: Totals,
+    elements: Rope,
 }
 
 impl Drop for Deque {
     fn drop(&mut self) {
-        reclaim::free(self.elements.len(), mem::take(&mut self.elements));
+        reclaim::free(self.elements.length, mem::take(&mut self.elements));
     }
 }
 
 impl Deque {
-    fn range(&self, start: usize, stop: usize) -> impl Iterator<Item = &Element> {
-        let range = clipped(start, stop, self.elements.len());
-        (!range.is_empty()).then(|| self.elements.focus().narrow(range)).into_iter().flatten()
+    fn edit(&mut self, range: Range<usize>, edit: Edit) {
+        self.elements = mem::take(&mut self.elements).edited(range, edit);
     }
 
-    /// Takes elements from one end, the outermost first. Neither this nor `attach` changes the totals.
-    fn detach(&mut self, count: usize, left: bool) -> Vec<Element> {
-        (0..count).map_while(|_| if left { self.elements.pop_front() } else { self.elements.pop_back() }).collect()
-    }
-
-    fn attach(&mut self, element: Element, left: bool) {
-        if left {
-            self.elements.push_front(element);
+    fn insert_all(&mut self, index: usize, values: &[&[u8]]) {
+        if index < self.elements.length {
+            self.edit(index..index + 1, Edit::InsertBefore(values));
         } else {
-            self.elements.push_back(element);
+            self.edit(self.outermost(1, false), Edit::InsertAfter(values));
         }
     }
 
-    /// Replaces a range by what `edit` returns. It gets the old elements, and leaves there those that are removed.
-    fn splice(&mut self, start: usize, stop: usize, edit: impl FnOnce(&mut Vec<Element>) -> Vec<Element>) {
-        let length = self.elements.len();
-        let behind = length - stop;
-        let left = start < behind;
-        let outer = self.detach(start.min(behind), left);
-        let mut removed = self.detach(stop - start, left);
-        for element in edit(&mut removed).into_iter().rev().chain(outer.into_iter().rev()) {
-            self.attach(element, left);
-        }
-        removed.iter().for_each(|element| self.totals.subtract((element, &[])));
-        reclaim::free(removed.len(), removed);
-        self.shrink(length);
-    }
-
-    /// A vector that was long keeps four chunks, however short it gets. A new one has one chunk, or none.
-    fn shrink(&mut self, old_length: usize) {
-        if [INLINE_ELEMENTS, FEW_ELEMENTS].iter().any(|bound| (self.elements.len()..old_length).contains(bound)) {
-            self.elements = self.elements.iter().cloned().collect();
+    /// Returns the indexes of up to `count` elements at one end.
+    fn outermost(&self, count: usize, left: bool) -> Range<usize> {
+        let length = self.elements.length;
+        match left {
+            true => 0..count.min(length),
+            false => length.saturating_sub(count)..length,
         }
     }
 
-    fn check_index(&self, index: usize) -> PyResult<()> {
-        (index < self.elements.len()).then_some(()).ok_or_else(|| PyIndexError::new_err("no such element"))
+    /// Returns the indexes at which `value` is among the `maxlen` elements of one end, except for the first `skip`.
+    fn matches<'a>(
+        &'a self,
+        value: &'a [u8],
+        from_right: bool,
+        mut skip: usize,
+        maxlen: usize,
+    ) -> impl Iterator<Item = usize> + 'a {
+        let range = self.outermost(maxlen, !from_right);
+        let found = self.elements.leaves(range.clone(), from_right).flat_map(move |(first, leaf)| {
+            let marks = leaf.matches(value);
+            let count = marks.count_ones() as usize;
+            let skipped = skip.min(count);
+            skip -= skipped;
+            marked(if skipped == count { 0 } else { marks }, from_right).skip(skipped).map(move |at| first + at)
+        });
+        found.take_while(move |index| range.contains(index))
     }
+
+    fn element(&self, index: usize) -> PyResult<&[u8]> {
+        self.elements.range(index, usize::MAX).next().ok_or_else(|| PyIndexError::new_err("no such element"))
+    }
+}
+
+/// Returns the positions of the bits that are set.
+fn marked(mut marks: Marks, highest_first: bool) -> impl Iterator<Item = usize> {
+    iter::from_fn(move || {
+        let highest = marks.checked_ilog2()?;
+        let at = if highest_first { highest } else { marks.trailing_zeros() };
+        marks ^= 1 << at;
+        Some(at as usize)
+    })
 }
 
 fn or_unlimited(limit: usize) -> usize {
@@ -100,12 +103,12 @@ impl Deque {
     }
 
     fn __len__(&self) -> usize {
-        self.elements.len()
+        self.elements.length
     }
 
     #[getter]
     fn encoding(&self) -> &'static str {
-        match self.totals.size + 2 * self.elements.len() {
+        match self.elements.totals.size + 2 * self.elements.length {
             ..=LISTPACK_BYTES => "listpack",
             _ => "quicklist",
         }
@@ -113,18 +116,18 @@ impl Deque {
 
     #[getter]
     fn size(&self) -> usize {
-        self.totals.size
+        self.elements.totals.size
     }
 
     #[getter]
     fn digest(&self) -> u32 {
-        self.totals.digest
+        self.elements.totals.digest
     }
 
     #[getter]
     fn memory(&self) -> usize {
-        let length = self.elements.len();
-        self.totals.size + ELEMENT_COST * length + if length > INLINE_ELEMENTS { CHUNK_COST } else { 0 }
+        let length = self.elements.length;
+        self.elements.totals.size + ELEMENT_COST * length + if length > FEW_ELEMENTS { TREE_COST } else { 0 }
     }
 
     fn frozen(&self) -> Deque {
@@ -132,76 +135,71 @@ impl Deque {
     }
 
     fn push(&mut self, values: &Bound<'_, PyTuple>, left: bool) -> PyResult<usize> {
-        for value in values.iter_borrowed() {
-            let value: &[u8] = value.extract()?;
-            self.totals.add((value, &[]));
-            self.attach(value.into(), left);
+        let mut values = slices_of(values)?;
+        if left {
+            values.reverse();
         }
-        Ok(self.elements.len())
+        self.insert_all(if left { 0 } else { self.elements.length }, &values);
+        Ok(self.elements.length)
     }
 
     fn pop<'py>(&mut self, py: Python<'py>, count: usize, left: bool) -> Vec<Bound<'py, PyBytes>> {
-        let popped = self.detach(count, left);
-        self.shrink(self.elements.len() + popped.len());
-        popped.iter().for_each(|element| self.totals.subtract((element, &[])));
-        popped.iter().map(|element| PyBytes::new(py, element)).collect()
+        let range = self.outermost(count, left);
+        let mut popped = self.values(py, range.start, range.end);
+        if !left {
+            popped.reverse();
+        }
+        self.edit(range, Edit::Remove);
+        popped
     }
 
     fn get<'py>(&self, py: Python<'py>, index: usize) -> PyResult<Bound<'py, PyBytes>> {
-        self.check_index(index).map(|()| PyBytes::new(py, &self.elements[index]))
+        self.element(index).map(|element| PyBytes::new(py, element))
     }
 
     fn set(&mut self, index: usize, value: &[u8]) -> PyResult<()> {
-        self.check_index(index)?;
-        self.totals.add((value, &[]));
-        self.totals.subtract((&self.elements.set(index, value.into()), &[]));
+        self.element(index)?;
+        self.edit(index..index + 1, Edit::Remove);
+        self.insert(index, value);
         Ok(())
     }
 
     fn insert(&mut self, index: usize, value: &[u8]) {
-        let index = index.min(self.elements.len());
-        self.totals.add((value, &[]));
-        self.splice(index, index, |_| vec![value.into()]);
+        self.insert_all(index, &[value]);
     }
 
     fn find(&self, value: &[u8], from_right: bool, skip: usize, count: usize, maxlen: usize) -> Vec<usize> {
-        let mut elements = self.elements.iter().enumerate();
-        let seen =
-            (0..or_unlimited(maxlen)).map_while(|_| if from_right { elements.next_back() } else { elements.next() });
-        seen.filter(|(_, each)| ***each == *value).map(|(at, _)| at).skip(skip).take(or_unlimited(count)).collect()
+        self.matches(value, from_right, skip, or_unlimited(maxlen)).take(or_unlimited(count)).collect()
     }
 
     fn remove(&mut self, value: &[u8], count: isize) -> usize {
-        let found = self.find(value, count < 0, 0, count.unsigned_abs(), 0);
-        if let (Some(first), Some(last)) = (found.first(), found.last()) {
-            self.splice(*first.min(last), first.max(last) + 1, |removed| {
-                let kept;
-                (*removed, kept) = removed.drain(..).partition(|each| **each == *value);
-                kept
-            });
-        }
-        found.len()
+        let (length, from_right) = (self.elements.length, count < 0);
+        let nth_match = |skip| self.matches(value, from_right, skip, length).next();
+        let Some(first) = nth_match(0) else { return 0 };
+        let far_end = if from_right { 0 } else { length - 1 };
+        let last = match count.unsigned_abs() {
+            0 => far_end,
+            1 => first,
+            count => nth_match(count - 1).unwrap_or(far_end),
+        };
+        self.edit(first.min(last)..first.max(last) + 1, Edit::RemoveEqual(value));
+        length - self.elements.length
     }
 
     fn remove_slice(&mut self, start: usize, stop: usize) {
-        let range = clipped(start, stop, self.elements.len());
-        if 2 * range.len() > self.elements.len() {
-            let mut kept = Deque::default();
-            for element in self.range(0, start).chain(self.range(stop, usize::MAX)) {
-                kept.totals.add((element, &[]));
-                kept.attach(element.clone(), false);
-            }
-            *self = kept;
-        } else if !range.is_empty() {
-            self.splice(range.start, range.end, |_| Vec::new());
+        let range = clipped(start, stop, self.elements.length);
+        if !range.is_empty() {
+            let old = self.elements.clone();
+            self.edit(range.clone(), Edit::Remove);
+            reclaim::free(range.len(), old);
         }
     }
 
     fn measure(&self, start: usize, stop: usize, bytes_max: usize) -> (usize, usize) {
-        measure(self.range(start, stop).map(|element| element.len()), bytes_max)
+        measure(self.elements.range(start, stop).map(|element| element.len()), bytes_max)
     }
 
     fn values<'py>(&self, py: Python<'py>, start: usize, stop: usize) -> Vec<Bound<'py, PyBytes>> {
-        self.range(start, stop).map(|element| PyBytes::new(py, element)).collect()
+        self.elements.range(start, stop).map(|element| PyBytes::new(py, element)).collect()
     }
 }

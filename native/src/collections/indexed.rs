@@ -4,6 +4,7 @@
 //! replica. Names with equal hashes are ordered by their bytes, so chosen names can't make a lookup slow.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
 use siphasher::sip::SipHasher13;
@@ -75,6 +76,10 @@ pub fn score_order(score: f64) -> u64 {
     }
 }
 
+pub fn sort_key<'a>((name, value): Pair<'a>) -> (u64, &'a [u8]) {
+    (score_order(score_of(value)), name)
+}
+
 #[derive(Clone)]
 pub struct Indexed {
     /// By score in a sorted set, else by name.
@@ -119,6 +124,19 @@ impl Indexed {
             Some(names) => self.ranked.remove(&names.remove(&wanted)?.by_score()),
             None => self.ranked.remove(&wanted),
         }
+    }
+
+    /// Returns a copy without a range of ranks, which must not be empty. It passes once over each tree.
+    pub fn without(&self, ranks: Range<usize>) -> Indexed {
+        let length = self.len() - ranks.len();
+        let key_at = |rank| sort_key(self.iter_from(rank).next().expect("the range is within the table"));
+        let names = self.names.as_ref().map(|names| {
+            let removed = key_at(ranks.start)..=key_at(ranks.end - 1);
+            let kept = names.iter_from(0).filter(|entry| !removed.contains(&sort_key(entry.pair())));
+            Ranked::from_sorted(length, kept.cloned())
+        });
+        let kept = self.ranked.iter_from(0).take(ranks.start).chain(self.ranked.iter_from(ranks.end));
+        Indexed { ranked: Ranked::from_sorted(length, kept.cloned()), names }
     }
 
     pub fn rank(&self, order: u64, name: &[u8]) -> usize {

@@ -39,6 +39,15 @@ impl<T: Ord + Clone> Ranked<T> {
         Ranked { root: Node::Leaf(Slots::default()), length: 0 }
     }
 
+    /// Builds a tree of `length` elements that come in ascending order.
+    pub fn from_sorted(length: usize, elements: impl Iterator<Item = T>) -> Ranked<T> {
+        let mut level: Vec<_> = grouped(length, elements).map(Node::Leaf).collect();
+        while level.len() > 1 {
+            level = grouped(level.len(), level.into_iter().map(Child::of)).map(Node::Branch).collect();
+        }
+        level.pop().map_or_else(Ranked::new, |root| Ranked { root, length })
+    }
+
     pub fn len(&self) -> usize {
         self.length
     }
@@ -165,6 +174,12 @@ impl<T: Ord + Clone> Child<T> {
     }
 }
 
+/// Divides `count` slots evenly among as few nodes as possible.
+fn grouped<T>(count: usize, mut slots: impl Iterator<Item = T>) -> impl Iterator<Item = Slots<T>> {
+    let nodes = count.div_ceil(WIDTH - 1);
+    (0..nodes).map(move |at| Arc::new(Chunk::collect_from(&mut slots, (count + at) / nodes)))
+}
+
 fn length_of<T>(children: &[Child<T>]) -> usize {
     children.iter().map(|child| child.length).sum()
 }
@@ -229,6 +244,15 @@ mod tests {
         let heights: BTreeSet<_> = children.iter().map(|child| checked(&child.node)).collect();
         assert_eq!(heights.len(), 1);
         heights.first().unwrap() + 1
+    }
+
+    #[test]
+    fn a_tree_of_sorted_elements_is_balanced() {
+        for length in 0..500 {
+            let ranked = Ranked::from_sorted(length, (0..length).map(Arc::new));
+            checked(&ranked.root);
+            assert!(ranked.iter_from(0).map(|each| **each).eq(0..length));
+        }
     }
 
     #[test]

@@ -3,13 +3,14 @@
 //! It is packed up to the sizes at which Redis packs by default, and then has the order that Redis shows: sorted for a
 //! set of integers and for a sorted set, else that of insertion. A table that has outgrown an encoding never returns.
 
+use std::ops::Range;
 use std::{iter, mem, str};
 
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyFloat, PyTuple};
 
-use super::indexed::{score_of, score_order, Indexed};
+use super::indexed::{score_of, score_order, sort_key, Indexed};
 use super::packed::{Packed, HEADER_BYTES, STRING_BYTES_MAX};
 use super::{clipped, measure, reclaim, Pair, Totals};
 
@@ -18,6 +19,8 @@ const ALLOCATION_COST: usize = 40;
 const SLOT_COST: usize = 48;
 /// The memory of a tree's first node.
 const TREE_COST: usize = 512;
+/// To add or remove one element takes as long as to pass over so many.
+const PASSED_PER_CHANGE: usize = 12;
 
 type Value<'py> = Bound<'py, PyAny>;
 
@@ -62,10 +65,6 @@ fn is_greater(left: &[u8], right: &[u8]) -> bool {
         (true, true) => (left.len(), left) < (right.len(), right),
         (_, is_right_negative) => is_right_negative,
     }
-}
-
-fn sort_key<'a>((name, value): Pair<'a>) -> (u64, &'a [u8]) {
-    (score_order(score_of(value)), name)
 }
 
 #[derive(Clone)]
@@ -188,6 +187,18 @@ impl Table {
         Some(())
     }
 
+    /// Digests the elements inside or outside of the range, whichever are fewer.
+    fn totals_without(&self, ranks: Range<usize>) -> Totals {
+        let mut totals = Totals::default();
+        if 2 * ranks.len() > self.__len__() {
+            self.range(0, ranks.start).chain(self.range(ranks.end, usize::MAX)).for_each(|pair| totals.add(pair));
+        } else {
+            totals = self.totals;
+            self.range(ranks.start, ranks.end).for_each(|pair| totals.subtract(pair));
+        }
+        totals
+    }
+
     /// How many elements of a sorted set have a lower `sort_key`.
     fn count_below(&self, key: (u64, &[u8])) -> usize {
         match &self.elements {
@@ -294,7 +305,12 @@ impl Table {
     }
 
     fn remove_slice(&mut self, start: usize, stop: usize) {
-        if 2 * clipped(start, stop, self.__len__()).len() > self.__len__() {
+        let (ranks, length) = (clipped(start, stop, self.__len__()), self.__len__());
+        let is_pass_faster = PASSED_PER_CHANGE * ranks.len().min(length - ranks.len()) > length;
+        if let (Elements::Indexed(indexed), true) = (&self.elements, is_pass_faster) {
+            let elements = Elements::Indexed(Box::new(indexed.without(ranks.clone())));
+            *self = Table { kind: self.kind, elements, totals: self.totals_without(ranks) };
+        } else if 2 * ranks.len() > length {
             let kept = self.range(0, start).chain(self.range(stop, usize::MAX));
             *self = Table::empty(self.kind, self.is_packed()).with(kept);
         } else {

@@ -78,8 +78,10 @@ pub struct Host {
     pub limits: Limits,
     pub job: Cell<Job>,
     pub answer: Cell<Answer>,
-    /// What goes to Python with the next event.
-    pub words: RefCell<Vec<Py<PyBytes>>>,
+    /// The command that the script calls or checks. Its strings stay on Lua's stack until the answer comes.
+    pub words: RefCell<Vec<&'static [u8]>>,
+    /// The script's encoded reply, or the text of its error.
+    pub result: Cell<Option<Py<PyBytes>>>,
     pub buffer: Buffer,
     /// Set by `redis.setresp`.
     pub is_resp3: Cell<bool>,
@@ -123,6 +125,7 @@ impl Host {
             job: Cell::default(),
             answer: Cell::new(Answer::Integer(0)),
             words: RefCell::default(),
+            result: Cell::default(),
             buffer: Buffer::default(),
             is_resp3: Cell::default(),
             random: Cell::default(),
@@ -173,19 +176,19 @@ impl Host {
         }
     }
 
-    /// Adds a copy to `words`. A long one is filled over several slices.
-    pub fn send(&self, word: &[u8]) {
+    /// Sets `result` to a copy. A long one is filled over several slices.
+    pub fn send(&self, data: &[u8]) {
         work(40);
         // SAFETY: the GIL is held. To allocate bytes runs no Python code, and nobody sees them before they are filled.
         unsafe {
-            let object = ffi::PyBytes_FromStringAndSize(null(), word.len() as isize);
+            let object = ffi::PyBytes_FromStringAndSize(null(), data.len() as isize);
             if object.is_null() {
                 ffi::PyErr_Clear();
                 self.abort(Event::NoMemory);
             }
             let owned = Bound::from_owned_ptr(Python::assume_attached(), object).cast_into_unchecked().unbind();
-            self.words.borrow_mut().push(owned);
-            luai_copy(ffi::PyBytes_AsString(object).cast(), word.as_ptr(), word.len());
+            self.result.set(Some(owned));
+            luai_copy(ffi::PyBytes_AsString(object).cast(), data.as_ptr(), data.len());
         }
     }
 

@@ -50,7 +50,7 @@ fn refuse(lua: Lua, text: &str) -> ! {
     lua.raise()
 }
 
-/// Sends the arguments to Python, and pushes its answer. Returns false if that is an error.
+/// Hands the arguments to the parser, and pushes Python's answer. Returns false if that is an error.
 fn ask(lua: Lua, event: Event) -> bool {
     let (host, count, mut size) = (host(), lua.top(), 0);
     if count == 0 {
@@ -76,13 +76,15 @@ fn ask(lua: Lua, event: Event) -> bool {
             // Not `tostring`, which keeps only 14 digits. Adding 0 takes the sign from -0.
             let buffer = buffer::empty();
             replies::add_double(buffer, lua.number(argument) + 0.0);
-            host.send(buffer.bytes());
-        } else {
-            host.send(lua.string(argument).unwrap_or_default());
+            lua.push_string(buffer.bytes());
+            lua.replace(argument);
         }
+        let word = lua.string(argument).unwrap_or_default();
+        work(40 + word.len() / 4); // the parser copies it
+        host.words.borrow_mut().push(word);
     }
-    lua.set_top(0);
     host.suspend(event);
+    lua.set_top(0);
     match host.answer.get() {
         Answer::Integer(number) => lua.push_number(number as f64),
         Answer::String(bytes) => lua.push_string(bytes),

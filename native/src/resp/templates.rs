@@ -5,6 +5,7 @@
 //! same options: their data replaces its first fields. Whatever does not fit its layout goes to the Python parser.
 
 use std::collections::{BTreeMap, HashSet};
+use std::mem;
 use std::ops::Range;
 use std::sync::Mutex;
 
@@ -16,7 +17,7 @@ use super::doubles::parse_score;
 use super::number;
 use crate::ids::{parse_id, Ids};
 use crate::payloads::{encode_fields, slices_of, LENGTH_BYTES};
-use crate::values::{message_id, named_tuple};
+use crate::values::{message_id, named_tuple, range_end};
 
 type Value<'py> = Bound<'py, PyAny>;
 
@@ -39,6 +40,9 @@ enum Part {
     Fields,
     Ids,
     Scored,
+    Integer,
+    Min,
+    Max,
 }
 
 fn part_of(word: &str) -> PyResult<Part> {
@@ -59,6 +63,9 @@ fn part_of(word: &str) -> PyResult<Part> {
         "fields" => Part::Fields,
         "ids" => Part::Ids,
         "scored" => Part::Scored,
+        "integer" => Part::Integer,
+        "min" => Part::Min,
+        "max" => Part::Max,
         _ => return Err(PyValueError::new_err(format!("{word} is no part of a layout"))),
     })
 }
@@ -95,7 +102,7 @@ impl Parts {
         for &part in layout {
             let rest = &args[at..];
             let count = match part {
-                Part::Option | Part::Key | Part::Value => 1,
+                Part::Option | Part::Key | Part::Value | Part::Integer | Part::Min | Part::Max => 1,
                 Part::OptionsThrough(last) => {
                     1 + rest.iter().position(|arg| arg.eq_ignore_ascii_case(last.as_bytes()))?
                 }
@@ -138,6 +145,8 @@ impl Parts {
                     count > 0 && count.is_multiple_of(2) && size <= limits.value_bytes
                 }
                 Part::Ids => are_ids(taken),
+                Part::Integer => integer(taken[0]).is_some(),
+                Part::Min | Part::Max => score_bound(taken[0]).is_some(),
                 Part::Scored => {
                     let size: usize = taken.iter().map(|arg| arg.len()).sum();
                     count > 0 && size <= limits.value_bytes && scored(taken).all(|(score, _)| score.is_some())
@@ -145,6 +154,9 @@ impl Parts {
                 Part::Offsets | Part::Values => true,
             };
             is_valid.then(|| self.data.push((part, at - count..at)))?;
+        }
+        if let [.., max @ (Part::Max, _), min @ (Part::Min, _)] = &mut self.data[..] {
+            mem::swap(max, min);
         }
         self.data.extend(given_id);
         self.add_options(&args[at..], limits)
@@ -190,6 +202,11 @@ impl Parts {
             Part::Key | Part::Value | Part::Fields => PyBytes::new(py, self.bytes(args, at)?).into_any(),
             Part::Ids => Bound::new(py, Ids(ids.collect()))?.into_any(),
             Part::NewId => message_id(py, new_id(taken[0]).unwrap_or_default())?.into_any(),
+            Part::Integer => integer(taken[0]).into_pyobject(py)?,
+            Part::Min | Part::Max => {
+                let (score, is_exclusive) = score_bound(taken[0]).unwrap_or_default();
+                range_end(py, score, is_exclusive != (part == Part::Max))?
+            }
             Part::Scored => PyTuple::new(py, scored(taken))?.into_any(),
             Part::Offsets => {
                 PyTuple::new(py, ids.map(|id| message_id(py, id)).collect::<PyResult<Vec<_>>>()?)?.into_any()
@@ -201,6 +218,28 @@ impl Parts {
     fn values<'py>(&mut self, py: Python<'py>, args: &[&[u8]]) -> PyResult<Vec<Value<'py>>> {
         (0..self.data.len()).map(|at| self.value(py, args, at)).collect()
     }
+}
+
+/// Reads a canonical decimal.
+fn integer(text: &[u8]) -> Option<i64> {
+    let digits = text.strip_prefix(b"-");
+    let (magnitude, []) = number(digits.unwrap_or(text))? else { return None };
+    let magnitude = i64::try_from(magnitude).ok()?;
+    match digits {
+        Some(_) => (magnitude > 0).then_some(-magnitude),
+        None => Some(magnitude),
+    }
+}
+
+/// Reads one end of a range of scores, and whether it is exclusive.
+fn score_bound(text: &[u8]) -> Option<(f64, bool)> {
+    let exclusive = text.strip_prefix(b"(");
+    let score = match exclusive.unwrap_or(text) {
+        b"-inf" => f64::NEG_INFINITY,
+        b"+inf" | b"inf" => f64::INFINITY,
+        digits => parse_score(digits)?,
+    };
+    Some((score, exclusive.is_some()))
 }
 
 /// `ms` or `ms-seq`, above 0-0.
@@ -277,6 +316,13 @@ impl Templates {
         })
     }
 
+    pub fn command<'py>(&self, py: Python<'py>, args: &[&[u8]], parts: &mut Parts) -> PyResult<Value<'py>> {
+        match self.find(py, args, parts)? {
+            Parsed::Command(command) => Ok(command),
+            Parsed::Publish(template) => Ok(self.fill(&template, &parts.values(py, args)?)?.into_any()),
+        }
+    }
+
     fn row(&self, name: &[u8]) -> Option<&Row> {
         self.rows.get(name.len())?.iter().find(|row| row.name.eq_ignore_ascii_case(name))
     }
@@ -330,11 +376,6 @@ impl Templates {
     }
 
     fn __call__<'py>(&self, args: &Bound<'py, PySequence>) -> PyResult<Value<'py>> {
-        let (py, args, mut parts) = (args.py(), args.to_tuple()?, Parts::default());
-        let args = slices_of(&args)?;
-        match self.find(py, &args, &mut parts)? {
-            Parsed::Command(command) => Ok(command),
-            Parsed::Publish(template) => Ok(self.fill(&template, &parts.values(py, &args)?)?.into_any()),
-        }
+        self.command(args.py(), &slices_of(&args.to_tuple()?)?, &mut Parts::default())
     }
 }

@@ -38,7 +38,7 @@ from riverbus.runtime.process import Turning
 from riverbus.runtime.security.accounts import Accounts
 from riverbus.runtime.turn import Histogram
 from riverbus.wire.redis.encoders import ENCODERS, Resp2Encoder, Resp3Encoder
-from riverbus.wire.redis.table import command_in_script, command_to_check
+from riverbus.wire.redis.table import SCRIPT_PARSERS, command_to_check
 
 _POLL_S = 1.0
 _SUSPENDED_S_MIN = 1.0  # a smaller difference only comes from reading the clocks one after the other
@@ -130,7 +130,7 @@ class Driver(Turning):
         self._running = engine, self.clients
         self._opened.push_async_callback(self._close_clients, self.clients)
         self._configure_clients(engine, self.clients)
-        registry, codec = engine.registry, Codec(command_in_script, command_to_check, ENCODERS)
+        registry, codec = engine.registry, Codec(SCRIPT_PARSERS, command_to_check, ENCODERS)
         registry.interpreter = LuaInterpreter(registry.queue, codec, random.getrandbits(64), registry.request_budget)
         if self.data is not None:
             self.loop.add_reader(log.fileno(), self._on_log)

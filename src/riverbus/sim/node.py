@@ -44,7 +44,7 @@ from riverbus.sim.scripts import Paced
 from riverbus.sim.swarm import Swarm
 from riverbus.wire.redis.encoders import ENCODERS
 from riverbus.wire.redis.protocol import parse_forwarded
-from riverbus.wire.redis.table import command_in_script, command_to_check
+from riverbus.wire.redis.table import SCRIPT_PARSERS, command_to_check
 
 _TURNS_PER_WALK = 1500  # the state machine checks all of itself that often: it costs what is retained
 
@@ -151,7 +151,7 @@ class SimNode(SimProcess):
             batch = self.disk.durable_batch
             self._observer.on_recovered(self.id, shard.number, batch, log_state(shard.replica, batch))
         self._observer.members.on_started(self.id, self.disk.identity.incarnation)
-        registry, codec = engine.registry, Codec(command_in_script, command_to_check, ENCODERS)
+        registry, codec = engine.registry, Codec(SCRIPT_PARSERS, command_to_check, ENCODERS)
         lua = LuaInterpreter(registry.queue, codec, self.id)
         registry.interpreter = Paced(lua, self._defer_script, self._scripts, swarm.delayed_scripts)
         engine.deadline.wait_s = swarm.wait_s

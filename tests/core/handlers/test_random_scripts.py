@@ -96,7 +96,7 @@ class Interpreter:
 
 def encoded(command, reply):
     counts_receivers = type(command) is Publish and type(reply) is not ErrorReply
-    return None if counts_receivers else ENCODERS[1](reply.render() if type(reply) is Deferred else reply)
+    return None if counts_receivers else ENCODERS[1].encode(reply.render() if type(reply) is Deferred else reply)
 
 
 def records_of(writer):

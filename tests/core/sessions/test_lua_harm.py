@@ -179,5 +179,5 @@ def test_struct_refuses_positions_and_sizes_that_are_no_numbers(lua):
 def test_a_value_of_32_mib_is_decoded_changed_and_stored(monkeypatch):
     monkeypatch.setattr(limits, "SCRIPT_COMMANDS_BYTES_MAX", 64 * 2**20)
     text = "local job = cjson.decode(ARGV[1]) job.done = true return #redis.call('get', cjson.encode(job))"
-    lua = Lua(codec=CODEC._replace(command_in_script=lambda words, _: GetString(words[1])))
+    lua = Lua(codec=CODEC._replace(parsers=[lambda words: GetString(words[1])]))
     assert lua.result(text, b'{"data":"%b"}' % (b"x" * 2**25)) == f":{2**25 + 23}"

@@ -21,7 +21,7 @@ from riverbus.wire.redis.keys import KEYS, STRINGS
 from riverbus.wire.redis.protocol import RedisProtocol
 from riverbus.wire.redis.server import HEALTH
 from riverbus.wire.redis.streams import STREAMS
-from riverbus.wire.redis.table import ROWS, command_in_script, command_of
+from riverbus.wire.redis.table import ROWS, command_of, parse_in_script
 from tests.wire.redis.answers import answer_of
 from tests.wire.redis.slow_reader import encode
 
@@ -226,7 +226,7 @@ def test_errors_that_are_ours_or_newer(line: str, text: str) -> None:
 def test_a_script_is_told_which_command_is_unknown() -> None:
     text = "ERR Unknown Redis command called from script: 'geopos', with args beginning with: 'k' 'a' 'b'"
     text += " (Riverbus does not support geo indexes)"
-    assert command_in_script([b"geopos", b"k", b"a", b"b"], False) == Answered(ErrorReply(text))
+    assert parse_in_script([b"geopos", b"k", b"a", b"b"], False) == Answered(ErrorReply(text))
 
 
 def test_what_is_too_large_is_refused_alone() -> None:

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from riverbus.limits import CHANNEL_BYTES_MAX, MESSAGE_BYTES_MAX, MIB, REPEATS_MAX
-from riverbus.wire.redis.table import ROWS, command_of, parse
+from riverbus.wire.redis.table import ROWS, SCRIPT_PARSERS, command_of, parse, parse_in_script
 from tests.kit.work import Work
 
 COMMON = [  # each # is data
@@ -20,11 +20,13 @@ COMMON = [  # each # is data
     "EVALSHA a# 2 k# l# x#", "EVAL a# 0", "MULTI", "PING",
     "ZADD z# # m#", "ZADD z# GT CH -#.5 m# #e3 n#", "ZADD z# INCR # m#", "ZINCRBY z# # m#",
     "XADD s# #-# f v#", "XADD s# MAXLEN 100 # f# v",
+    "LREM l# -# v#", "LRANGE l# # -#", "HINCRBY h# f# #", "INCRBY k# -#", "PEXPIRE k# # GT", "ZCOUNT z# (# +inf",
+    "ZRANGEBYSCORE z# 0 # LIMIT 0 9", "ZREVRANGEBYSCORE z# (#.5 -# WITHSCORES", "ZREMRANGEBYSCORE z# -inf #",
 ]  # fmt: skip
 WORDS = [
     *b"* $ > + ~ 0 1 2 -1 01 1-1 1-* 01-1 1-18446744073709551616 18446744073709551615 g1 c1 s1".split(),
     *b"GROUP STREAMS streams NOACK COUNT IDMP IDMPAUTO KEY EX NX __riverbus__:a __riverbus__:db01:a".split(),
-    *b"inf nan -0 +.5 5. 1e999 1e-999 0x1 1_0 INCR".split(),
+    *b"inf nan -0 +.5 5. 1e999 1e-999 0x1 1_0 INCR ( (1 ((1 (-inf - 9223372036854775808 -9223372036854775808".split(),
     b"", b"k" * CHANNEL_BYTES_MAX, b"k" * (CHANNEL_BYTES_MAX + 1),
 ]  # fmt: skip
 
@@ -35,6 +37,13 @@ def args_of(line, number=1):
 
 def check(args):
     assert repr(command_of(args)) == repr(parse(args)), args
+
+
+@pytest.mark.parametrize("is_read_only", [False, True])
+def test_the_commands_of_scripts_are_parsed_and_refused_alike(is_read_only):
+    for line in [*COMMON, *[f"{name.decode()} {rest}" for name in ROWS for rest in ("", "k#", "k# # #")]]:
+        for args in (args_of(line), args_of(line, 22)):
+            assert repr(SCRIPT_PARSERS[is_read_only](args)) == repr(parse_in_script(args, is_read_only)), args
 
 
 @pytest.mark.parametrize("line", COMMON)

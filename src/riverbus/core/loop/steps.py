@@ -52,6 +52,14 @@ def slices(items: Iterable[Made]) -> Iterator[list[Made]]:
         yield some
 
 
+def drained(items: list[Made]) -> Iterator[list[Made]]:
+    """Takes `slices` out of a list, so that its items are freed in steps."""
+    items.reverse()
+    while some := items[-QUANTUM_US:]:
+        del items[-QUANTUM_US:]
+        yield some[::-1]
+
+
 def entries_per_quantum(size: int) -> int:
     """How many stream entries of this size are read in a quantum."""
     return max(1, QUANTUM_US // (2 + size // BYTES_PER_US))

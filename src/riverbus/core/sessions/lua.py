@@ -11,7 +11,7 @@ A machine keeps the scripts that it has compiled. It is reused, unless it has be
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import GeneratorType
 from typing import Any, NamedTuple
 
@@ -19,11 +19,11 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import LuaMachine
-from riverbus.commands import Command
+from riverbus.commands import FACTS, Command, Order
 from riverbus.core.loop.cold_reads import Gate, waiting_for
 from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.run_queue import RunQueue
-from riverbus.core.loop.steps import Task
+from riverbus.core.loop.steps import LazyArray, Steps, Task, drained
 from riverbus.core.model.refusals import (
     SCRIPT_KILLED,
     SCRIPT_NO_MEMORY,
@@ -32,16 +32,18 @@ from riverbus.core.model.refusals import (
     SCRIPT_TOO_SLOW,
 )
 from riverbus.core.model.request_budget import RequestBudget
+from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.ports.interfaces import Caller, Script, ScriptAborted
-from riverbus.messages import Encoded, ErrorReply, Reply
+from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, StreamingEncoder
+from riverbus.messages import Couples, Encoded, ErrorReply, Fields, Members, Reply
 
 
 class Codec(NamedTuple):
     """The part of wire/redis/ that scripts need."""
 
-    command_in_script: Callable[[list[bytes], bool], Command]
+    parsers: Sequence[Callable[[list[bytes]], Command]]  # for scripts that may write, and for read-only ones
     command_to_check: Callable[[list[bytes]], Command | ErrorReply]
-    encoders: tuple[Callable[[Reply], bytes], Callable[[Reply], bytes]]  # of RESP2 and RESP3
+    encoders: tuple[BoundedEncoder, BoundedEncoder]  # of RESP2 and RESP3
 
 
 class _Limits(NamedTuple):
@@ -66,6 +68,7 @@ class LuaInterpreter:
         self._budget = budget or RequestBudget()
         self._queue = queue
         self._codec = codec
+        self._encoders = codec.encoders[0].encode, codec.encoders[1].encode
         self._seed = seed
         self._idle: list[LuaMachine] = []
         self._idle_size = self._budget.size  # the budget that those were made for
@@ -74,7 +77,7 @@ class LuaInterpreter:
 
     def run(self, script: Script, caller: Caller) -> Task[Encoded | ErrorReply]:
         queue, meter, call = self._queue, caller.draft, caller.call
-        command_in_script, _, encoders = self._codec
+        encoders = self._encoders
         if queue.left <= 0:
             yield 0
         if self._running and not script.is_urgent:
@@ -95,11 +98,14 @@ class LuaInterpreter:
                     yield 0
                 if run.is_killed or run.spent_us > most_us:
                     raise ScriptAborted(SCRIPT_KILLED if run.is_killed else SCRIPT_TOO_SLOW)
-                if isinstance(event, list):
+                is_command = type(event) is not tuple
+                if is_command:
                     work_before = meter.work
-                    reply = call(command_in_script(event, script.is_read_only))
+                    reply = call(event)
                     if type(reply) is GeneratorType:
                         reply = yield from reply
+                        if FACTS[type(event)].order is not Order.WRITE:
+                            reply = yield from _encode_if_long(reply, self._codec.encoders[machine.is_resp3])
                     queue.left -= limits.WORK_US * (meter.work - work_before)
                     event = machine.answer(reply, encoders)
                 elif event[0] in ("returned", "failed"):
@@ -131,7 +137,8 @@ class LuaInterpreter:
         self._seed = (self._seed * 6364136223846793005 + 1442695040888963407) % 2**64
         asked = script.call
         keys, arguments = (None, ()) if asked is None else (tuple(asked.keys), tuple(asked.arguments))
-        return machine.start(script.text, script.digest, keys, arguments, script.protocol, self._seed >> 16)
+        parse = self._codec.parsers[script.is_read_only]
+        return machine.start(script.text, script.digest, keys, arguments, script.protocol, self._seed >> 16, parse)
 
     def _end(self, run: _Run, machine: LuaMachine, kind: str, words: list[bytes]) -> Encoded | ErrorReply:
         [data] = words
@@ -140,7 +147,9 @@ class LuaInterpreter:
         is_small = machine.memory_bytes <= limits.SCRIPT_SMALL_BYTES // 2
         if is_small and len(run.idle) < limits.SCRIPT_MACHINES_IDLE_MAX:
             run.idle.append(machine)
-        return ErrorReply(data.decode(errors="surrogateescape")) if kind == "failed" else Encoded(data)
+        if kind == "failed":
+            return ErrorReply(data.decode(errors="surrogateescape"))
+        return tuple.__new__(Encoded, words)
 
     def _check(self, words: list[bytes], caller: Caller) -> Reply:
         """Answers `redis.acl_check_cmd`."""
@@ -179,3 +188,12 @@ class LuaInterpreter:
             return LuaMachine(_Limits(limits.SCRIPT_SLICE_US, *memory, *sizes))
         except OSError:
             raise ScriptAborted(SCRIPT_NO_MEMORY) from None
+
+
+def _encode_if_long(reply: Reply, encoder: BoundedEncoder) -> Steps:
+    """Encodes and frees a long reply in steps. That empties it, so it is not for a write, whose result is kept."""
+    if type(reply) is bytes or encoder.encode_within(reply, CHUNK_BYTES) is not None:
+        return reply
+    if isinstance(reply, Couples | Fields | Members) and isinstance(reply.items, list):
+        reply = LazyArray(drained(reply.items), type(reply))
+    return (yield from StreamingEncoder(encoder, UNLIMITED, lambda _: None).encode(reply))

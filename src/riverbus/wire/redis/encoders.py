@@ -50,4 +50,4 @@ class Resp3Encoder(Resp2Encoder):
     key = "resp3"
 
 
-ENCODERS = Resp2Encoder().encode, Resp3Encoder().encode  # for the replies that scripts get
+ENCODERS = Resp2Encoder(), Resp3Encoder()  # for the replies that scripts get

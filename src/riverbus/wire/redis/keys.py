@@ -208,7 +208,7 @@ KEYS: list[CommandRow] = [
          name="flushall", group="server", categories="keyspace dangerous", tips=ALL_SHARDS),
     *[
         _key(parse_expire, "fast", since, "O(1)", summary, f"<key> <{unit}> [NX|XX|GT|LT]", name=name,
-             key_flags="RW update")
+             key_flags="RW update", layout="key integer" if unit.endswith("milliseconds") else "key")
         for name, since, unit, summary in (
             ("expire", "1.0.0", "seconds", "Let a key end after seconds."),
             ("pexpire", "2.6.0", "milliseconds", "Let a key end after milliseconds."),
@@ -255,7 +255,7 @@ STRINGS: list[CommandRow] = [
             "<key> <value> [<key> <value> ...]", name="msetnx", keys=(1, -1, 2), key_flags="OW insert"),
     *[
         _string(parse_incr, "denyoom fast", "1.0.0", "O(1)", summary, f"<key>{more}", name=name,
-                key_flags="RW access update")
+                key_flags="RW access update", layout="key integer" if name == "incrby" else "key")
         for name, more, summary in (
             ("incr", "", "Add 1 to a number."),
             ("incrby", " <increment>", "Add to a number."),

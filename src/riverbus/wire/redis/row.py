@@ -11,7 +11,6 @@ import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import takewhile
 from typing import Any, get_args, get_type_hints
 
 from riverbus.commands import FACTS, Answered, Command, Order, name_of
@@ -37,7 +36,7 @@ _ARGUMENTS: dict[object, tuple[Callable[[bytes], object], str]] = {
     tuple[Name, ...]: (checked_channel, "keys"),
     Value: (checked_body, "value"),
     Elements: (checked_body, "elements"),
-    I64: (integer, ""),
+    I64: (integer, "integer"),
 }
 
 
@@ -49,6 +48,8 @@ class CommandRow:
     checks them, and puts them into the command's first fields, in order. Arguments behind the layout are options.
 
         key, value      one argument; `key` is also a channel, a group or a consumer
+        integer         one argument, as an integer of 64 bits
+        min, max        one end of a range of scores, as a `RangeEnd`; the command has `min` first
         keys, values    all remaining arguments, as a tuple
         elements, pairs the same for the strings of a collection: at least one, or an even number
         fields, ids     all remaining arguments, as the body of an entry or as `Ids`
@@ -183,7 +184,7 @@ def _of_fields(kind: Any, name: str, may_create: bool) -> tuple[Arguments, str, 
         shown[-1] = f"<{item}> [<{item}> ...]"
         parsers, rest = parsers[:-1], parsers[-1]
     arguments = Arguments(partial(kind, command=name) if name else kind, *parsers, rest=rest)
-    return arguments, " ".join(shown), " ".join(takewhile(bool, words))
+    return arguments, " ".join(shown), " ".join(words)
 
 
 def _arity_of(usage: str, name_words: int) -> int:

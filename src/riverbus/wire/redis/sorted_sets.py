@@ -149,6 +149,13 @@ def parse_zrandmember(args: list[bytes]) -> commands.ZRandMember:
     return commands.ZRandMember(*parse_picks(args, b"WITHSCORES"))
 
 
+def _range_layout(by: ParseEnd, name: str) -> str:
+    """Treats scores as data, because they are often times. Ranks are mostly the same in each call."""
+    if by is not _by_score:
+        return "key"
+    return "key max min" if name.startswith("zrev") else "key min max"
+
+
 # --- the rows of the command table ------------------------------------------------------------------------------------
 # fmt: off
 
@@ -165,7 +172,8 @@ SORTED_SETS: list[CommandRow] = [
     _zset(commands.ZRem, "fast", "1.2.0", _LOG_EACH, "Remove members.", key_flags="RW delete"),
     *[
         _zset(_range_of(commands.ZRemRange, by, name), "", since, _LOG_EACH,
-              f"Remove the members in a range of {what}.", "<key> <min> <max>", key_flags="RW delete")
+              f"Remove the members in a range of {what}.", "<key> <min> <max>", key_flags="RW delete",
+              layout=_range_layout(by, name))
         for name, by, since, what in (
             ("zremrangebyrank", _by_rank, "2.0.0", "ranks"),
             ("zremrangebyscore", _by_score, "1.2.0", "scores"),
@@ -188,7 +196,7 @@ SORTED_SETS: list[CommandRow] = [
     ],
     *[
         _zset(_range_of(commands.ZCount, by, name), "fast", since, _LOG, f"The number of members in a range of {what}.",
-              "<key> <min> <max>")
+              "<key> <min> <max>", layout=_range_layout(by, name))
         for name, by, since, what in (
             ("zcount", _by_score, "2.0.0", "scores"),
             ("zlexcount", _by_member, "2.8.9", "names"),
@@ -196,7 +204,7 @@ SORTED_SETS: list[CommandRow] = [
     ],
     *[
         _zset(partial(_parse_range, by), "", since, "O(log N + M) for M members returned", summary, f"<key> {usage}",
-              name=name)
+              name=name, layout=_range_layout(by, name))
         for name, by, since, summary, usage in (
             ("zrange", _by_rank, "1.2.0", "The members in a range of ranks, scores or names.",
              f"<start> <stop> {_ZRANGE.usage}"),

@@ -7,6 +7,7 @@ exist.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import NamedTuple
 
 from riverbus import commands
@@ -14,7 +15,7 @@ from riverbus._native import Templates
 from riverbus.commands import FACTS, Answered, Command, Order
 from riverbus.commands.unsupported import FEATURES
 from riverbus.limits import CHANNEL_BYTES_MAX, COSTLY_ARGS_MAX, MESSAGE_BYTES_MAX
-from riverbus.messages import ErrorReply
+from riverbus.messages import XADD, ErrorReply
 from riverbus.wire.redis import introspection
 from riverbus.wire.redis.algebra import ALGEBRA
 from riverbus.wire.redis.bitmaps import BITMAPS
@@ -87,11 +88,8 @@ def parse(args: list[bytes], *, is_authenticated: bool = True) -> Command:
         return Answered(ErrorReply(str(error)), row.name, isinstance(error, LimitError))
 
 
-def command_in_script(args: list[bytes], is_read_only: bool) -> Command:
-    """The command that a script calls; EVAL_RO and EVALSHA_RO are read-only. A refusal becomes `Answered`, too."""
-    command = command_of(args)
-    if args[0] in _FOR_SCRIPTS and type(command) is not Answered and not is_read_only:
-        return command
+def parse_in_script(args: list[bytes], is_read_only: bool) -> Command:
+    """Parses a command that a script calls; EVAL_RO and EVALSHA_RO are read-only. A refusal becomes `Answered`, too."""
     row = introspection.find_for(ROWS, args)
     if row is None:
         return Answered(ErrorReply(f"ERR Unknown Redis command called from script: {_beginning_of(args)}".rstrip()))
@@ -99,8 +97,11 @@ def command_in_script(args: list[bytes], is_read_only: bool) -> Command:
         return Answered(_ARITY_IN_SCRIPT, row.name)
     if "noscript" in row.flags:
         return Answered(_NOT_IN_SCRIPT, row.name)
+    command = parse(args)
     if is_read_only and FACTS[type(command)].order is Order.WRITE:
         return Answered(_WRITE_IN_SCRIPT, row.name)
+    if type(command) is commands.Publish and command.kind == XADD:
+        return commands.XAdd(command.channel, command.payloads[0])  # a script's entries don't travel as messages
     return command
 
 
@@ -166,11 +167,13 @@ for _one in _TABLE:
     ROWS[_one.name.encode()] = _one
 
 
-_FOR_SCRIPTS = frozenset(
-    spelling
-    for name, row in ROWS.items()
-    if not row.subcommands and "noscript" not in row.flags
-    for spelling in (name, name.upper())
+def _cached(parser: Parse) -> Parse:
+    layouts = [(name, row.layout) for name, row in ROWS.items() if row.layout is not None]
+    return Templates(layouts, parser, commands.Publish, _TemplateLimits())
+
+
+command_of = _cached(parse)
+SCRIPT_PARSERS = (
+    _cached(partial(parse_in_script, is_read_only=False)),
+    _cached(partial(parse_in_script, is_read_only=True)),
 )
-_LAYOUTS = [(name, row.layout) for name, row in ROWS.items() if row.layout is not None]
-command_of: Parse = Templates(_LAYOUTS, parse, commands.Publish, _TemplateLimits())

@@ -114,3 +114,37 @@ def test_a_deque_and_its_copies_follow_a_list(size):
         twin = Deque()
         twin.push(tuple(then), False)
         assert (copy.values(0, ALL), figures(copy)) == (then, figures(twin))
+
+
+@pytest.mark.parametrize("widths", [(0, 1, 2), (0, 700, 2100, 5000)], ids=["short", "uneven"])
+def test_searches_and_removals_cross_the_leaves_of_a_deque(widths):
+    dice, deque, model = Random(1), Deque(), []
+    values = [bytes(width) for width in widths]
+    for _ in range(60):
+        more = dice.choices(values, k=1500 - len(model))
+        model += more
+        deque.push(tuple(more), False)
+        value, step = dice.choice(values), dice.choice([1, -1])
+        count, maxlen = dice.choice([0, 1, 2, 200, 2000]), dice.randint(1, 1600)
+        near = [at for at in range(len(model))[::step][:maxlen] if model[at] == value]
+        assert deque.find(value, step < 0, count, 0, maxlen) == near[count:]
+
+        gone = set([at for at, each in enumerate(model) if each == value][::step][: count or None])
+        model = [each for at, each in enumerate(model) if at not in gone]
+        twin = Deque()
+        twin.push(tuple(model), False)
+        assert deque.remove(value, step * count) == len(gone)
+        assert (deque.values(0, ALL), figures(deque)) == (model, figures(twin))
+
+
+@pytest.mark.parametrize(("start", "stop"), [(0, 1000), (505, 1995), (1700, 2000), (7, 30), (3, 1990)])
+def test_to_remove_a_range_of_a_sorted_set_equals_removing_each_member(start, stop):
+    table = Table("zset")
+    for at in range(2000):
+        table.set(b"%d" % at, at % 7 - 3.0)
+    twin = table.frozen()
+    twin.remove(tuple(table.names(start, stop)))
+    table.remove_slice(start, stop)
+    assert (table.pairs(0, ALL), figures(table)) == (twin.pairs(0, ALL), figures(twin))
+    assert table.scan(0, ALL, ALL) == twin.scan(0, ALL, ALL)
+    assert table.remove(tuple(twin.names(0, ALL))) == len(twin)
