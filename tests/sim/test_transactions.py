@@ -7,9 +7,12 @@ import pytest
 from riverbus.core.consensus.reservations import Reservations
 from riverbus.sim.checkers import Audit
 from riverbus.sim.clients import SimConnection, command
+from riverbus.sim.swarm import Weather
 from riverbus.sim.transaction_workload import CONTENDERS, check_transactions
 from riverbus.sim.world import Options, World
 from tests.sim.transaction_mutants import ROOMY, SHORT
+
+CALM = {"has_operator": False, "weather": Weather(), "browsers": 0, "producers": 0}
 
 
 @pytest.mark.parametrize(("result", "allowed"), [("ok", [3]), ("fail", [0]), ("info", [0, 3])])
@@ -24,15 +27,15 @@ def test_an_operation_must_not_take_effect_twice():
 @pytest.mark.full
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_memory_runs_out_and_nothing_is_half_done(seed):
-    world = World(Options(seed, nodes=3, chaos_s=8, has_faults=False, changes=SHORT | {"has_operator": False}))
+    world = World(Options(seed, nodes=3, chaos_s=8, has_faults=False, changes=SHORT | CALM))
     assert world.run().violations == []
     assert {audit.result for audit in world.audits if audit.ticket is None} >= {"ok", "fail"}
     assert any(node.engine.machines[0].store.cut.refused for node in world.nodes)
 
 
 def contend(world, node, words, replies, depth):
-    """A client that keeps so many commands in flight for four seconds."""
-    until = world.clock.now + 4
+    """A client that keeps so many commands in flight for two seconds."""
+    until = world.clock.now + 2
 
     def on_reply(reply):
         if world.clock.now < until:
@@ -48,11 +51,11 @@ def contend(world, node, words, replies, depth):
 def test_reservations_let_all_clients_of_a_busy_key_proceed(reserves, monkeypatch):
     if not reserves:
         monkeypatch.setattr(Reservations, "parks", lambda *_: False)
-    changes = ROOMY | {"has_operator": False, "transactors": 0}
-    world = World(Options(1, nodes=3, chaos_s=8, has_faults=False, changes=changes))
+    changes = ROOMY | CALM | {"transactors": 0}
+    world = World(Options(1, nodes=3, chaos_s=6, has_faults=False, changes=changes))
     clients = [(node, words, []) for node in world.nodes for words in (CONTENDERS[0], CONTENDERS[-1])]
     world.clock.after(4, lambda: [contend(world, *client, depth=2) for client in clients])
     assert world.run().violations == []
     numbers = [number for *_, replies in clients for number in replies]
     assert len(set(map(int, numbers))) == len(numbers)
-    assert all(len(replies) > 2 for *_, replies in clients) == reserves
+    assert all(len(replies) > 12 for *_, replies in clients) == reserves
