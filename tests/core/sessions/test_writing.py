@@ -80,7 +80,7 @@ def outcome_of(lines: Sequence[str], cluster: str) -> list[object]:
         for sent in (page.sent_of(run, run.first.plus(at)) for at in range(run.length))
     ]
     return [
-        *(re.sub(r"\d+\.\d+-\d+", "id", line) for line in said if not line.startswith("(after")),
+        *(re.sub(r"\d+\.\d+-\d+", "id", line) for line in said if not line.startswith(("(after", "(nothing)"))),
         (counters.published_messages, counters.error_replies, counters.commands, counters.failed, counters.dropped),
         [(session.published, session.published_bytes) for session in registry.by_id.values()],
         sorted((each.by, each.names) for each in registry.journal.refusals),
@@ -266,7 +266,7 @@ def test_a_batch_of_xadds_wakes_a_reader_and_has_the_events_of_each() -> None:
 )
 @pytest.mark.parametrize("faults", [["crash 1"], ["disk 1 full"], ["pause 1", "pause 3"]])
 def test_a_fault_reaches_each_write_and_each_transaction(faults: list[str], form: str, frame: str) -> None:
-    compare(*faults, f"ann: {frame.format(in_turn(PLAIN, 9, form))}")
+    compare(*faults, f"ann: {frame.format(in_turn(PLAIN, 9, form))}", "wait 1", "ann?")
 
 
 @pytest.mark.sampled
