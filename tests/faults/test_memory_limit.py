@@ -35,3 +35,34 @@ def test_the_budget_is_what_the_other_settings_leave(tmp_path):
                 client.xread({"idle": "$"}, block=100)
         assert client.config_get("maxmemory") == expected
         assert stop(process) == 0
+
+
+def test_a_small_node_refuses_large_requests_and_its_full_queue_drains(tmp_path):
+    config = tmp_path / "riverbus.toml"
+    config.write_text('[limits]\nmemory = "512MiB"\nretained = "2MiB"\n')
+    pop = """
+        local job = redis.call('lpop', KEYS[1])
+        local reserved = cjson.decode(job)
+        reserved.attempts = 1
+        reserved = cjson.encode(reserved)
+        redis.call('zadd', KEYS[2], 90, reserved)
+        return reserved
+    """
+    with serving(tmp_path / "data", "--config", str(config)) as (url, _, _), redis.Redis.from_url(url) as client:
+        with pytest.raises(redis.ResponseError, match=r"14 MiB.*limits\.memory"):
+            client.eval("local s=string.rep('x',2^20) for i=1,120 do redis.call('set',KEYS[1],s) end", 1, "k")
+        with pytest.raises(redis.ResponseError, match=r"28 MiB.*limits\.memory"):
+            client.eval("return #string.rep('x', 2^25)", 0)
+        with pytest.raises(redis.ResponseError, match=rf"{14 * MIB}.*limits\.memory"):
+            client.set("k", bytes(15 * MIB))
+        assert not client.exists("k")
+
+        client.rpush("jobs", *[f'{{"id":{number}}}' for number in range(10)])
+        filling = client.pipeline(transaction=False)
+        for power in range(21, -1, -1):
+            for _ in range(3):
+                filling.rpush("filler", bytes(2**power))
+        assert isinstance(filling.execute(raise_on_error=False)[-1], redis.OutOfMemoryError)
+        reserved = [client.eval(pop, 2, "jobs", "reserved") for _ in range(10)]
+        assert client.zrem("reserved", *reserved) == 10
+        assert not client.exists("jobs")

@@ -7,7 +7,9 @@ from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.shard import Settings
 from riverbus.core.model.levels import Levels
 from riverbus.core.model.membership import OLDER, NodeFacts
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import ChannelRule, Rules
+from riverbus.limits import MIB, REQUEST_BYTES_MAX
 
 OTHER = NodeFacts("there:7100", release="0.9", levels=Levels(2, 3))
 
@@ -66,3 +68,17 @@ def test_nodes_without_rules_do_not_outvote_a_restored_one():
     assert agreed([omitted, omitted]) is None
     assert agreed([more, less, less]) == less
     assert agreed([omitted] * 3) == agreed([more, omitted, omitted], is_restored=False) == omitted
+
+
+def test_requests_follow_the_smallest_member_until_it_has_more_memory() -> None:
+    here, there = (
+        Settings(members=Members.founding(node, (1, 2)), shards=1, rules=Rules(), origin=1, seed=1) for node in (1, 2)
+    )
+    large, small = RequestBudget(), RequestBudget()
+    asked = Agreement(here, lambda *_: None, lambda: None, lambda: False, large)
+    other = Agreement(there, lambda _, said, __: asked.on_question(2, said), lambda: None, lambda: False, small)
+    for size in (14 * MIB, REQUEST_BYTES_MAX):
+        small.set_own(size)
+        other.restate(there)
+        asked.on_peer_down(2)
+        assert large.size == size

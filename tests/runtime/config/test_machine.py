@@ -98,3 +98,20 @@ def test_a_budget_must_leave_room_for_the_workers_and_for_what_clients_may_hold_
     [warning] = doubts(too_large, {})
     assert "limits.retained (1GiB)" in warning
     assert "node.workers (6)" in warning
+
+
+@pytest.mark.parametrize(
+    ("memory_mib", "workers", "node_mib", "edge_mib"),
+    [(256, 0, 9, 10), (512, 0, 14, 32), (1024, 0, 34, 74), (1024, 2, 29, 64), (2048, 0, 73, 128), (3800, 16, 128, 128)],
+)
+def test_requests_follow_the_memory(monkeypatch, memory_mib, workers, node_mib, edge_mib):
+    monkeypatch.setattr(machine, "memory_bytes", lambda: memory_mib * MIB)
+    config = Config(file={"node": {"workers": workers}})
+    assert machine.request_bytes_of(config) == node_mib * MIB
+    assert machine.request_bytes_of(config, has_log=False) == edge_mib * MIB
+
+
+@pytest.mark.parametrize(("setting", "memory"), [(0, GIB), ("512MiB", 512 * MIB), ("2GiB", GIB)])
+def test_the_setting_can_only_lower_the_memory(monkeypatch, setting, memory):
+    monkeypatch.setattr(machine, "memory_bytes", lambda: GIB)
+    assert machine.memory_of(Config(file={"limits": {"memory": setting}})) == memory

@@ -203,7 +203,12 @@ class Retention:
             for machine in machines
         ]
         for number, limit in new_limits(shares, [it.number for it in led], budget, budget // _MARGIN_PARTS).items():
-            self._shards[number].propose(MemoryShare(limit))
+            # A limit below the keys would free nothing more, and would end the overdraft by which full queues drain.
+            share = shares[number]
+            with_keys = max(limit, min(share.kept, share.limit, budget))
+            has_more_to_cut = share.used > max(with_keys, share.kept)
+            if with_keys != share.limit or has_more_to_cut:
+                self._shards[number].propose(MemoryShare(with_keys))
 
     # --- what is cut --------------------------------------------------------------------------------------------------
 

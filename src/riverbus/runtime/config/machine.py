@@ -15,6 +15,9 @@ _PROCESS_BYTES = 128 * MIB  # the interpreter with its modules, and the log's ca
 _COPIES = 2  # a snapshot holds on to what is dropped while it is written, and a received one is loaded beside the state
 _RETAINED_PART_MIN = 16  # even the smallest machine gives this part of its memory to data
 _CACHE_PART = 16  # the default cache takes at most this part of the memory
+_REQUEST_PART = 26  # of what the processes leave. A node holds a request seven times, which makes about a quarter
+_GATEWAY_REQUEST_PART = 12  # a gateway has no log, and makes fewer copies
+_ORDINARY_BYTES = 3584 * MIB  # with so much, requests have their full size. A machine of 4 GiB reports less than 4
 _CORES_FOR_WORKERS_MIN = 4  # with fewer, a single worker would only add a hop
 _CORES_OF_NODE = 2  # its event loop, and its threads for Raft and the disk
 _WORKER_BYTES = 64 * MIB  # its interpreter with its modules
@@ -49,9 +52,12 @@ def cache_of(config: Config) -> int:
 
 
 def request_bytes_of(config: Config, has_log: bool = True) -> int:
-    """The size of the largest request that this process has memory for. Without a log, it makes half the copies."""
-    part = limits.REQUEST_PART if has_log else limits.REQUEST_PART // 2
-    fitting = memory_of(config) // part // MIB * MIB
+    """The size of the largest request that this process has memory for (core/model/request_budget.py)."""
+    memory = memory_of(config)
+    if memory >= _ORDINARY_BYTES:
+        return limits.REQUEST_BYTES_MAX
+    part = _REQUEST_PART if has_log else _GATEWAY_REQUEST_PART
+    fitting = (memory - _processes_bytes(config)) // part // MIB * MIB
     return max(limits.REQUEST_BYTES_MIN, min(fitting, limits.REQUEST_BYTES_MAX))
 
 
