@@ -298,6 +298,27 @@ def test_script_kill_reaches_any_node_and_spares_the_rest_of_the_pipeline(cluste
     assert cluster.runs[1] == runs_at_follower
 
 
+def test_script_kill_waits_for_a_script_that_is_being_sent_back(cluster):
+    replies = cluster.send(cluster.follower, ENDLESS)
+    assert cluster.run(1.0, lambda: cluster.runs[0])
+    replica = cluster.follower.engine.shards[0].replica
+    replica.stall()
+    cluster.run(2 * limits.DRAFT_OVERDUE_S)
+    killed = cluster.send(cluster.follower, ("SCRIPT", "KILL"))
+    cluster.run(0.1)
+    cluster.follower.on_client_bytes(replica.resume)
+    cluster.run(0.3)
+    assert (killed, list(map(str, replies))) == ([b"OK"], [SCRIPT_KILLED.text])
+
+
+def test_script_kill_does_not_wait_for_ever(cluster):
+    cluster.follower.engine.shards[0].replica.stall()
+    replies = cluster.send(cluster.follower, COUNT)
+    cluster.run(0.1)
+    assert str(cluster.do(cluster.follower, ("SCRIPT", "KILL"))[0]).startswith("NOTBUSY")
+    assert replies == []
+
+
 def test_during_an_upgrade_scripts_run_at_their_own_nodes(cluster, monkeypatch):
     monkeypatch.setattr(sending, "DRAFTS", LEVEL + 1)
     replies = [cluster.send(node, COUNT) for node in cluster.world.nodes]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Self
 
 from riverbus.commands import (
@@ -18,16 +19,17 @@ from riverbus.commands import (
 )
 from riverbus.core.delivery import cluster_query
 from riverbus.core.handlers.reads import expect
-from riverbus.core.handlers.scripting.jobs import Job
+from riverbus.core.handlers.scripting.jobs import Job, awaiting
 from riverbus.core.handlers.scripting.queue import ScriptQueue
 from riverbus.core.handlers.scripting.sources import fetch, flush_scripts
-from riverbus.core.loop.steps import NOTHING
+from riverbus.core.loop.steps import NOTHING, Task, slices
 from riverbus.core.model.refusals import NO_INTERPRETER, NO_SCRIPT_RUNS
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.messages import OK, Reply
 
 SCRIPTS = (Eval, ScriptLoad)  # the commands that need the interpreter
+_KILL_TRIES, _KILL_PAUSE_S = 40, 0.05  # together longer than a script waits for its draft and runs there
 
 
 class BatchedScript(Job):
@@ -109,15 +111,49 @@ def _answer_alone(session: Session) -> Callable[[Reply], None]:
 
 
 def kill(session: Session, _: ScriptKill) -> Reply:
-    """A script that does not run here may run at its shard's leader."""
+    """Aborts a script that runs here, or else at another node."""
     if session.registry.stop_scripts():
         return OK
     pending = expect(session)
 
-    def on_answers(answers: list[bytes]) -> None:
+    def search() -> Task[None]:
+        has_killed = yield from _kill_anywhere(session)
         if not session.is_closed:
-            found = cluster_query.decode_answers(answers, cluster_query.Counts)
-            pending.resolve(OK if any(each.counts == [1] for each in found) else NO_SCRIPT_RUNS)
+            pending.resolve(OK if has_killed else NO_SCRIPT_RUNS)
 
-    session.backend.ask_peers(cluster_query.encode(cluster_query.StopScripts()), on_answers)
+    session.registry.spawn(search())
     return NOTHING
+
+
+def _kill_anywhere(killer: Session) -> Task[bool]:
+    """Asks the other nodes, and tries again while a script of this node's clients is still under way.
+
+    Such a script runs nowhere on its way to the leader, on its way back, and between two attempts.
+    """
+    registry, backend = killer.registry, killer.backend
+    question = cluster_query.encode(cluster_query.StopScripts())
+    first_jobs = yield from _first_jobs(registry)
+    for _ in range(_KILL_TRIES):
+        answers = yield from awaiting(registry, partial(backend.ask_peers, question))
+        found = cluster_query.decode_answers(answers, cluster_query.Counts)
+        if any(each.counts == [1] for each in found) or registry.stop_scripts():
+            return True
+        is_under_way = any(queue.jobs and queue.jobs[0] is job for queue, job in first_jobs)
+        if killer.is_closed or not is_under_way:
+            break
+        yield from awaiting(
+            registry, lambda go_on: backend.schedule(backend.time() + _KILL_PAUSE_S, partial(go_on, None))
+        )
+        if registry.stop_scripts():
+            return True
+    return False
+
+
+def _first_jobs(registry: Registry) -> Task[list[tuple[ScriptQueue, Job]]]:
+    """Finds the first unanswered script of each connection."""
+    found = []
+    for sessions in slices(list(registry.by_id.values())):
+        executions = [each.pipeline.execution for each in sessions if not each.is_closed]
+        found += [(queue, queue.jobs[0]) for queue in executions if isinstance(queue, ScriptQueue) and queue.jobs]
+        yield len(sessions)
+    return found
