@@ -160,6 +160,16 @@ def test_a_script_beyond_a_limit_of_the_draft_takes_the_slow_path_once(monkeypat
     assert (paths(client), ask(client, "GET a")) == (["draft", "slow", "draft"], b"2")
 
 
+def test_a_killed_script_is_not_sent_back_when_its_draft_is_overdue():
+    client = connect()
+    client.node.registry.interpreter = LineInterpreter(lambda _: None)  # it never goes on
+    client.send(eval_of("INCR a"))
+    run_some_turns(client.node)
+    assert client.node.registry.stop_scripts()
+    client.node.advance(limits.DRAFT_OVERDUE_S)
+    assert error_text(client.do()) == SCRIPT_KILLED.text
+
+
 def test_a_script_that_asks_its_node_stays_there_for_a_while():
     client = connect()
     for number, pause_s in enumerate([0, 0, limits.SCRIPT_STAYS_S], 1):

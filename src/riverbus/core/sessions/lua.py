@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from riverbus import limits
-from riverbus._native import LuaMachine
+from riverbus._native import LuaMachine, NotYet
 from riverbus.commands import FACTS, Command, Order
 from riverbus.core.loop.cold_reads import Gate, waiting_for
 from riverbus.core.loop.permits import Permit
@@ -115,6 +115,11 @@ class LuaInterpreter:
                 else:
                     yield from self._before_resume(event[0], run.permit)
                     event = machine.resume()
+        except Exception as error:
+            has_broken_off_command = isinstance(error, NotYet | OSError)  # the caller must know that
+            if run.is_killed and not has_broken_off_command:
+                raise ScriptAborted(SCRIPT_KILLED) from None  # or a leader would send it back, to run again
+            raise
         finally:
             del self._running[run]
             if self._queued and self._has_room:
