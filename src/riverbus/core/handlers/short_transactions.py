@@ -54,7 +54,7 @@ class ShortTransactions:
         self._registry = registry
         self._is_on = view.level >= LONG_NAMES and not logs_every_command
         self._has_rules = view.has_special_rules or needs_node_size(registry)
-        self._count_max = min(FEW_WRITES, limits.STEPPED_FROM_WORK)
+        self._count_max = min(FEW_WRITES, limits.STEPPED_FROM_WORK, limits.TRANSACTION_COMMANDS_MAX)
         self._by_shard: dict[int, list[_Exec]] = {}
         self._count = 0  # of the writes in these
         self._size = 0
