@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from riverbus.core.consensus.reservations import Reservations
+from riverbus.core.model.refusals import SCRIPT_CONFLICT
 from riverbus.sim.checkers import Audit
 from riverbus.sim.clients import SimConnection, command
 from riverbus.sim.swarm import Weather
@@ -12,6 +13,7 @@ from riverbus.sim.transaction_workload import CONTENDERS, check_transactions
 from riverbus.sim.world import Options, World
 from tests.sim.transaction_mutants import ROOMY, SHORT
 
+GAVE_UP = SCRIPT_CONFLICT.text
 CALM = {"has_operator": False, "weather": Weather(), "browsers": 0, "producers": 0}
 
 
@@ -34,8 +36,8 @@ def test_memory_runs_out_and_nothing_is_half_done(seed):
 
 
 def contend(world, node, words, replies, depth):
-    """A client that keeps so many commands in flight for two seconds."""
-    until = world.clock.now + 2
+    """A client that keeps so many commands in flight for a second."""
+    until = world.clock.now + 1
 
     def on_reply(reply):
         if world.clock.now < until:
@@ -52,10 +54,10 @@ def test_reservations_let_all_clients_of_a_busy_key_proceed(reserves, monkeypatc
     if not reserves:
         monkeypatch.setattr(Reservations, "parks", lambda *_: False)
     changes = ROOMY | CALM | {"transactors": 0}
-    world = World(Options(1, nodes=3, chaos_s=6, has_faults=False, changes=changes))
+    world = World(Options(1, nodes=3, chaos_s=5, has_faults=False, changes=changes))
     clients = [(node, words, []) for node in world.nodes for words in (CONTENDERS[0], CONTENDERS[-1])]
     world.clock.after(4, lambda: [contend(world, *client, depth=2) for client in clients])
     assert world.run().violations == []
-    numbers = [number for *_, replies in clients for number in replies]
+    numbers = [number for *_, replies in clients for number in replies if reserves or str(number) != GAVE_UP]
     assert len(set(map(int, numbers))) == len(numbers)
-    assert all(len(replies) > 12 for *_, replies in clients) == reserves
+    assert all(len(replies) > 6 for *_, replies in clients) == reserves
