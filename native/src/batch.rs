@@ -17,6 +17,9 @@ const OPCODE_RUN: u8 = 1;
 const OPCODE_RULES: u8 = 2;
 const OPCODE_WRITE: u8 = 3;
 const HEADER_BYTES: usize = 24;
+/// So many bytes of a reply, or 32 items, take as long as a small write.
+const REPLY_BYTES_PER_WRITE: usize = 8192;
+const REPLY_ITEM_BYTES: usize = REPLY_BYTES_PER_WRITE / 32;
 
 type Any<'py> = Bound<'py, PyAny>;
 
@@ -240,7 +243,6 @@ impl<'py> Effects<'py> {
 
     fn add_outcome(&mut self, outcome: &Any<'py>) -> PyResult<()> {
         static OK: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        static DEFERRED: PyOnceLock<Py<PyType>> = PyOnceLock::new();
         static EFFECT_OF_OK: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let (py, start) = (outcome.py(), self.bytes.len());
         if pack_plain(&mut self.bytes, outcome).is_some() {
@@ -251,7 +253,7 @@ impl<'py> Effects<'py> {
         }
         let effect = if outcome.is(OK.import(py, "riverbus.messages", "OK")?) {
             EFFECT_OF_OK.get_or_try_init(py, || self.effect_of.call1((outcome,)).map(Bound::unbind))?.bind(py).clone()
-        } else if outcome.get_type().is(DEFERRED.import(py, "riverbus.core.state.replies", "Deferred")?) {
+        } else if outcome.get_type().is(deferred_type(py)?) {
             outcome.getattr(intern!(py, "effect"))?
         } else {
             self.effect_of.call1((outcome,))?
@@ -271,6 +273,47 @@ fn pack_plain(out: &mut Vec<u8>, value: &Any<'_>) -> Option<()> {
     }
 }
 
+/// The work of making a reply, in small writes. It can refuse a transaction, so only a new level may change it.
+#[pyfunction]
+pub fn reply_work(outcome: &Any<'_>) -> PyResult<usize> {
+    let is_deferred = outcome.get_type().is(deferred_type(outcome.py())?);
+    let weight =
+        if is_deferred { outcome.getattr(intern!(outcome.py(), "size"))?.extract()? } else { weight_of(outcome) };
+    Ok(weight / REPLY_BYTES_PER_WRITE)
+}
+
+fn weight_of(reply: &Any<'_>) -> usize {
+    let of_item = |item: Any<'_>| REPLY_ITEM_BYTES + weight_of(&item);
+    if let Ok(bytes) = reply.cast_exact::<PyBytes>() {
+        bytes.as_bytes().len()
+    } else if let Ok(list) = reply.cast_exact::<PyList>() {
+        list.iter().map(of_item).sum()
+    } else if let Ok(tuple) = reply.cast::<PyTuple>() {
+        tuple.iter().map(of_item).sum()
+    } else if let Ok(map) = reply.cast_exact::<PyDict>() {
+        map.iter().map(|(_, value)| of_item(value)).sum()
+    } else {
+        0
+    }
+}
+
+fn deferred_type(py: Python<'_>) -> PyResult<&Bound<'_, PyType>> {
+    static DEFERRED: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+    DEFERRED.import(py, "riverbus.core.state.replies", "Deferred")
+}
+
+/// Adds the work of a reply to `space.work`, and returns the sum.
+fn count_reply(space: &Any<'_>, outcome: &Any<'_>) -> PyResult<i64> {
+    let name = intern!(space.py(), "work");
+    let added = reply_work(outcome)? as i64;
+    let work = space.getattr(name)?.extract::<i64>()? + added;
+    if added > 0 {
+        space.setattr(name, work)?;
+    }
+    Ok(work)
+}
+
+/// Applies a batch, or goes on with one. It stops before it hashes the last outcome, so the caller may replace that.
 #[pyfunction]
 pub fn apply_batch<'py>(
     store: &Bound<'py, ChannelStore>,
@@ -278,15 +321,24 @@ pub fn apply_batch<'py>(
     operations: &Bound<'py, PyList>,
     time_ms: u64,
     functions: (Any<'py>, Any<'py>, Any<'py>),
-) -> PyResult<(Bound<'py, PyList>, Runs, Bound<'py, PyBytes>)> {
-    let (py, (writes, open, effect_of)) = (store.py(), functions);
-    let outcomes = PyList::empty(py);
-    let mut effects = Effects { bytes: Vec::with_capacity(16 * operations.len()), effect_of };
-    store.borrow_mut().appended.reserve(operations.len()); // it has what the steps of a long transaction appended
-    store.borrow_mut().operation = 0;
-    let mut hashed = 0;
-    for operation in operations {
-        if let Ok(run) = operation.cast_exact::<Run>() {
+    progress: (Bound<'py, PyList>, Bound<'py, PyList>, Bound<'py, PyList>),
+) -> PyResult<Option<Runs>> {
+    static GENERATOR: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+    let (py, (writes, open, effect_of), (outcomes, work_marks, for_hash)) = (store.py(), functions, progress);
+    let task_type = GENERATOR.import(py, "types", "GeneratorType")?;
+    let pause_at: i64 = space.getattr(intern!(py, "pause_at"))?.extract()?;
+    let (begun, count) = (outcomes.len(), operations.len());
+    let first = begun.saturating_sub(1);
+    let mut effects = Effects { bytes: Vec::with_capacity(16 * (count - first)), effect_of };
+    store.borrow_mut().appended.reserve(count - first);
+    store.borrow_mut().operation = first;
+    let mut hashed = store.borrow().appended.partition_point(|each| each.operation < first);
+    for at in first..count {
+        let operation = operations.get_item(at)?;
+        if at < begun {
+            effects.add_outcome(&outcomes.get_item(at)?)?;
+            work_marks.append(space.getattr(intern!(py, "work"))?)?;
+        } else if let Ok(run) = operation.cast_exact::<Run>() {
             let refusal = ChannelStore::open_and_append(store, run.get(), time_ms, &open, space)?.err();
             if refusal.is_some() {
                 effects.add(0);
@@ -294,8 +346,14 @@ pub fn apply_batch<'py>(
             outcomes.append(refusal)?;
         } else {
             let outcome = writes.get_item(operation.get_type())?.call1((space, operation))?;
+            outcomes.append(&outcome)?;
+            let work = count_reply(space, &outcome)?;
+            if work >= pause_at || outcome.get_type().is(task_type) {
+                for_hash.append(PyBytes::new(py, &effects.bytes))?;
+                return Ok(None);
+            }
             effects.add_outcome(&outcome)?;
-            outcomes.append(outcome)?;
+            work_marks.append(work)?;
         }
         let mut store = store.borrow_mut();
         for each in store.appended[hashed..].iter().filter(|each| each.is_hashed) {
@@ -305,6 +363,6 @@ pub fn apply_batch<'py>(
         hashed = store.appended.len();
         store.operation += 1;
     }
-    let appended = Runs(std::mem::take(&mut store.borrow_mut().appended));
-    Ok((outcomes, appended, PyBytes::new(py, &effects.bytes)))
+    for_hash.append(PyBytes::new(py, &effects.bytes))?;
+    Ok(Some(Runs(std::mem::take(&mut store.borrow_mut().appended))))
 }

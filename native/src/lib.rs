@@ -111,6 +111,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(channel::trim::node_entries, module)?)?;
     module.add_function(wrap_pyfunction!(payloads::most_fields, module)?)?;
     module.add_function(wrap_pyfunction!(batch::apply_batch, module)?)?;
+    module.add_function(wrap_pyfunction!(batch::reply_work, module)?)?;
     sockets::register(module)?;
     strings::register(module)?;
     module.add_function(wrap_pyfunction!(sizes::size_of, module)?)?;

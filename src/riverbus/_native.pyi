@@ -303,11 +303,17 @@ def apply_batch(
     operations: list[Any],
     time_ms: int,
     functions: tuple[dict[type, Any], _Open, Callable[[Any], tuple[int, ...]]],
-) -> tuple[list[Any], Runs, bytes]:
-    """Appends each run, and gives each other operation to the function of its type.
+    progress: tuple[list[Any], list[int], list[bytes]],
+) -> Runs | None:
+    """Appends each run, and gives each other operation to the function of its type. Returns what was appended.
 
-    Returns the outcomes, what was appended, and the bytes for the running hash.
+    `progress` gets the outcomes, `space.work` after each operation that is no run, and the bytes for the running hash.
+    It returns None if that work has reached `space.pause_at`, or if the last outcome is a generator. Replace a
+    generator by its result, and call again with the same arguments.
     """
+
+def reply_work(outcome: object) -> int:
+    """Returns the work of making a reply, in small writes: one for 8 KiB, and one for 32 items."""
 
 def read_range(channel: Channel, ends: tuple[_Id, _Id], count: int, reverse: bool, /) -> list[Message]: ...
 def read_pieces(channel: Channel, ends: tuple[_Id, _Id], reverse: bool, /) -> list[tuple[int, int, int, int, int]]:

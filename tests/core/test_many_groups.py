@@ -29,7 +29,7 @@ from tests.core.churn import Client, Node
 from tests.core.fakes import FakeClient, FakeNode
 from tests.core.heavy import ENTRY, MeteredNode
 from tests.core.seeds import seeds
-from tests.core.test_stored_bytes import node_with, send
+from tests.core.test_stored_bytes import node_with, send, steps_for
 from tests.faults.churn import request
 
 
@@ -54,9 +54,9 @@ def entries_for(node: Node, client: Client, data: bytes) -> int:
     "command", ["XDELEX s DELREF IDS 1 5-5", "XACKDEL s g0 ACKED IDS 1 5-5", "XADD s DELREF MAXLEN 0 * f v"]
 )
 @pytest.mark.parametrize("is_made_in_the_pipeline", [False, True])
-def test_writes_that_ask_many_groups_share_an_entry_with_few(command: str, is_made_in_the_pipeline: bool) -> None:
+def test_writes_that_ask_many_groups_share_a_step_with_few(command: str, is_made_in_the_pipeline: bool) -> None:
     node, client = node_with(b"" if is_made_in_the_pipeline else GROUPS)
-    assert entries_for(node, client, (GROUPS if is_made_in_the_pipeline else b"") + requests(command) * 60) >= 12
+    assert steps_for(node, client, (GROUPS if is_made_in_the_pipeline else b"") + requests(command) * 60) >= 12
 
 
 @pytest.mark.parametrize("command", [f"XDELEX s DELREF {IDS}", f"XACKDEL s g0 DELREF {IDS}", "XTRIM s MAXLEN 0 DELREF"])
@@ -74,17 +74,18 @@ def test_a_transaction_that_asks_many_groups_about_many_ids_is_refused(monkeypat
 
 
 @pytest.mark.parametrize("is_set_back_in_the_pipeline", [False, True])
-def test_reads_of_entries_that_are_pending_already_get_an_entry_each(is_set_back_in_the_pipeline: bool) -> None:
+def test_reads_of_entries_that_are_pending_already_get_a_step_each(is_set_back_in_the_pipeline: bool) -> None:
     back, read = requests("XGROUP SETID s g 0"), requests("XREADGROUP GROUP g c COUNT 512 STREAMS s >")
     node, client = node_with(ADD * 2048, requests("XGROUP CREATE s g 0"), read * 4)
     if not is_set_back_in_the_pipeline:
         send(node, client, back)
-    assert entries_for(node, client, (back if is_set_back_in_the_pipeline else b"") + read * 4) >= 4
+    assert steps_for(node, client, (back if is_set_back_in_the_pipeline else b"") + read * 4) >= 4
 
 
 def test_deleting_a_consumer_counts_the_pending_entries_of_its_group() -> None:
     node, client = node_with(ADD * 4096, requests("XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"))
-    assert entries_for(node, client, requests("XGROUP DELCONSUMER s g d") * 200) >= 6
+    lines = requests("XCLAIM s g d 0 1-0 FORCE JUSTID", "XGROUP DELCONSUMER s g d")
+    assert steps_for(node, client, lines * 200) >= 12
 
 
 def stream_of(count: int) -> tuple[FakeClient, list[MessageId]]:
@@ -129,7 +130,7 @@ def test_pipelined_questions_about_many_consumers_or_groups_take_turns(question:
     assert node.turns >= 10
 
 
-def test_acknowledgements_that_may_ask_many_groups_share_an_entry_with_few() -> None:
+def test_acknowledgements_that_may_ask_many_groups_share_a_step_with_few() -> None:
     node, client = node_with(GROUPS)
     assert entries_for(node, client, requests("BUS.ACK s g0 1-1") * 60) >= 12
 

@@ -8,9 +8,11 @@ from unittest.mock import patch
 
 import pytest
 
+from riverbus import limits
 from riverbus.commands import GetEx, SetString, XAdd, XInfoStream
 from riverbus.commands.fields import encode_fields
 from riverbus.core.state.keys.key import PIECE_BYTES, StringKey
+from riverbus.core.state.machine import StateMachine
 from riverbus.limits import MIB, OUTBOX_REPLIES_BYTES_MAX, READ_GROUP_BYTES_MAX
 from tests.core.churn import Client, Node
 from tests.faults.churn import request
@@ -31,6 +33,29 @@ def node_with(*commands: bytes) -> tuple[Node, Client]:
         send(node, client, command)
     assert not node.counts["errors"]
     return node, client
+
+
+def work_by_step(node: Node, client: Client, data: bytes) -> list[int]:
+    """Sends commands that must succeed. Returns the work of each step of their entries."""
+    step, works = StateMachine.step, []
+
+    def measuring(machine: StateMachine, *arguments):
+        before = machine.keyspace.work if machine.paused else 0
+        applied = step(machine, *arguments)
+        works.append(machine.keyspace.work - before)
+        return applied
+
+    with patch.object(StateMachine, "step", measuring):
+        send(node, client, data)
+    assert not node.counts["errors"]
+    assert not node.engine.shards[0].route.pending_bytes
+    return works
+
+
+def steps_for(node: Node, client: Client, data: bytes) -> int:
+    """In how many steps the commands are applied, if a step has the work of copying 1 MiB."""
+    with patch.multiple(limits, STEPPED_FROM_WORK=128, STEP_WORK=128):
+        return len(work_by_step(node, client, data))
 
 
 def peak_bytes(node: Node, client: Client, data: bytes) -> int:
@@ -99,13 +124,10 @@ def test_a_claim_does_not_copy_entries_that_it_does_not_hand_out(command: str) -
         "XREADGROUP GROUP g c STREAMS s 0",
     ],
 )
-def test_pipelined_writes_that_answer_with_large_data_get_an_entry_each(command: str) -> None:
+def test_pipelined_writes_that_answer_with_large_data_get_a_step_each(command: str) -> None:
     node, client = large_pending(["1-1"])
     send(node, client, request("SET", "k", LARGE))
-    before = node.engine.applied_entries
-    send(node, client, request(*command.split()) * 5)
-    assert node.engine.applied_entries - before >= 5
-    assert not node.counts["errors"]
+    assert steps_for(node, client, request(*command.split()) * 5) >= 5
 
 
 @pytest.mark.parametrize(
@@ -224,17 +246,19 @@ def test_xdel_of_an_id_that_does_not_exist_copies_nothing() -> None:
 
 
 @pytest.mark.parametrize("is_made_in_the_pipeline", [False, True])
-def test_pipelined_reads_of_large_new_entries_get_an_entry_each(is_made_in_the_pipeline: bool) -> None:
+def test_pipelined_reads_of_large_new_entries_get_a_step_each(is_made_in_the_pipeline: bool) -> None:
     node, client = large_pending(["1-1"])
     groups = [f"late{number}" for number in range(5)]
     making = b"".join([request("XGROUP", "CREATE", "s", group, "0") for group in groups])
     if not is_made_in_the_pipeline:
         send(node, client, making)
         making = b""
-    before = node.engine.applied_entries
-    send(node, client, making + b"".join([request(*f"XREADGROUP GROUP {g} c STREAMS s >".split()) for g in groups]))
-    assert node.engine.applied_entries - before >= 5
-    assert not node.counts["errors"]
+    assert (
+        steps_for(
+            node, client, making + b"".join([request(*f"XREADGROUP GROUP {g} c STREAMS s >".split()) for g in groups])
+        )
+        >= 5
+    )
 
 
 def test_reads_of_groups_that_have_caught_up_share_an_entry() -> None:

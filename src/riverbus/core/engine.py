@@ -238,6 +238,8 @@ class Engine(CoreBase):
         if full := self.view.full_shards:
             full.difference_update([n for n in full if not self.shards[n].route.is_full])
         self.registry.end_turn()
+        if self.replicas.resting:
+            self.replicas.end_rests()
         if self.feeds.is_on:
             self.feeds.end_turn()
         if self.fanout.changed:

@@ -411,17 +411,14 @@ def test_no_more_is_sent_than_can_be_committed_in_time() -> None:
     assert outcomes.count(NotAccepted) > 10
 
 
-def test_heavy_commands_share_no_entry_with_many_others() -> None:
+def test_heavy_commands_share_no_batch_with_many_others() -> None:
     """A consumer's own pending entries, asked for again and again: it was 5 s in one turn."""
     route = new_route(4 * MIB)
     log = Log(route)
     waiters = [submit_write(route, XReadGroup(b"g", b"c", (b"s",), (ID_MIN,))) for _ in range(100)]
     while route.is_waiting:
         before = sum(bool(each.outcomes) for each in waiters)
-        batches = []
-        while (batch := route.next_batch(LEADER)) is not None:
-            batches.append(batch[1])
-        log.apply(*batches)
+        log.apply(route.next_batch(LEADER)[1])
         assert sum(bool(each.outcomes) for each in waiters) - before < 20
     assert all(len(each.outcomes) == 1 for each in waiters)
 

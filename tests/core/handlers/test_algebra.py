@@ -9,10 +9,10 @@ from riverbus import limits
 from riverbus.commands import CombineCount, CombineStore, SAdd
 from riverbus.core.loop.steps import whole
 from riverbus.core.state.collections import common
-from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.operations import DamagedEntry
 from tests.core.fakes import ask, error_text
 from tests.core.handlers.test_admission import assert_refused_whole, connect, each_form, fill, multi, nouns
+from tests.core.handlers.test_workload import work_of_all
 from tests.core.sessions.test_rights import KEY, user
 from tests.core.state.shard import Shard
 
@@ -149,11 +149,9 @@ def test_a_full_budget_refuses_only_a_store_that_adds(run):
     assert ask(client, "SINTERSTORE x x y") == 1
 
 
-def test_the_estimate_follows_results_into_later_commands():
+def test_the_work_follows_the_members_that_are_visited():
     def work(*lines):
-        estimate = Estimate(lambda name: client.node.machine(name).keyspace)
-        estimate.add(nouns(*lines))
-        return estimate.work
+        return work_of_all(client, *nouns(*lines))
 
     client = filled(x=1000, few=3)
     once = work("SUNIONSTORE to x")

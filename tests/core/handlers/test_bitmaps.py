@@ -12,10 +12,10 @@ from riverbus import limits
 from riverbus.commands import BitCount, PfAdd, SetRange, SetString, is_plain
 from riverbus.core.loop.steps import whole
 from riverbus.core.state.keys import key as key_module
-from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.keys.key import StringKey
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import assert_refused_whole, connect, each_form, multi, nouns
+from tests.core.handlers.test_workload import work_of_all
 
 NOT_VALID = "WRONGTYPE Key is not a valid HyperLogLog string value."
 DAMAGED = "INVALIDOBJ Corrupted HLL object detected"
@@ -110,18 +110,14 @@ def test_a_long_read_shows_one_moment_in_several_steps():
     assert (whole(task), ask(client, "BITCOUNT k"), ask(client, "BITPOS k 1")) == (8, 7, 8 * 2**20 + 1)
 
 
-def test_only_the_first_change_of_a_large_bitmap_weighs_as_a_copy():
+def test_a_command_on_a_large_bitmap_counts_the_bytes_that_it_visits():
     def work(*lines):
-        estimate = Estimate(lambda name: client.node.machine(name).keyspace, is_cautious=True)
-        estimate.add(nouns(*lines))
-        return estimate.work
+        return work_of_all(client, *nouns(*lines))
 
     client, copy = connect(memory=2**30), 2**22 // limits.COPIED_BYTES_OF_WRITE
     client.do(SetString(b"k", bytes(2**22)))
-    assert copy < work("SETBIT k 9 1") < work(*["SETBIT k 9 1"] * 10) < 1.5 * copy
-    assert min(work("BITCOUNT k"), work("BITOP NOT to k"), work(f"SETBIT new {8 * 2**22} 1")) >= copy
-    ask(client, "SETBIT k 9 1")
-    assert work("SETBIT k 10 1") < copy / 20
+    assert min(work("BITCOUNT k"), work("BITOP NOT to k"), work(f"SETBIT new {8 * 2**22} 1")) > 0.75 * copy
+    assert 1 < work("SETBIT k 10 1") < copy / 20
 
 
 @each_form

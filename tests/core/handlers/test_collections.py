@@ -7,7 +7,6 @@ import pytest
 from riverbus import limits
 from riverbus.commands import HSet, SAdd
 from riverbus.core.model.levels import COLLECTIONS, UPGRADE_IS_UNDER_WAY
-from riverbus.core.model.refusals import TRANSACTION_TOO_LONG
 from riverbus.core.state.restore import Restore
 from tests.core.fakes import FakeNode, ask, error_text
 from tests.core.handlers.test_admission import (
@@ -192,7 +191,7 @@ def test_patterns_count_towards_the_work_of_a_transaction(scan, monkeypatch):
     client = connect(memory=ROOMY)
     assert len(multi(client, "SET a 1", *[f"{scan} k 0 MATCH user:*"] * 20)) == 21
     refusal = multi(client, "SET a 1", *[f"{scan} k 0 MATCH {'[^a]' * 1000}"] * 20)
-    assert error_text(refusal) == TRANSACTION_TOO_LONG.text
+    assert "as much work" in error_text(refusal)
 
 
 def test_picks_are_fair():

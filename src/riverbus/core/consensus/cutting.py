@@ -1,4 +1,4 @@
-"""Cuts a transaction with too much work for one turn into parts, while its write waits in the route's queue.
+"""Cuts a transaction with too many commands or arguments into parts, while its write waits in the route's queue.
 
 `Write.long` is first the task that encodes one part in each step, and then the `LongTransaction` that the log gets.
 state/long_transactions.py says what the parts hold, and applies them.
@@ -10,14 +10,15 @@ from collections.abc import Iterator
 from types import GeneratorType
 
 from riverbus import limits
+from riverbus._native import size_of
 from riverbus.commands import LongTransaction, Transaction
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.ports.writes import Write
-from riverbus.core.state.keys.estimate import Estimate
-from riverbus.core.state.operations import AnyCommand, encode_part
+from riverbus.core.state.operations import encode_part
+from riverbus.core.state.work import argument_work
 from riverbus.messages import BusError
 
 
@@ -25,7 +26,7 @@ def make_long(write: Write, replica: Replica) -> None:
     """Does nothing unless the write is one transaction, and the level allows steps."""
     [transaction, *others] = write.commands
     if type(transaction) is Transaction and not others and replica.machine.level >= LARGE_WRITES:
-        write.long = _cut(transaction, Estimate(lambda _: replica.machine.keyspace, is_cautious=True))
+        write.long = _cut(transaction)
         write.grace_s = limits.LONG_WRITE_GRACE_S if len(transaction.commands) > limits.SHORT_WORK_MAX else 0.0
 
 
@@ -45,10 +46,10 @@ def encode_next_part(write: Write) -> BusError | None:
     return None
 
 
-def _cut(transaction: Transaction, estimate: Estimate) -> Task[LongTransaction]:
+def _cut(transaction: Transaction) -> Task[LongTransaction]:
     """Encodes a part in each step. Raises ValueError if they are too large for the log."""
     encoded, frees, room = [], True, limits.OPERATION_BYTES_MAX - limits.KIB
-    for part in _parts_of(transaction, estimate):
+    for part in _parts_of(transaction):
         encoded.append(encode_part(part))
         frees = frees and frees_space(part)
         if (room := room - len(encoded[-1]) - 8) < 0:
@@ -57,23 +58,13 @@ def _cut(transaction: Transaction, estimate: Estimate) -> Task[LongTransaction]:
     return LongTransaction(tuple(encoded), frees)
 
 
-def _parts_of(transaction: Transaction, estimate: Estimate) -> Iterator[Transaction]:
+def _parts_of(transaction: Transaction) -> Iterator[Transaction]:
     yield transaction._replace(commands=(), stamps=())
     for at in range(0, len(transaction.stamps), limits.STEP_WORK):
         yield Transaction((), (), stamps=transaction.stamps[at : at + limits.STEP_WORK])
-    commands, taken = iter(transaction.commands), list[AnyCommand]()
-
-    def fill(_: None) -> None:
-        estimate.note_ahead()
-        for command in commands:
-            taken.append(command)
-            if not estimate.add((command,)):
-                return
-
-    left = len(transaction.commands)
-    while left:
-        estimate.work, estimate.work_max = 0, limits.STEP_WORK - 1
-        estimate.keyspace_of(b"").store.catalog.guess(fill, None)  # a command that reads cold messages ends the part
-        yield Transaction((), tuple(taken))
-        left -= len(taken)
-        taken.clear()
+    start = work = 0
+    for end, command in enumerate(transaction.commands, 1):
+        work += argument_work((command,)) + size_of(command) // limits.COPIED_BYTES_OF_WRITE
+        if work >= limits.STEP_WORK or end == len(transaction.commands):
+            yield Transaction((), transaction.commands[start:end])
+            start, work = end, 0

@@ -16,13 +16,14 @@ from typing import NamedTuple, TypeAlias
 
 from riverbus import limits
 from riverbus.commands import ScriptAnswers, ScriptCalls
+from riverbus.core.consensus.replica import count_for_entry
 from riverbus.core.consensus.shard import Shard
 from riverbus.core.loop.run_queue import RunQueue
 from riverbus.core.loop.steps import Task
 from riverbus.core.loop.timers import Timers
 from riverbus.core.state.drafts.draft import Draft
 from riverbus.core.state.drafts.effects import effects_of, keep_for_install
-from riverbus.core.state.entries import BATCH, SCRIPTS_OP, Batch, decode_batch, encode_batch, is_long_batch
+from riverbus.core.state.entries import BATCH, SCRIPTS_OP, Batch, decode_batch, encode_batch
 from riverbus.core.state.machine import StateMachine
 
 
@@ -96,15 +97,9 @@ class Drafter:
 
     def _next_entry(self) -> tuple[int, list[int]]:
         """Returns how many batches fit into one entry, and the positions of those with scripts."""
-        positions: list[int] = []
-        size = 0
-        for at, (_, _, batch) in enumerate(self._replica.submitted):
-            size += limits.ENTRY_BYTES_TARGET if is_long_batch(batch) else len(batch)
-            if at and size > limits.ENTRY_BYTES_TARGET:
-                return at, positions
-            if batch.startswith(SCRIPTS_OP, BATCH.size):
-                positions.append(at)
-        return len(self._replica.submitted), positions
+        submitted = self._replica.submitted
+        count = count_for_entry(submitted) if len(submitted) > 1 else len(submitted)
+        return count, [at for at in range(count) if submitted[at][2].startswith(SCRIPTS_OP, BATCH.size)]
 
     def _run(self, task: Task[None]) -> None:
         """Gives the task the rest of the turn's budget. It is in no queue, because the shard's writes wait for it."""

@@ -3,7 +3,7 @@
 It looks ahead in the log, and fetches for many entries in one job, usually during their fsync. Right before an entry is
 applied it probes again. If something is missing then, the entry waits (`FetchRounds`). One job runs at a time.
 
-An entry with a long transaction is applied in steps, and waits in the same way before each of them.
+A long transaction waits in the same way before each of its parts.
 
 An entry that needs a damaged file halts the replica until it has a peer's state (storage/history/repair.py). A lone
 replica goes on without that part (state/quarantine.py).
@@ -18,9 +18,8 @@ from typing import NamedTuple
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Job, Log
 from riverbus.core.ports.results import AppliedEntry
-from riverbus.core.state.admission import Lookups
 from riverbus.core.state.channels.catalog import Catalog
-from riverbus.core.state.entries import ENTRY, DamagedEntry, Entry, UnknownEntry, decode_entry
+from riverbus.core.state.entries import DamagedEntry, Entry, UnknownEntry, decode_entry
 from riverbus.core.state.machine import StateMachine
 from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
@@ -106,22 +105,21 @@ class Prefetcher:
         self._step = range(0)  # the entries of the last look ahead
         self._again: list[Use] = []  # their uses: probed for pages once their records are in memory
         self._rounds = FetchRounds()  # of the next entry. They hold its channels while it waits
-        self._steps: Lookups[AppliedEntry] | None = None  # of the next entry, if it is long and has begun
-        self._ahead: list[Use] = []  # of its next step
+        self._ahead: list[Use] = []  # of the next step of a paused entry
 
     @property
     def is_stepping(self) -> bool:
-        return self._steps is not None
+        return self._machine.paused is not None
 
     @property
     def is_advancing(self) -> bool:
-        """A long entry is under way, and does not wait for the disk."""
+        """An entry has paused, and does not wait for the disk."""
         fetch = self._rounds.fetch
-        return self._steps is not None and not (self._ahead and fetch is not None and not fetch.job.has_run)
+        return self._machine.paused is not None and not (self._ahead and fetch is not None and not fetch.job.has_run)
 
     def look_ahead(self) -> None:
         """Probes the next group of entries, once the replica has reached the previous group."""
-        if self._rounds.held is not None or self.halt or self._steps is not None:
+        if self._rounds.held is not None or self.halt or self._machine.paused is not None:
             return
         if not self.catalog.has_cold or not self._finish():
             return
@@ -228,27 +226,29 @@ class Prefetcher:
 
     # --- an entry that takes several turns ----------------------------------------------------------------------------
 
-    def takes_steps(self, index: int) -> bool:
-        """If damage is known, a long entry is applied like any other, at once."""
-        is_at_risk = self.halt or index in self._failures or self.catalog.quarantine is not None
-        return self._steps is not None or not is_at_risk
-
     def step(self, index: int, data: bytes, wants_events: bool) -> AppliedEntry | None:
-        """Takes the entry's next step, or starts a job for it. None: there are more. Raises BrokenState."""
-        self._steps = self._steps or self._machine.apply_in_steps(index, data, wants_events)
-        if self._ahead and not self._has_fetched(max(self._machine.time_ms, ENTRY.unpack_from(data)[1])):
+        """Takes the entry's next step, or starts a job for it. None: there are more. Raises BrokenState.
+
+        If damage is known, the entry is applied at once.
+        """
+        machine = self._machine
+        is_at_risk = self._rounds.has_failed or index in self._failures or self.catalog.quarantine is not None
+        if is_at_risk and machine.paused is None:
+            return self.apply(index, data, wants_events)
+        if self._ahead and not self._has_fetched(machine.keyspace.time_ms):
             return None
+        known = self._decoded.pop(index, None)
+        entry = known.entry if known is not None and known.data == data else None
         try:
-            lookups = next(self._steps)
-        except StopIteration as end:
-            applied: AppliedEntry = end.value
-            self._steps, self._ahead = None, []
-            self._decoded.pop(index, None)
-            return applied
+            applied = machine.step(index, data, wants_events, entry)
         except OSError as error:
             raise self._failure(index, error) from error
-        self._ahead = uses_of([lookups]) if self.catalog.has_cold else []
-        return None
+        self._ahead = uses_of([machine.lookups]) if applied is None and self.catalog.has_cold else []
+        if applied is not None and self._rounds.held is not None:
+            self._rounds.end()
+        if known is not None:
+            self.look_ahead()
+        return applied
 
     def _has_fetched(self, time_ms: int) -> bool:
         rounds = self._rounds

@@ -8,8 +8,9 @@
    also counts a replica's own vote for its entries. So a committed entry is on the disks of a majority. Only entries of
    durability `memory` are applied before that (memory_acks.py).
 
-A leader is given batches of writes by `submit`. Those of one turn become as few entries as their size allows. A long
-transaction gets an entry of its own, of which each turn applies one step (state/long_transactions.py).
+A leader is given batches of writes by `submit`. Those of one turn become as few entries as their size allows. An entry
+with much work pauses, and each turn applies one step of it (state/work.py). After such an entry the replica rests, so
+that all who have waited at its gate run before the next entry can close it again.
 """
 
 from __future__ import annotations
@@ -21,13 +22,15 @@ from typing import NamedTuple, Protocol, cast
 
 from riverbus import limits
 from riverbus._native import ENTRY_CONF_CHANGE, LEADER, Groups, NotLeader, ProposalDropped, Raft, Ready
+from riverbus.commands import LongTransaction
 from riverbus.core.consensus.members import Electorate
 from riverbus.core.consensus.prefetch import BrokenState, Prefetcher
 from riverbus.core.consensus.tickets import TICKET
 from riverbus.core.ports.interfaces import Links
 from riverbus.core.ports.results import AppliedEntry
-from riverbus.core.state.entries import BATCH, SCRIPTS_OP, encode_entry, is_long, is_long_batch
+from riverbus.core.state.entries import BATCH, SCRIPTS_OP, encode_entry, kinds_in
 from riverbus.core.state.machine import StateMachine
+from riverbus.core.state.pausing import BEHIND_GATE, MAY_BE_HEAVY
 from riverbus.messages import NotAccepted, Overloaded
 from riverbus.messages.peer import Proposed, Rejected
 
@@ -93,6 +96,18 @@ class Replicas:
         self._replicas = replicas
         self._links = links
         self._is_acting = False
+        self.resting: list[Replica] = []
+
+    def end_rests(self) -> None:
+        """Lets resting replicas go on. Call it when the turn's tasks have run.
+
+        Some tasks need all gates open at once. And snapshots, flushes and sweeps begin only at a tick.
+        """
+        if any(replica.machine.store.gate.is_awaited for replica in self._replicas):
+            return
+        for replica in [each for each in self.resting if each.gated_ticks < limits.GATED_TICKS_MAX]:
+            self.resting.remove(replica)
+            replica.wake()
 
     def send_persisted(self) -> None:
         """Sends the messages that waited for the disk. Call it before anything is applied: peers wait for them."""
@@ -151,7 +166,8 @@ class Replica:
         self._changed_in = 0  # the log's batch that has this change
         self._committed: deque[tuple[int, int, int, bytes]] = deque()  # entries that are not applied yet
         self._committed_bytes = 0
-        self._may_step = False  # a long entry goes on only at the end of a turn
+        self._may_step = False  # a paused entry goes on only at the end of a turn
+        self.gated_ticks = 0  # consecutive ticks that have met a paused entry
         self.submitted: list[tuple[int | None, int, bytes]] = []
         self.has_scripts = False  # among `submitted`: see drafting.py
         self._wants_clock_entry = False
@@ -205,14 +221,10 @@ class Replica:
         submitted, self.submitted = self.submitted[:count], self.submitted[count:]
         if not submitted:
             self._wants_clock_entry = False
-        start = size = 0
-        for at, (_, _, batch) in enumerate(submitted):
-            weight = limits.ENTRY_BYTES_TARGET if is_long_batch(batch) else len(batch)
-            if size and size + weight > limits.ENTRY_BYTES_TARGET and not is_one_entry:
-                self._propose_entry(time_ms, submitted[start:at])
-                start, size = at, 0
-            size += weight
-        self._propose_entry(time_ms, submitted[start:])
+        while len(submitted) > 1 and not is_one_entry and (fitting := count_for_entry(submitted)) < len(submitted):
+            self._propose_entry(time_ms, submitted[:fitting])
+            submitted = submitted[fitting:]
+        self._propose_entry(time_ms, submitted)
 
     def _propose_entry(self, time_ms: int, submitted: list[tuple[int | None, int, bytes]]) -> None:
         try:
@@ -258,7 +270,7 @@ class Replica:
 
     @property
     def needs_ticks(self) -> bool:
-        return self.is_transferring or bool(self._campaigns_in)
+        return self.is_transferring or bool(self._campaigns_in or self.gated_ticks)
 
     def before_tick(self) -> None:
         if self._campaigns_in and self.leader:
@@ -270,6 +282,7 @@ class Replica:
                 self.raft.campaign()
 
     def after_tick(self) -> None:
+        self.gated_ticks = self.gated_ticks + 1 if self.machine.store.is_midway else 0
         # Raft gives up a transfer after an election timeout, and doesn't say so. Then this replica leads on.
         if self.is_transferring and self.raft.status()["transferee"] is None:
             self.is_transferring = False
@@ -299,6 +312,15 @@ class Replica:
         """While entries have to wait, Raft leaves further ones in the log."""
         self._is_paused = self.is_stalled or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX
         self.raft.pause_apply(self._is_paused)
+
+    @property
+    def is_resting(self) -> bool:
+        return self in self._host.replicas.resting
+
+    def wake(self) -> None:
+        """Has the entries applied that were committed while it rested."""
+        if self._committed:
+            self._host.apply_later(self.shard)
 
     def apply_rest(self) -> None:
         self._may_step = True
@@ -343,14 +365,15 @@ class Replica:
         # A replica that is far behind applies all at once. So its acknowledgements are late, and the leader slows.
         while committed and (host.may_apply(self.shard) or self._committed_bytes > limits.UNAPPLIED_BYTES_MAX):
             index, term, kind, data = committed[0]
-            may_read = self.prefetcher.catalog.has_cold and not self.early and kind != ENTRY_CONF_CHANGE
-            stepped = None
-            if self.is_stalled:
+            has_paused = self.machine.paused is not None
+            is_new = not self.early and kind != ENTRY_CONF_CHANGE
+            if self.is_stalled or self in host.replicas.resting:
                 break
-            if is_long(data) and not self.early and self.prefetcher.takes_steps(index):
-                if (stepped := self._step(index, data)) is None:
-                    break
-            elif may_read and not self.prefetcher.is_ready(index, data):
+            may_read = self.prefetcher.catalog.has_cold and is_new and not has_paused
+            if may_read and not self.prefetcher.is_ready(index, data):
+                break
+            applied = self._step(index, data) if is_new else None
+            if is_new and applied is None:
                 break
             committed.popleft()
             self._committed_bytes -= len(data)
@@ -370,14 +393,11 @@ class Replica:
             if self.early:
                 self.machine.early_count -= 1
                 host.on_committed(self, index, self.early.popleft().applied)
-            elif stepped is not None:
-                host.on_applied(self, index, stepped)
-                self.machine.store.gate.open()
-                host.mark(self.shard)
+            elif applied is not None:
+                host.on_applied(self, index, applied)
             else:
-                applier = self.prefetcher if self.prefetcher.catalog.has_cold else self.machine
                 try:
-                    applied = applier.apply(index, data, host.wants_events())
+                    applied = self.prefetcher.apply(index, data, host.wants_events())
                 except BrokenState:
                     committed.appendleft((index, term, kind, data))
                     self._committed_bytes += len(data)
@@ -385,6 +405,10 @@ class Replica:
                     self._rewind(self.applied_index)
                     continue
                 host.on_applied(self, index, applied)
+            if has_paused:
+                host.replicas.resting.append(self)
+                self.machine.store.gate.open()
+                host.mark(self.shard)
             if not index % limits.HASH_EVERY:
                 self.hashes.append((index, self.running_hash))
         self.raft.applied(self.applied_index)
@@ -392,19 +416,25 @@ class Replica:
             self._pause_or_go_on()
 
     def _step(self, index: int, data: bytes) -> AppliedEntry | None:
-        """None unless this was the entry's last step."""
-        may_step, self._may_step, applied = self._may_step, False, None
-        self._host.on_long_entry()
+        """Begins an entry, or goes on with it. Returns None unless this was its last step."""
+        machine, prefetcher, host = self.machine, self.prefetcher, self._host
+        has_paused = machine.paused is not None
+        if has_paused and not self._may_step:
+            host.apply_later(self.shard)
+            return None
+        applier = prefetcher if has_paused or prefetcher.catalog.has_cold else machine
         try:
-            if may_step:
-                applied = self.prefetcher.step(index, data, self._host.wants_events())
+            applied = applier.step(index, data, host.wants_events())
         except BrokenState:
-            gate = self.machine.store.gate
             self._rewind(self.applied_index)
-            gate.open()
-        is_fetching = self.prefetcher.is_stepping and not self.prefetcher.is_advancing  # its job asks for the turn
-        if applied is None and not (may_step and is_fetching):
-            self._host.apply_later(self.shard)
+            machine.store.gate.open()
+            host.apply_later(self.shard)
+            return None
+        if applied is None:
+            self._may_step = False
+            host.on_long_entry()
+            if prefetcher.is_advancing:  # otherwise its job asks for the turn
+                host.apply_later(self.shard)
         return applied
 
     @property
@@ -481,3 +511,17 @@ class Replica:
         assert self.machine.applied_index - self.applied_index == len(self.early) == self.machine.early_count
         assert self.is_leader or not self.submitted
         assert self.is_leader == (self.leader == self.node)
+
+
+def count_for_entry(submitted: Sequence[tuple[int | None, int, bytes]]) -> int:
+    """Returns how many of the first batches go into one entry. It must be able to pause where it may be heavy."""
+    size, may_pause = 0, True
+    for at, (_, _, batch) in enumerate(submitted):
+        size += len(batch)
+        if size > limits.ENTRY_BYTES_TARGET:
+            return at or 1
+        kinds = kinds_in(batch)
+        if LongTransaction in kinds or not (may_pause or MAY_BE_HEAVY.isdisjoint(kinds)):
+            return at or 1
+        may_pause = may_pause and kinds <= BEHIND_GATE
+    return len(submitted)

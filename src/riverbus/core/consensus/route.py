@@ -15,13 +15,14 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from operator import countOf
 from typing import Protocol
 
 import msgspec
 
 from riverbus import limits
 from riverbus._native import Run, size_of
-from riverbus.commands import Command, LongTransaction, Receivers, ScriptCalls, Transaction, count_of
+from riverbus.commands import Command, LongTransaction, Publish, Receivers, ScriptCalls, Transaction, count_of
 from riverbus.core.consensus import cutting
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
@@ -34,9 +35,10 @@ from riverbus.core.model.rules import MEMORY
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.ports.writes import Client, Write, hand_out, payloads_of, split
 from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_batch, encode_batch
-from riverbus.core.state.keys.estimate import Estimate
 from riverbus.core.state.operations import refusal_at
+from riverbus.core.state.pausing import BEHIND_GATE, MAY_BE_HEAVY
 from riverbus.core.state.replies import Deferred
+from riverbus.core.state.work import argument_work
 from riverbus.messages import (
     BusError,
     DiskFull,
@@ -81,7 +83,6 @@ class _Batch(msgspec.Struct, eq=False):
     is_hidden: bool = False  # it may be in the part of the log that a snapshot has replaced
     is_held: bool = False  # a majority has it in memory
     charge_bytes: int = 0
-    extra_work: int = 0
     writes: list[Write] = []
     commands: list[Command] = []  # of all these
 
@@ -115,10 +116,7 @@ class BaseRoute(ABC):
         self._applied_seq = 0  # of the batch that was applied last, without IN_MEMORY
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
-        self._flying_work = 0  # `extra_work` of those
         self._has_hole = False  # batches were taken back. The leader takes a later one only as the first in flight
-        self._estimate: Estimate | None = None  # knows what the writes under way add to their keys
-        self._estimate_until: Write | None = None  # it is dropped with this write, to forget what is applied
         self._pace = Pace(limits.UNDER_WAY_BYTES_MIN // self._shards)
         self.pending_bytes = 0
         self.room_bytes: float = self._pending_bytes_max  # for what is pending; see `is_full`
@@ -134,7 +132,8 @@ class BaseRoute(ABC):
             self._fail_write(write, Overloaded("too many writes of this node wait to be committed"))
             return False
         self._charged(write, now)
-        if write.plain_count or write.tickets is None or len(write.commands) == 1 or not _is_heavy(write):
+        fits = write.charge_bytes <= limits.ENTRY_BYTES_TARGET
+        if fits or write.plain_count or write.tickets is None or len(write.commands) == 1:
             self._queue.append(write)
         else:  # the blocking writes of several clients, which are too much for one entry
             for part in self._uncharged_parts(write):
@@ -147,19 +146,14 @@ class BaseRoute(ABC):
             self._make_long(write)
         if not work and write.long is None:
             write.size = sum(map(size_of, write.commands))
-            write.extra_work = self._extra_work(write)
-            work = sum(map(count_of, write.commands)) + write.extra_work
-        elif self._estimate is not None:
-            self._estimate.ahead += write.commands
+            work = max(sum(map(count_of, write.commands)), argument_work(write.commands))
+            if work > limits.STEPPED_FROM_WORK:
+                self._make_long(write)
         write.submitted_at, write.charge_bytes = submitted_at, write.size + limits.WRITE_BYTES * work
         if write.long is not None:  # its client is charged for its memory. Here it leaves room for those behind it
             write.charge_bytes = limits.ENTRY_BYTES_TARGET
         self.pending_bytes += write.charge_bytes
         return write
-
-    @abstractmethod
-    def _extra_work(self, write: Write) -> int:
-        """What a write that is not plain costs beyond its commands."""
 
     def _make_long(self, write: Write) -> None:  # noqa: B027 - a gateway submits no long ones
         """Has the write's transaction applied in steps, if the level allows that."""
@@ -213,9 +207,9 @@ class BaseRoute(ABC):
         if self._has_hole and (self._flying or self._rights.is_catching_up):
             return None
         self._has_hole = False
-        is_window_full = self.flying_bytes >= self._pace.room_bytes or self._flying_work >= limits.HEAVY_WORK
+        is_window_full = self.flying_bytes >= self._pace.room_bytes
         if is_window_full and not self._needs_later_batch:
-            self.why = FOR_ROOM  # more heavy work could end up in the same entry
+            self.why = FOR_ROOM
             return None
         self._target = target
         while self._queue:
@@ -233,7 +227,6 @@ class BaseRoute(ABC):
             self._flying[batch.seq & SEQ_MASK] = batch
             self._last_seq += 1
             self.flying_bytes += batch.charge_bytes
-            self._flying_work += batch.extra_work
             return batch.seq, encoded
         self.why = FOR_ROUND
         return None
@@ -242,6 +235,7 @@ class BaseRoute(ABC):
         # A leader with a full disk refuses a batch unless all of it frees space, so such writes get their own.
         queue, separates = self._queue, self.is_disk_tight or self._is_leader_full
         checked_before = self._rights.checked_before
+        may_pause = True
         while queue:
             write = queue[0]
             if write.long is not None and (batch.writes or not self._is_cut(write)):
@@ -269,10 +263,13 @@ class BaseRoute(ABC):
                 break
             if batch.charge_bytes + write.charge_bytes > limits.ENTRY_BYTES_TARGET and batch.writes:
                 break
+            if not write.plain_count:
+                if not (may_pause or MAY_BE_HEAVY.isdisjoint(map(type, write.commands))):
+                    break
+                may_pause = may_pause and BEHIND_GATE.issuperset(map(type, write.commands))
             batch.writes.append(queue.popleft())
             batch.commands += write.commands
             batch.charge_bytes += write.charge_bytes
-            batch.extra_work += write.extra_work
             if write.long is not None:
                 break
 
@@ -319,8 +316,6 @@ class BaseRoute(ABC):
 
     def _uncharged_parts(self, write: Write) -> Iterable[Write]:
         self.pending_bytes -= write.charge_bytes
-        if write is self._estimate_until:  # it will be in no batch
-            self._estimate = self._estimate_until = None
         return split(write, range(len(write.commands))).values()
 
     # --- outcomes -------------------------------------------------------------------------------------------------
@@ -381,13 +376,10 @@ class BaseRoute(ABC):
             for write in batch.writes:
                 self._note_refusals(write)
 
-    def _land(self, seq: int, is_lost: bool = False) -> _Batch | None:
-        """The batch is no longer in flight. The writes of a lost one are still to come, so the estimate stays."""
+    def _land(self, seq: int) -> _Batch | None:
+        """The batch is no longer in flight."""
         if (batch := self._flying.pop(seq & SEQ_MASK, None)) is not None:
             self.flying_bytes -= batch.charge_bytes
-            self._flying_work -= batch.extra_work
-            if self._estimate is not None and not is_lost and self._estimate_until in batch.writes:
-                self._estimate = self._estimate_until = None
         return batch
 
     def on_entry(self, index: int, term: int) -> bool:
@@ -410,7 +402,7 @@ class BaseRoute(ABC):
             self._fail(seq, NotAccepted(_OVERTAKEN))
         lost = [batch for batch in self._flying.values() if batch.seq & ~IN_MEMORY >= first_seq]
         for batch in lost:
-            self._land(batch.seq, is_lost=True)
+            self._land(batch.seq)
         self._queue.extendleft(reversed([write for batch in lost for write in batch.unanswered()]))
 
     def on_snapshot(self, index: int) -> None:
@@ -428,8 +420,6 @@ class BaseRoute(ABC):
 
         `fault`: why nothing can be sent now. Then more writes may wait: up to half of what there is memory for.
         """
-        if self._estimate_until is not None and self._estimate_until.is_final:  # it has failed in the queue
-            self._estimate = self._estimate_until = None
         oldest = next(iter(self._flying.values()), None)
         self._pace.on_tick(now, oldest is not None and now - oldest.submitted_at > 2 * limits.UNDER_WAY_S)
         self.room_bytes = self._pace.room_bytes if fault is None else self._pending_bytes_max / 2
@@ -469,8 +459,6 @@ class BaseRoute(ABC):
             batch.charge_bytes -= write.charge_bytes
             self.flying_bytes -= write.charge_bytes
             self._fail_write(write, error)
-        self._flying_work -= batch.extra_work  # later writes don't wait for it
-        batch.extra_work = 0
 
     def _fail(self, seq: int, error: BusError) -> None:
         if (batch := self._land(seq)) is not None:
@@ -490,7 +478,6 @@ class BaseRoute(ABC):
     def invariants(self) -> None:
         queued = sum(write.charge_bytes for write in self._queue)
         assert self.flying_bytes == sum(batch.charge_bytes for batch in self._flying.values())
-        assert self._flying_work == sum(batch.extra_work for batch in self._flying.values())
         assert self.pending_bytes == queued + self.flying_bytes
         seqs = [batch.seq & ~IN_MEMORY for batch in self._flying.values()]
         assert seqs == sorted(seqs)
@@ -508,26 +495,6 @@ class Route(BaseRoute):
     @property
     def _level(self) -> int:
         return self._replica.machine.level
-
-    def _extra_work(self, write: Write) -> int:
-        """Stored data adds at most enough for the write to get an entry of its own."""
-        if (estimate := self._estimate) is None:
-            estimate = self._estimate = Estimate(lambda _: self._replica.machine.keyspace, is_cautious=True)
-            estimate.ahead = [each for batch in self._flying.values() for each in batch.commands]
-            estimate.ahead += [each for queued in self._queue for each in queued.commands]
-            self._estimate_until = write
-        estimate.work = estimate.stored_work = 0
-        catalog, is_known = self._replica.machine.catalog, True
-        if catalog.has_cold or catalog.store.is_midway:
-            is_known = catalog.guess(estimate.add, write.commands)
-        else:
-            estimate.add(write.commands)
-        if estimate.work > limits.STEPPED_FROM_WORK or not is_known:
-            self._make_long(write)
-        if not is_known:  # it takes cold messages, of any size
-            return max(estimate.work - estimate.stored_work, limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
-        excess = max(0, estimate.stored_work - limits.ENTRY_BYTES_TARGET // limits.WRITE_BYTES)
-        return max(0, estimate.work - excess - len(write.commands))
 
     def _make_long(self, write: Write) -> None:
         cutting.make_long(write, self._replica)
@@ -568,6 +535,8 @@ class Route(BaseRoute):
     def on_applied(self, applied: BatchResult) -> None:
         """The batch is in the state machine."""
         if (batch := self._land(applied.seq)) is not None:
+            if (marks := applied.work_marks) and marks[-1] - marks[0] > limits.MEASURED_WORK_MIN:
+                _note_work(batch.writes, marks)
             self._finish(batch, *results_of(applied, batch.commands, self._audience))
 
 
@@ -599,8 +568,13 @@ def writes_in(batch: bytes) -> int | BusError:
         return BusError(f"the shard's leader is of an older version: {unknown}")
 
 
-def _is_heavy(write: Write) -> bool:
-    return write.extra_work >= limits.HEAVY_WORK or write.charge_bytes > limits.ENTRY_BYTES_TARGET
+def _note_work(writes: Sequence[Write], marks: Sequence[int]) -> None:
+    """Tells the writes of a batch how much work they have done. Publishes have no marks."""
+    start = 0
+    for write in writes:
+        end = start + len(write.commands) - countOf(map(type, write.commands), Publish)
+        write.work = marks[end] - marks[start]
+        start = end
 
 
 def _is_mixed(commands: Sequence[Command]) -> bool:

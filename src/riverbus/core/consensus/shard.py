@@ -124,7 +124,7 @@ class Shard:
     ) -> None:
         """See `Route.on_tick` for `too_old` and `fault`, and `SnapshotKeeper.on_tick` for the other arguments."""
         self.replica.after_tick()
-        if self.replica.prefetcher.is_advancing:
+        if self.replica.prefetcher.is_advancing or self.replica.is_resting:
             self.excused_until = now + limits.COMMAND_DEADLINE_S
         if now < self.excused_until:
             too_old = -inf

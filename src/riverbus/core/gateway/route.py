@@ -17,7 +17,7 @@ from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.gateway.home import HomeLink
 from riverbus.core.journal.journal import RUN
 from riverbus.core.model.presence import WebOffset
-from riverbus.core.ports.writes import Result, Write, payloads_of
+from riverbus.core.ports.writes import Result, payloads_of
 from riverbus.core.state.entries import OF_GATEWAY
 from riverbus.messages import XADD, ErrorReply, MessageId, Repeated, RunIds, Status
 from riverbus.messages.feed import Outcome, Submit
@@ -42,9 +42,6 @@ class GatewayRoute(BaseRoute):
     @property
     def _level(self) -> int:
         return self._backend.view.levels[self.shard]
-
-    def _extra_work(self, write: Write) -> int:
-        return 0
 
     # --- towards the leader -----------------------------------------------------------------------------------------
 

@@ -5,8 +5,8 @@ are of several shards. Without, each shard has its part, one after the other. A 
 operation if one operation is enough. All others are carried out command by command (transactions.py), and so are
 commands that belong to no operation, such as a message for a channel of another shard. They come after the operations.
 
-The shard's clients wait for an operation on every node, so its work has a bound: it is weighed before it is in the log.
-Planning is a task, whose steps take STEP_WORK commands each.
+The shard's clients wait for an operation on every node, so its work has a bound. Only the arguments count here.
+Replicas measure the rest (state/work.py). Planning is a task, whose steps take STEP_WORK commands each.
 """
 
 from __future__ import annotations
@@ -18,19 +18,27 @@ from riverbus import commands, limits
 from riverbus.commands import FACTS, Command, Order, Publish, is_plain, names_keys
 from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
-from riverbus.core.handlers.parts import admits_whole, bounded, by_shard, foreseen_refusal, new_estimate, steps_of
+from riverbus.core.handlers.parts import (
+    COUNTED,
+    admits_whole,
+    bounded,
+    by_shard,
+    foreseen_refusal,
+    steps_of,
+)
 from riverbus.core.handlers.tails import starts_of
 from riverbus.core.local.state import machine_of
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.levels import STREAMS_OF_8_8
-from riverbus.core.model.refusals import CROSS_SHARD, TRANSACTION_TOO_LONG
+from riverbus.core.model.levels import MEASURED_WORK, STREAMS_OF_8_8
+from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE, TRANSACTION_TOO_LONG
 from riverbus.core.model.rules import NONE
 from riverbus.core.model.sizes import transaction_bytes_max
 from riverbus.core.ports.writes import ack_of
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import needs_node_size, with_node_size
-from riverbus.core.state.keys.estimate import BOUND, Estimate
+from riverbus.core.state.replies import TOO_MUCH_WORK
+from riverbus.core.state.work import argument_work
 from riverbus.limits import QUANTUM_US
 from riverbus.messages import XADD, ErrorReply
 
@@ -80,7 +88,7 @@ def atomic_plan(
         if (prepared := (yield from _prepared(session, pieces, len(watched) // 4, work_max))) is None:
             return too_long or (yield from _refusal_of_publishes(session, queued))
         operations.append(Operation(shard, commands.Transaction(tuple(watched.items()), prepared), positions))
-    return (yield from _refusal_of_publishes(session, outside)) or (yield from _admitted(session, operations))
+    return (yield from _refusal_of_publishes(session, outside)) or (yield from _admitted(session, operations, work_max))
 
 
 def _has_xadd(queued: Sequence[Command]) -> Task[bool]:
@@ -112,23 +120,19 @@ def _by_operation(
     return parts, outside
 
 
-def _estimate(session: Session, work_max: int) -> Estimate:
-    estimate = new_estimate(session)
-    estimate.work_max = work_max
-    return estimate
-
-
 def _prepared(session: Session, pieces: list[Command], work: int, work_max: int) -> Task[tuple[Command, ...] | None]:
     """The commands of an operation as the log takes them. None if they are too much, with the `work` of its WATCH."""
-    estimate, among = _estimate(session, work_max), max(1, sum(map(BOUND.__contains__, map(type, pieces))))
-    estimate.work, paused_at, prepared = work, 0, []
+    among = max(1, sum(map(COUNTED.__contains__, map(type, pieces))))
+    paused_at, prepared = 0, []
     for command in pieces:
         prepared.append(prepared_for_log(session, command, among))
-        if not estimate.add(prepared[-1:]):
+        own_work = argument_work(prepared[-1:])
+        work += own_work
+        is_too_long = own_work > limits.COMMAND_WORK_MAX and type(command) is not commands.Del  # which has pieces
+        if is_too_long or work > work_max:
             return None
-        if estimate.work - paused_at >= limits.STEP_WORK:
-            estimate.note_ahead()
-            paused_at = estimate.work
+        if work - paused_at >= limits.STEP_WORK:
+            paused_at = work
             yield QUANTUM_US
     return tuple(prepared)
 
@@ -136,14 +140,17 @@ def _prepared(session: Session, pieces: list[Command], work: int, work_max: int)
 def _of_plain_writes(session: Session, queued: Sequence[Command], work_max: int) -> Task[Operation | None]:
     """Plain writes of one shard are an operation as they are: there is nothing to split, cut down or look up."""
     backend, shards, logged = session.backend, set[int](), list[Command]()
-    estimate = _estimate(session, work_max) if Publish in map(type, queued) else None
+    has_publishes = Publish in map(type, queued)
+    work = 0
     for some in steps_of(queued):
         if logged:
             yield QUANTUM_US
         if not all(map(is_plain, some)):
             return None
         shards.update(map(backend.shard_of, _names_of(some)))
-        if len(shards) > 1 or (estimate is not None and not estimate.add(some)):
+        if has_publishes:
+            work += argument_work(some)
+        if len(shards) > 1 or work > work_max:
             return None
         if backend.view.has_special_rules and any(_is_ephemeral(session, command) for command in some):
             return None
@@ -162,12 +169,21 @@ def _is_ephemeral(session: Session, command: Command) -> bool:
     return ack_of(command, session.backend.view.rule_of) == NONE
 
 
-def _admitted(session: Session, operations: list[Operation]) -> Task[Planned]:
-    """The first operation is admitted by its shard, and the later ones here."""
-    if len(operations) < 2:
-        return operations or None
+def _admitted(session: Session, operations: list[Operation], work_max: int) -> Task[Planned]:
+    """Admits the operations after the first, which its shard admits. Below level 11 it also measures the first."""
+    if not operations:
+        return None
     first, *later = operations
-    if refusal := (yield from foreseen_refusal(session, [(each.shard, each.transaction) for each in later])):
+    refusal = None
+    if session.backend.view.level < MEASURED_WORK:
+        unwatched = first.transaction._replace(watched=())
+        foreseen = yield from foreseen_refusal(session, [(first.shard, unwatched)], work_max)
+        refusal = foreseen if foreseen in (TOO_MUCH_WORK, REPLY_TOO_LARGE) else None
+    if later and refusal is None:
+        refusal = yield from foreseen_refusal(session, [(each.shard, each.transaction) for each in later], work_max)
+    if refusal is TOO_MUCH_WORK:
+        return TRANSACTION_TOO_LONG
+    if refusal is not None:
         return aborted(refusal.text)
     return [
         first,

@@ -13,7 +13,7 @@ from itertools import repeat
 from types import GeneratorType
 from typing import Any, Self
 
-from riverbus import commands
+from riverbus import commands, limits
 from riverbus._native import NotYet
 from riverbus.commands import FACTS, SCORED_PER_WRITE
 from riverbus.core.handlers.parts import (
@@ -26,7 +26,6 @@ from riverbus.core.handlers.parts import (
     in_turn,
     is_across_shards,
     joined,
-    new_estimate,
     new_seed,
     parts_of,
     put_together,
@@ -44,14 +43,16 @@ from riverbus.core.sessions.long_replies import CHUNK_BYTES
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, write_by_plan, write_to
+from riverbus.core.state.collections.sorted_sets import removal_work
 from riverbus.core.state.execute import READS
-from riverbus.core.state.keys.estimate import IDS_MAX
 from riverbus.core.state.scanning import all_keys, any_key, some_keys
-from riverbus.core.state.streams.deliveries import measure
+from riverbus.core.state.streams.deliveries import claimed_ids_max, measure
+from riverbus.core.state.streams.trimming import asked_ids_max
 from riverbus.limits import BYTES_PER_US, COLLECTION_ELEMENTS_MAX, READ_GROUP_BYTES_MAX, SCAN_KEYS_MAX, WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
 
 _TRIMMED_MAX = 1024 * WRITE_ITEMS_MAX  # without a bound, a trim might never end while others go on adding
+_ASKED_IDS_MIN = limits.GROUPS_ASKED_MAX // limits.GROUPS_PER_STREAM_MAX  # a trim that takes fewer has ended
 _PART_MEMBERS = WRITE_ITEMS_MAX * SCORED_PER_WRITE  # of a sorted set, removed by one operation
 
 
@@ -73,8 +74,12 @@ def write_entries(session: Session, command: Any) -> Reply:
 
 
 def _ids_max(session: Session, command: Any) -> int:
-    ids_max = IDS_MAX.get(type(command))
-    return ids_max(machine_of(session.registry, command.key).keyspace, command) if ids_max else WRITE_ITEMS_MAX
+    """Returns how many of a command's first ids go into one operation."""
+    if type(command) is commands.XClaim:
+        return claimed_ids_max(machine_of(session.registry, command.key).store.log_of(command.key), command)
+    if type(command) is commands.BusAck or getattr(command, "references", "keepref") != "keepref":
+        return asked_ids_max(machine_of(session.registry, command.key).keyspace.find(command.key))
+    return WRITE_ITEMS_MAX
 
 
 def _parts_by_ids(session: Session, rest: Any) -> Iterator[tuple[int, Any]]:
@@ -104,13 +109,15 @@ def xtrim(session: Session, command: commands.XTrim) -> Reply:
     if command.trim.is_approximate or not part.trim.is_approximate:
         return write_to(session, None, part)
     shard = session.backend.shard_of(command.key)
-    parts = repeat((shard, part), _TRIMMED_MAX // part.trim.limit)
-    return write_by_plan(session, command, in_turn(parts, until_below=part.trim.limit), is_alone=True)
+    full_count = _ASKED_IDS_MIN if part.trim.references == "delref" else part.trim.limit
+    parts = repeat((shard, part), _TRIMMED_MAX // full_count)
+    return write_by_plan(session, command, in_turn(parts, until_below=full_count), is_alone=True)
 
 
 def zremrange(session: Session, command: commands.ZRemRange) -> Reply:
     """It is atomic if it would fit into a short transaction. A million members at once would stall every node."""
-    if session.pipeline.execution is not None or new_estimate(session).add((command,)):
+    key = machine_of(session.registry, command.key).keyspace.find(command.key)
+    if session.pipeline.execution is not None or removal_work(key, command) < limits.SHORT_WORK_MAX:
         return write_to(session, None, command)
     shard = session.backend.shard_of(command.key)
     parts = ((shard, part) for part in _parts_by_rank(command))

@@ -16,9 +16,22 @@ from typing import Any
 from xxhash import xxh3_64_intdigest
 
 from riverbus import limits
-from riverbus.commands import FACTS, Answered, Command, MGet, Pairs, Transaction, keys_of, needs_one_shard
+from riverbus.commands import (
+    FACTS,
+    Answered,
+    Command,
+    MGet,
+    Pairs,
+    Transaction,
+    XAdd,
+    XAutoClaim,
+    XReadGroup,
+    XTrim,
+    keys_of,
+    needs_one_shard,
+)
 from riverbus.core.delivery.replies import error_reply
-from riverbus.core.local.state import machine_of, machines_of
+from riverbus.core.local.state import machines_of
 from riverbus.core.loop.steps import Made, Task
 from riverbus.core.model.levels import ALL_OR_NOTHING, LARGE_WRITES, LEVEL, LONG_NAMES
 from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
@@ -29,13 +42,13 @@ from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, with_node_size
 from riverbus.core.state.admission import refusal_of, rehearse
-from riverbus.core.state.keys.estimate import BOUND, Estimate
 from riverbus.core.state.operations import refusal_at
 from riverbus.limits import WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
 
-LOOKUP_US = 5  # to look up a stored entry for a bound, and again when the write is weighed
+LOOKUP_US = 5  # to look up a stored entry
 SEEDED = frozenset(kind for kind in FACTS if hasattr(kind, "seed"))
+COUNTED = frozenset((XAdd, XAutoClaim, XReadGroup, XTrim))  # `bounded` may lower their COUNT or LIMIT
 
 
 def new_seed(registry: Registry) -> int:
@@ -44,24 +57,32 @@ def new_seed(registry: Registry) -> int:
     return xxh3_64_intdigest(b"%d %d %d" % (registry.backend.wall_ms(), registry.turn, registry.seeds)) >> 1
 
 
-def new_estimate(session: Session) -> Estimate:
-    """For a transaction or a script."""
-    return Estimate(lambda name: machine_of(session.registry, name).keyspace, session.backend.wall_ms())
-
-
 def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
     """The command with its seed, and cut down to its share of an operation that has `among` such commands."""
     if type(command) in SEEDED:
         command = command._replace(seed=new_seed(registry))
-    if (bound := BOUND.get(type(command))) is None:
+    if type(command) not in COUNTED:
         return command
+    share = WRITE_ITEMS_MAX // among or 1
+    if type(command) is XReadGroup:
+        return _bounded_read(command, among)
+    if type(command) is XAutoClaim:
+        return command._replace(limit=min(command.limit, share))
     command = with_node_size(registry, command)
-    command, looked_up = bound(
-        lambda name: machine_of(registry, name).keyspace, command, among, registry.backend.wall_ms
-    )
-    if looked_up:
-        registry.queue.spend(LOOKUP_US * looked_up)
-    return command
+    if (trim := command.trim) is None or trim.references == "keepref":
+        return command
+    # Such entries go one by one, even with `~`, as in Redis 8.6: the trim gets nodes of one entry, and a limit.
+    limit = min(trim.limit or share, share, limits.ADD_TRIMS_MAX if type(command) is XAdd else share)
+    return command._replace(trim=trim._replace(is_approximate=True, node_entries=1, limit=limit))
+
+
+def _bounded_read(command: XReadGroup, among: int) -> XReadGroup:
+    """Removes BLOCK, and lowers COUNT. That holds for each stream; with CLAIM, for all streams together."""
+    group, consumer, keys, afters, limit, _, no_ack, claim_ms = command
+    is_new = claim_ms is None and not any(afters)
+    shares = among * len(keys) if claim_ms is None else among
+    most = (limits.READ_GROUP_NEW_MAX if is_new else WRITE_ITEMS_MAX) // shares or 1
+    return tuple.__new__(XReadGroup, (group, consumer, keys, afters, min(limit or most, most), None, no_ack, claim_ms))
 
 
 def steps_of(items: Sequence[Made]) -> list[Sequence[Made]]:
@@ -179,8 +200,10 @@ def long_name_refusal(session: Session, commands: Iterable[Command]) -> ErrorRep
     return ErrorReply(f"ERR {NO_LONG_NAMES_YET}") if is_long else None
 
 
-def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]]) -> Task[ErrorReply | None]:
-    """Why a shard would refuse its part, by the state of this node's replica. Only a long part takes steps."""
+def foreseen_refusal(
+    session: Session, parts: Iterable[tuple[int, Transaction]], work_max: int | None = None
+) -> Task[ErrorReply | None]:
+    """Returns why a shard would refuse its part, by this node's replica. See `refusal_of` for `work_max`."""
     machines = partial(machines_of, session.registry)
     for shard, command in parts:
         if (refusal := long_name_refusal(session, [command])) is not None:
@@ -189,16 +212,17 @@ def foreseen_refusal(session: Session, parts: Iterable[tuple[int, Transaction]])
         if space.level < LEVEL and (too_new := refusal_at(space.level, command)) is not None:
             return error_reply(too_new)
         if len(command.commands) <= limits.STEPPED_FROM_WORK or space.level < LARGE_WRITES:
-            error = refusal_of(space, command)
+            steps = refusal_of(space, command, work_max)
         else:
-            steps = rehearse(space, command, [Transaction((), tuple(some)) for some in steps_of(command.commands)])
-            error = None
-            try:
-                while machines()[shard].keyspace is space:  # a snapshot may replace it
-                    next(steps)
-                    yield limits.QUANTUM_US
-            except StopIteration as end:
-                error = end.value
+            pieces = [Transaction((), tuple(some)) for some in steps_of(command.commands)]
+            steps = rehearse(space, command, pieces, work_max)
+        error = None
+        try:
+            while machines()[shard].keyspace is space:  # a snapshot may replace it
+                next(steps)
+                yield limits.TURN_BUDGET_US
+        except StopIteration as end:
+            error = end.value
         if isinstance(error, ErrorReply):
             return error
     return None

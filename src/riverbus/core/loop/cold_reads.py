@@ -48,6 +48,10 @@ class Gate:
         self.refused = 0  # lookups that could not wait
         self._fetches: list[Fetch] = []
 
+    @property
+    def is_awaited(self) -> bool:
+        return bool(self._fetches)
+
     def add(self, fetch: Fetch) -> None:
         if self.is_closed:
             self._fetches.append(fetch)
@@ -109,14 +113,17 @@ def fetching(
 
 
 def _tries(volume: Volume, read: Callable[[], Made], pages: list[object], is_patient: bool) -> Task[Made]:
-    for _ in range(limits.COLD_READ_TRIES_MAX):
+    tries = 0
+    while tries < limits.COLD_READ_TRIES_MAX:
         try:
             return without_blocking(volume, read)
         except NotYet as miss:
             job: Job | Gate = miss.args[0]
         if not (yield from waiting_for(job, is_patient)):
             break
-        pages.append(job.finish())
+        if not isinstance(job, Gate):  # a blocking read would not get past that
+            pages.append(job.finish())
+            tries += 1
     return read()
 
 

@@ -22,6 +22,7 @@ class BatchResult(msgspec.Struct):
     outcomes: list[Any]
     appended: Runs
     events: dict[int, list[Event]]  # by the index of the operation
+    work_marks: list[int] = []  # the meter of work at its start, and after each operation that is no run
 
 
 class AppliedEntry(msgspec.Struct):

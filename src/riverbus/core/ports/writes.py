@@ -74,6 +74,7 @@ class Write(msgspec.Struct, eq=False):
     )
 
     results: Sequence[Result] = ()
+    work: int = 0  # as measured by the replica, if it was more than a little
     may_have_errors: bool = False
     is_held: bool = False
     is_final: bool = False
@@ -81,7 +82,6 @@ class Write(msgspec.Struct, eq=False):
     # The route's bookkeeping.
     submitted_at: float = 0.0
     charge_bytes: int = 0
-    extra_work: int = 0  # beyond that of plain commands
     long: Task[LongTransaction] | LongTransaction | None = None  # what the log gets in place of its one transaction
 
     def senders(self) -> list[int]:
@@ -233,6 +233,7 @@ class _Parts(msgspec.Struct):
         whole = self.whole
         for at, result in zip(part.slot, part.results, strict=True):
             self.results[at] = result
+        whole.work += part.work
         whole.may_have_errors |= part.may_have_errors
         self.unanswered -= not (part.is_held and part.is_final)
         self.unfinished -= part.is_final

@@ -47,6 +47,7 @@ from riverbus.core.model.refusals import NO_AUTH, subscriber_refusal
 from riverbus.core.sessions.client_memory import command_bytes
 from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, LongReplies
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
+from riverbus.core.sessions.work_window import WorkWindow
 from riverbus.core.sessions.writing import start_batch
 from riverbus.messages import BusError, ErrorReply, Push, Reply, Several
 
@@ -89,6 +90,7 @@ class Pipeline:
         "is_muted",
         "owner",
         "reply_mode",
+        "window",
     )
 
     def __init__(self, session: Session) -> None:
@@ -113,7 +115,8 @@ class Pipeline:
         self.is_muted = False  # the present command is not answered
         self.owner: Owner = self  # gets the reply of the present command: this pipeline, or an EXEC
         self.execution: Execution | None = None
-        self._pending: dict[PendingReply, None] = {}
+        self.window = WorkWindow()
+        self._pending: dict[PendingReply, tuple[type, int] | None] = {}  # each with its share of the window
         self.is_awaited = False  # the session has commands of its own that wait for its replies
         self.reply_mode = "on"  # on | off | skip (the next reply)
 
@@ -216,6 +219,8 @@ class Pipeline:
             if type(command) is Exec and (names := names_of_exec(session)):
                 order = _WRITE
             if not session.may_start(order, names) or (order is _READ and session.is_blocked):
+                return 0
+            if order is _WRITE and self.window.in_flight >= limits.SESSION_INFLIGHT_WORK and not is_plain(command):
                 return 0
             if order is _WRITE and session.commands_in_flight and self.is_held_back(names):
                 return 0
@@ -402,7 +407,8 @@ class Pipeline:
             pending.names = touched_by(asked)
         pending.slot, pending.is_muted = session.reserve(), self.is_muted
         session.begin(pending.order, pending.count, pending.charge_bytes, pending.names)
-        self._pending[pending] = None
+        may_be_heavy = pending.order is _WRITE and asked is not None and not is_plain(asked)
+        self._pending[pending] = self.window.enter(type(asked)) if may_be_heavy else None
 
     def adopt(self, batched: ReadBase) -> PendingReply:
         """Takes over the slot of a batched command, unless it has done so before. The connection is not closed."""
@@ -433,6 +439,9 @@ class Pipeline:
         session = self._session
         if session.is_closed:
             return
+        if (share := self._pending[pending]) is not None:
+            self._pending[pending] = None  # a long reply comes here again
+            self.window.leave(*share)
         encoder: BoundedEncoder = session.encoder  # type: ignore[assignment]
         if pending.is_muted:
             encoded: bytes | None = b""

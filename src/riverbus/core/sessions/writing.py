@@ -213,6 +213,7 @@ def on_written(write: Write) -> None:
         return
     if session.is_closed:
         return
+    session.pipeline.window.measured += write.work
     if write.may_have_errors and (pending.count > 1 or isinstance(results[0], BusError)):
         reply: Reply = Several(_with_errors(session.counters, write, pending.name))
     else:
@@ -260,6 +261,12 @@ def follow(
     session: Session, plan: Plan, done: Callable[[Reply], None], results: Sequence[Result] | None = None
 ) -> None:
     """Submits one step after the other, as long as the client is there."""
+
+    def go_on(write: Write) -> None:
+        if not session.is_closed:
+            session.pipeline.window.measured += write.work
+            follow(session, plan, done, write.results)
+
     if session.is_closed:
         return
     try:
@@ -269,6 +276,4 @@ def follow(
     except OSError as error:  # a step needed history that can't be read
         done(session.registry.reads.report(error))
     else:
-        session.backend.submit(
-            Write([*step.values()], lambda write: follow(session, plan, done, write.results), session, shards=[*step])
-        )
+        session.backend.submit(Write([*step.values()], go_on, session, shards=[*step]))

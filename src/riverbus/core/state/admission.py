@@ -2,9 +2,10 @@
 
 If memory or a limit of the bus would refuse one of its commands, none is carried out. Other errors, such as WRONGTYPE,
 concern only their command, as in Redis. The size of all replies has a limit too, beyond which they would be lost.
+So has the work, for which all clients of the shard wait.
 
-A cheap estimate shows that most transactions are far from every limit. The others are rehearsed on copies of their
-keys, so memory that one command frees counts for the next. Once admitted, no command is refused for memory: an estimate
+A cheap bound shows that most transactions are far from every limit. The others are rehearsed on copies of their
+keys, so memory that one command frees counts for the next. Once admitted, no command is refused for memory: a bound
 that is too low lets the shard exceed its memory a little, but never leaves a transaction half done.
 
 A script is a conflict if one of its stamps has changed (drafts/stamps.py). Where no stamps vouch for its writes to
@@ -13,24 +14,30 @@ streams, as at level 6, it is rehearsed. They must then have the results that it
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from itertools import chain
-from typing import TypeAlias
+from types import GeneratorType
 
 from xxhash import xxh3_64_intdigest
 
 from riverbus import commands, limits
-from riverbus._native import size_of
+from riverbus._native import reply_work, size_of
 from riverbus.commands import FACTS, Transaction, split_name, touched_by
-from riverbus.core.loop.steps import Made, whole
-from riverbus.core.model.levels import COLLECTIONS, COUNTED_REPLIES, LASTING_PRODUCERS, LAZY_FLUSHDB, OVERDRAFTS, STAMPS
+from riverbus.core.model.levels import (
+    COLLECTIONS,
+    LASTING_PRODUCERS,
+    LAZY_FLUSHDB,
+    MEASURED_WORK,
+    OVERDRAFTS,
+    STAMPS,
+)
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
+from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.model.sizes import value_bytes_max
 from riverbus.core.state import execute, legacy, replies
 from riverbus.core.state.drafts.draft import Draft
 from riverbus.core.state.drafts.stamps import stamp_of
 from riverbus.core.state.idempotency.keys import PRODUCER_COST
-from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.flushing import memory_by_partition
 from riverbus.core.state.keys.key import ELEMENT_COST_MIN, CollectionKey, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
@@ -38,17 +45,15 @@ from riverbus.core.state.operations import AnyCommand
 from riverbus.core.state.pubsub import refuses_producer
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.reply_bounds import may_reply_too_much
+from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause, read_with_pauses
 from riverbus.messages import NULL_ARRAY, XADD, ErrorReply, Reply, reply_bytes
 
 ANY_RESULT = 0  # in place of a digest: any result but an error will do
-NO_LOOKUPS = Transaction((), ())
-
-# Work in steps. Before each, it yields a transaction with the names that the step will look up.
-Lookups: TypeAlias = Generator[Transaction, None, Made]
 
 _WRITE_COST = 4096  # more than a write takes beside its value: a name, a key, a channel, a group or a producer
 _ITEM_COST = 256  # the same for each field of a command, and for each item of a field
 _FREED_PER_STEP = 8192
+_CONSUMERS_PER_WRITE = 4  # to copy so many takes as long as a small write
 _MAKE_CONSUMERS = (commands.XAutoClaim, commands.XClaim, commands.XGroupCreateConsumer, commands.XReadGroup)
 _IDLE_FIELDS: dict[type, str] = {
     commands.XAutoClaim: "min_idle_ms",
@@ -59,31 +64,21 @@ _LIMITED = frozenset(kind for kind, facts in FACTS.items() if facts.has_limit)
 _EXPANDING = frozenset(kind for kind, facts in FACTS.items() if facts.is_expanding)
 
 
-def execute_whole(space: Keyspace, command: Transaction) -> Outcome:
-    """Like `execute`, but all or nothing."""
+def execute_whole(space: Keyspace, command: Transaction) -> Lookups[Outcome]:
+    """Carries out all commands of a transaction, or none."""
     if command.stamps:
         if is_stale(space, command):
             return NULL_ARRAY
         command = delayed(command, space.time_ms - command.time_ms)
-    if (refusal := refusal_of(space, command)) is not None:
+    is_measured = space.store.level >= MEASURED_WORK and owes_replies(command, bool(command.stamps))
+    refusal = yield from refusal_of(space, command, limits.TRANSACTION_WORK_MAX if is_measured else None)
+    if refusal is not None:
         return refusal
     space.is_admitted = True
     try:
-        return execute.execute(space, command)
+        return (yield from execute.execute_unchecked(space, command))
     finally:
         space.is_admitted = False
-
-
-@WORK.register
-def _transaction_work(estimate: Estimate, transaction: Transaction) -> int:
-    """Adds its commands. A rehearsal copies their keys, with groups and consumers, and executes them once more."""
-    before, space = estimate.work, estimate.keyspace_of(b"")  # only a route weighs it, which has one keyspace
-    estimate.add(transaction.commands)
-    if not needs_rehearsal(space, transaction):
-        return 0
-    keys = map(space.find, {name for command in transaction.commands for name in touched_by(command)})
-    groups = [group for key in keys if isinstance(key, StreamKey) for group in key.groups.values()]
-    return estimate.work - before + sum(1 + len(group.consumers) // 4 for group in groups)
 
 
 def is_stale(space: Keyspace, transaction: Transaction) -> bool:
@@ -108,16 +103,17 @@ def _delayed(command: AnyCommand, delay_ms: int) -> AnyCommand:
     return command._replace(**{field: max(0, idle_ms + delay_ms)})
 
 
-def refusal_of(space: Keyspace, transaction: Transaction) -> Reply:
-    """None if it is admitted, NULL_ARRAY for a conflict, or else an error. The replicated state does not change."""
-    is_script = bool(transaction.stamps)
-    counts_replies = space.store.level >= COUNTED_REPLIES and owes_replies(transaction, is_script)
-    may_be_too_large = counts_replies and may_reply_too_much(space, transaction.commands)
+def refusal_of(space: Keyspace, transaction: Transaction, work_max: int | None) -> Lookups[Reply]:
+    """Returns None if it is admitted, NULL_ARRAY for a conflict, or else an error. The state does not change.
+
+    Without `work_max`, neither its work nor its replies can refuse it.
+    """
+    may_be_too_large = work_max is not None and may_reply_too_much(space, transaction.commands, work_max)
     if not may_be_too_large and not needs_rehearsal(space, transaction):
         return None
     if execute.has_conflict(space, transaction):
         return NULL_ARRAY
-    return whole(rehearse(space, transaction, [transaction], counts_replies, is_script))
+    return (yield from rehearse(space, transaction, [transaction], work_max, bool(transaction.stamps)))
 
 
 def owes_replies(transaction: Transaction, is_script: bool) -> bool:
@@ -132,23 +128,57 @@ def rehearse(
     space: Keyspace,
     transaction: Transaction,
     parts: Sequence[Transaction],
-    counts_replies: bool = False,
+    work_max: int | None,
     is_script: bool = False,
 ) -> Lookups[Reply]:
-    """Like `refusal_of`, whatever the estimate says. `parts` have the transaction's commands, some for each step.
+    """Like `refusal_of`, but it always runs the commands on a draft.
 
-    With `counts_replies`, it is also refused if its replies would be too large to send.
+    `parts` have the commands. Each begins with a pause, unless it is the transaction itself.
     """
-    draft, borrowed, room = Draft(space), set[bytes](), limits.OUTBOX_REPLIES_BYTES_MAX
-    if space.level >= COUNTED_REPLIES:
+    draft = Draft(space)
+    draft.work_max = UNLIMITED if work_max is None else work_max
+    draft.pause_at = min(space.pause_at - space.work, limits.STEP_WORK)
+    refusal = yield from _run_on(draft, space, transaction, parts, work_max is not None, is_script)
+    space.work += draft.work
+    if len(parts) > 1:
+        yield from _freeing(draft)
+    return refusal
+
+
+def _borrow_all(draft: Draft, space: Keyspace, queued: Sequence[AnyCommand]) -> Lookups[None]:
+    """Copies the keys of these commands, until that is too much work."""
+    for name in [name for command in queued for name in touched_by(command)]:
+        if name in draft.store.sources:
+            continue
+        if isinstance(key := space.find(name), StreamKey):
+            draft.work += sum([1 + len(group.consumers) // _CONSUMERS_PER_WRITE for group in key.groups.values()])
+        if draft.work > draft.work_max:
+            return
+        draft.borrow(name, space)
+        if draft.work >= draft.pause_at:
+            yield pause(draft)
+
+
+def _run_on(
+    draft: Draft,
+    space: Keyspace,
+    transaction: Transaction,
+    parts: Sequence[Transaction],
+    counts_replies: bool,
+    is_script: bool,
+) -> Lookups[Reply]:
+    """Runs the commands on an empty draft, and returns the first refusal."""
+    is_measured = draft.work_max < UNLIMITED
+    room = limits.OUTBOX_REPLIES_BYTES_MAX
+    if is_measured:
         room -= reply_bytes([])  # of the array itself
     skipped = () if counts_replies else execute.READS
     for part in parts:
-        yield part
-        for name in [name for each in part.commands if type(each) not in skipped for name in touched_by(each)]:
-            if name not in borrowed:
-                borrowed.add(name)
-                draft.borrow(name, space)
+        if part is not transaction:
+            yield pause(draft, part)
+        yield from _borrow_all(draft, space, [each for each in part.commands if type(each) not in skipped])
+        if draft.work > draft.work_max:
+            return replies.TOO_MUCH_WORK
     if not transaction.ignores_memory:
         draft.limit_memory()
     if is_script and space.level >= OVERDRAFTS:
@@ -157,29 +187,34 @@ def rehearse(
         draft.freeable = memory_by_partition(space, lambda key: space.store.flush_of(key) is not None)
     expected, unflushed = iter(transaction.expected), {None, *range(limits.DATABASES)}
     for part in parts:
-        yield part
+        if part is not transaction:
+            yield pause(draft, part)
         for command in part.commands:
             if type(command) in skipped:
                 continue
+            if draft.work >= draft.pause_at:
+                yield pause(draft)
             is_flush = isinstance(command, commands.FlushAll | commands.FlushDatabase)
             if is_flush and unflushed and not transaction.ignores_memory:
                 _count_flush(space, draft, command, unflushed)
             if type(command) in execute.READS:
-                outcome: Outcome = execute.query(draft, command, space.time_ms)
+                outcome: Outcome = execute.READS[type(command)](draft, command, space.time_ms)
             else:
                 outcome = _try(space, draft, command)
                 if (refusal := _judge(space, draft, outcome, next(expected, None))) is not None:
                     return refusal
-            if counts_replies and (room := room - _counted_bytes(outcome, space.level)) < 0:
+            draft.work += 1 + reply_work(outcome)
+            if type(outcome) is GeneratorType:
+                outcome = yield from read_with_pauses(draft, outcome, draft.work_max)
+            if outcome is replies.TOO_MUCH_WORK or draft.work > draft.work_max:
+                return replies.TOO_MUCH_WORK
+            if counts_replies and (room := room - _counted_bytes(outcome, is_measured)) < 0:
                 return REPLY_TOO_LARGE
-    if len(parts) > 1:
-        yield from _freeing(draft)
     return None
 
 
-def _counted_bytes(outcome: Outcome, level: int) -> int:
+def _counted_bytes(outcome: Outcome, is_counted_fully: bool) -> int:
     """Returns the size of a reply. It renders no deferred one, for which every replica might have to read its disk."""
-    is_counted_fully = level >= COUNTED_REPLIES
     if isinstance(outcome, Deferred):
         return outcome.size if is_counted_fully else 0
     if outcome is REPLY_TOO_LARGE and is_counted_fully:

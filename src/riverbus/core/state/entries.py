@@ -22,7 +22,7 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import BatchCodec
-from riverbus.commands import LongTransaction, Publish, ScriptCalls
+from riverbus.commands import Publish, ScriptCalls
 from riverbus.commands.bounds import STORED_NAME_BYTES_MAX
 from riverbus.commands.fields import decode_fields
 from riverbus.core.state.operations import CODES, DECODERS, ENCODERS, AnyCommand, explain
@@ -39,9 +39,8 @@ IN_MEMORY = 1 << 48  # in a batch's seq: it has only publishes that are answered
 OF_GATEWAY = 1 << 49  # in a batch's seq: its origin is a gateway. Applying it is no different
 CODEC = BatchCodec(Publish, ENCODERS, DECODERS, explain, STORED_NAME_BYTES_MAX)
 
-_LONG_OP = bytes((3, CODES[LongTransaction]))  # how its operation begins
 
-SCRIPTS_OP = bytes((3, CODES[ScriptCalls]))  # likewise. A batch has only such operations, or none
+SCRIPTS_OP = bytes((3, CODES[ScriptCalls]))  # how its operation begins. A batch has only such operations, or none
 _CHECKED_MAX = 32
 _CHECKED_BYTES_MAX = 256 * 1024  # of one batch
 
@@ -105,14 +104,11 @@ def decode_entry(data: bytes) -> Entry:
     return Entry(time_ms, batches)
 
 
-def is_long_batch(data: bytes, at: int = 0) -> bool:
-    """True if the batch that begins there has a `LongTransaction`, and nothing else. It reads only the headers."""
-    return data.startswith(_LONG_OP, at + BATCH.size) and BATCH.unpack_from(data, at)[3] == 1
-
-
-def is_long(data: bytes) -> bool:
-    """True if the entry has such a batch, and no other."""
-    return is_long_batch(data, ENTRY.size) and ENTRY.unpack_from(data)[::2] == (ENTRY_VERSION, 1)
+def kinds_in(batch: bytes) -> set[type]:
+    """Returns the types of the operations of a batch that is about to be proposed."""
+    known = _checked.get(batch[: BATCH.size])
+    decoded = known[1] if known is not None and known[0] == batch else check_batch(batch)
+    return set(map(type, decoded.ops))
 
 
 def is_in_memory(data: bytes) -> bool:

@@ -14,9 +14,9 @@ from types import GeneratorType
 from typing import Any, get_type_hints
 
 from riverbus import limits
-from riverbus._native import size_of
+from riverbus._native import reply_work
 from riverbus.commands import Publish, Transaction, types_taken_by
-from riverbus.core.loop.steps import LazyArray, Steps, whole
+from riverbus.core.loop.steps import Steps, whole
 from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import apps, cluster, legacy, pubsub, revocations, scanning, scripts, sweeping
 from riverbus.core.state.collections import algebra, common, hashes, lists, pops, sets, sorted_sets
@@ -26,6 +26,7 @@ from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import CODES, AnyCommand
 from riverbus.core.state.replies import Deferred, Outcome, together
 from riverbus.core.state.streams import append, deliveries, done, groups, http_writes, inspection, stream, trimming
+from riverbus.core.state.work import Lookups, measured, pause, read_with_pauses
 from riverbus.messages import NULL_ARRAY, OK, Reply, reply_bytes
 
 _STREAMS = (append, deliveries, done, groups, http_writes, inspection, stream, trimming)
@@ -33,7 +34,6 @@ _COLLECTIONS = (algebra, common, hashes, lists, pops, sets, sorted_sets)
 _STRINGS = (bitmaps, hyperloglogs)
 _SHARD_0 = (apps, cluster, revocations, scripts)
 _MODULES = (*_STREAMS, *_COLLECTIONS, *_STRINGS, *_SHARD_0, key_commands, legacy, pubsub, scanning, sweeping)
-_ITEM_BYTES = 8  # about the framing of a string in a reply
 
 Write = Callable[[Keyspace, Any], Outcome]
 Read = Callable[[Keyspace, Any, int], Reply | Steps]  # the last parameter is the time of the client that asks
@@ -60,22 +60,7 @@ def execute(space: Keyspace, command: AnyCommand) -> Outcome:
 
 def query(space: Keyspace, command: AnyCommand, now_ms: int) -> Reply:
     answer = READS[type(command)](space, command, now_ms)
-    if not isinstance(answer, GeneratorType):
-        return answer
-    reply = whole(answer)
-    return _read_at_once(reply) if type(reply) is LazyArray else reply
-
-
-def _read_at_once(array: LazyArray) -> Reply:
-    items: list[Reply] = []
-    room = limits.OUTBOX_REPLIES_BYTES_MAX
-    for chunk in array.chunks:
-        if isinstance(chunk, int):
-            continue
-        if (room := room - size_of((chunk,), _ITEM_BYTES)) < 0:
-            return REPLY_TOO_LARGE
-        items += chunk
-    return items if array.wrap is None else array.wrap(items)
+    return whole(measured(space, answer)) if isinstance(answer, GeneratorType) else answer
 
 
 def has_conflict(space: Keyspace, command: Transaction) -> bool:
@@ -84,36 +69,46 @@ def has_conflict(space: Keyspace, command: Transaction) -> bool:
 
 
 def _transaction(space: Keyspace, transaction: Transaction) -> Outcome:
+    return whole(execute_unchecked(space, transaction))
+
+
+def execute_unchecked(space: Keyspace, transaction: Transaction) -> Lookups[Outcome]:
+    """Carries out a transaction without admitting it, unless a watched key has changed."""
     if transaction.watched and has_conflict(space, transaction):
         return NULL_ARRAY
     outcomes: list[Outcome] = []
-    execute_each(space, transaction.commands, outcomes, limits.OUTBOX_REPLIES_BYTES_MAX)
+    yield from execute_each(space, transaction.commands, outcomes, limits.OUTBOX_REPLIES_BYTES_MAX)
     return together(outcomes)
 
 
-def execute_each(space: Keyspace, commands: Sequence[AnyCommand], outcomes: list[Outcome], room: int) -> int:
+def execute_each(space: Keyspace, commands: Sequence[AnyCommand], outcomes: list[Outcome], room: int) -> Lookups[int]:
     """Carries out commands of a transaction, and adds their outcomes. Returns what these leave of `room` bytes.
 
     The bytes are bounded, because each reply may be a copy of a large value, and every replica makes them.
     """
-    before = room
     for command in commands:
+        if space.work >= space.pause_at:
+            yield pause(space)
+        space.work += 1
         if type(command) is Publish:
             outcomes += pubsub.publish(space, command)
             continue
         if (write := WRITES.get(type(command))) is not None:
             outcome = write(space, command)
         else:
-            outcome = query(space, command, space.time_ms) if room >= 0 else None
+            outcome = READS[type(command)](space, command, space.time_ms) if room >= 0 else None
+        is_small = outcome is OK or type(outcome) is int
+        if type(outcome) is GeneratorType:
+            outcome = yield from read_with_pauses(space, outcome)
+            is_small = type(outcome) is int
+        elif not is_small:
+            space.work += reply_work(outcome)
         if type(outcome) is Deferred:
             outcomes.append(outcome)
             continue
         outcomes.append(outcome if room >= 0 else REPLY_TOO_LARGE)
-        if type(outcome) is bytes:
-            room -= len(outcome)
-        elif outcome is not OK and type(outcome) is not int:
-            room -= reply_bytes(outcome)
-    space.work += len(commands) + (before - room) // limits.WRITE_BYTES
+        if not is_small:
+            room -= len(outcome) if type(outcome) is bytes else reply_bytes(outcome)
     return room
 
 

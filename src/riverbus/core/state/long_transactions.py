@@ -1,11 +1,11 @@
-"""Transactions with too much work for one turn. Replicas take one step a turn; consensus/cutting.py makes the parts.
+"""Transactions with too many commands to decode in one turn. consensus/cutting.py makes the parts.
 
 The first part has all fields but the stamps and the commands. The others have some of those each, about STEP_WORK.
 A replica decodes the parts, compares the stamps, rehearses the commands, and then carries them out. The rehearsal is
-never left out, because the estimate that spares it (admission.py) takes one long step.
+never left out, because the bound that spares it (admission.py) takes one long step.
 
 The log has the parts, and pauses change nothing. So a replica that takes all steps at once gets the same state.
-Between two steps the store refuses lookups (`Store.gated`), so nobody sees a part of the writes.
+Between two steps the store refuses lookups (`StateMachine.step`), so nobody sees a part of the writes.
 
 No leader has decoded the parts, as that would take several turns. So one that can't be read refuses its transaction,
 and does not stop the node. All replicas agree on that: their level says which commands they know.
@@ -16,11 +16,14 @@ from __future__ import annotations
 from riverbus import limits
 from riverbus.commands import Del, LongTransaction, Transaction
 from riverbus.core.loop.steps import whole
-from riverbus.core.state.admission import NO_LOOKUPS, Lookups, delayed, is_stale, owes_replies, rehearse
+from riverbus.core.model.levels import MEASURED_WORK
+from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.state.admission import delayed, is_stale, owes_replies, rehearse
 from riverbus.core.state.execute import execute_each, has_conflict
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand, DamagedEntry, UnknownEntry, decode_transaction
 from riverbus.core.state.replies import Outcome, together
+from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause
 from riverbus.messages import NULL_ARRAY, ErrorReply
 
 MALFORMED = ErrorReply("ERR a part of the transaction cannot be read")
@@ -52,10 +55,6 @@ def opened(operation: AnyCommand) -> AnyCommand:
     return joined(whole(decode(operation))) if type(operation) is LongTransaction else operation
 
 
-def execute_at_once(space: Keyspace, command: LongTransaction) -> Outcome:
-    return whole(execute_in_steps(space, whole(decode(command))))
-
-
 def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outcome]:
     """Like `execute_whole`."""
     if not parts:
@@ -63,7 +62,7 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
     head, is_script = parts[0], any(part.stamps for part in parts)
     for part in parts:
         if part.watched or part.stamps:
-            yield part
+            yield pause(space, part)
             if has_conflict(space, part) or is_stale(space, part):
                 return NULL_ARRAY
     steps: list[Transaction] = []
@@ -73,8 +72,10 @@ def execute_in_steps(space: Keyspace, parts: list[Transaction]) -> Lookups[Outco
         steps.append(delayed(first, space.time_ms - head.time_ms) if is_script else first)
         rests.update(range(len(steps), len(steps) + len(others)))
         steps += others
-    counts_replies = owes_replies(head, is_script)
-    if (refusal := (yield from rehearse(space, head, steps, counts_replies, is_script))) is not None:
+    work_max = None
+    if owes_replies(head, is_script):
+        work_max = limits.TRANSACTION_WORK_MAX if space.level >= MEASURED_WORK else UNLIMITED
+    if (refusal := (yield from rehearse(space, head, steps, work_max, is_script))) is not None:
         return refusal
     return together((yield from _carry_out(space, steps, rests)))
 
@@ -93,8 +94,8 @@ def _carry_out(space: Keyspace, steps: list[Transaction], rests: set[int]) -> Lo
     room = limits.OUTBOX_REPLIES_BYTES_MAX
     space.is_admitted = True
     for at, step in enumerate(steps):
-        yield step
-        room = execute_each(space, step.commands, outcomes, room)
+        yield pause(space, step)
+        room = yield from execute_each(space, step.commands, outcomes, room)
         if at in rests and isinstance(more := outcomes.pop(), int) and isinstance(count := outcomes[-1], int):
             outcomes[-1] = count + more
     space.is_admitted = False

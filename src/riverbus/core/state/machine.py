@@ -5,49 +5,59 @@ the entries. It never goes back, so ids never go back either. A run of messages 
 if the channel's last id is of this time or later, the run continues after that id, as XADD with `*` does in Redis.
 
 An entry is decoded as a whole before anything changes. If it is damaged or unknown, nothing is applied and the node
-stops. Only an entry with a long transaction takes several turns (long_transactions.py).
+stops. An entry with much work pauses between its commands, and takes several turns (work.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import chain
 from struct import Struct
+from types import GeneratorType
 from typing import Any
 
 from xxhash import xxh3_128_digest
 
+from riverbus import limits
 from riverbus._native import Channel, Job, Volume, apply_batch
 from riverbus.commands import OTHERS, LongTransaction, Transaction, plain_name
+from riverbus.core.loop.steps import whole
 from riverbus.core.model.levels import ALL_OR_NOTHING, LEVEL
 from riverbus.core.model.rules import Rules
 from riverbus.core.ports.interfaces import ReadResult
 from riverbus.core.ports.results import AppliedEntry, BatchResult
 from riverbus.core.state import long_transactions
-from riverbus.core.state.admission import Lookups, execute_whole
+from riverbus.core.state.admission import execute_whole
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.history import View
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.tombstones import unpack
 from riverbus.core.state.drafts.effects import apply_effects
-from riverbus.core.state.entries import Batch, Entry, decode_entry
-from riverbus.core.state.execute import READS, WRITES, execute, query
+from riverbus.core.state.entries import Entry, decode_entry
+from riverbus.core.state.execute import READS, WRITES, execute_unchecked, query
 from riverbus.core.state.keys.key import StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
+from riverbus.core.state.pausing import BEHIND_GATE
 from riverbus.core.state.replies import Deferred, Outcome, effect_of
 from riverbus.core.state.snapshot.writer import SnapshotWriter
 from riverbus.core.state.streams.append import open_channel
 from riverbus.core.state.streams.stream import is_of_xadd
+from riverbus.core.state.work import NO_LOOKUPS, Lookups, pause
 from riverbus.messages import Message, MessageId, Reply
 
 _RELEASED_PER_STEP = 2000  # channels and keys, which take about a millisecond
 _pack_counters = Struct("11Q").pack
 
 
-def _transact(space: Keyspace, command: Transaction) -> Outcome:
+def _transact(space: Keyspace, command: Transaction) -> Outcome | Lookups[Outcome]:
     if command.drafted_for:
         return apply_effects(space, command)
-    return (execute_whole if space.store.level >= ALL_OR_NOTHING else execute)(space, command)
+    return (execute_whole if space.store.level >= ALL_OR_NOTHING else execute_unchecked)(space, command)
+
+
+def _decode(_: Keyspace, command: LongTransaction) -> Lookups[list[Transaction]]:
+    return long_transactions.decode(command)
 
 
 def _configure(space: Keyspace, rules: Rules) -> Outcome:
@@ -55,7 +65,7 @@ def _configure(space: Keyspace, rules: Rules) -> Outcome:
     return Deferred(lambda: None, ())
 
 
-_APPLIERS = WRITES | {Transaction: _transact, LongTransaction: long_transactions.execute_at_once, Rules: _configure}
+_APPLIERS = WRITES | {Transaction: _transact, LongTransaction: _decode, Rules: _configure}
 _Before = tuple[int, tuple[int, int, object]]  # the memory before an entry, and what the sessions' view depends on
 
 
@@ -71,6 +81,8 @@ class StateMachine:
         self.time_ms = 0
         self.running_hash = bytes(16)
         self._sizes_before: dict[int, tuple[int, int]] = {}  # of the databases, while an entry is applied in part
+        self.paused: Lookups[AppliedEntry] | None = None  # the rest of such an entry
+        self.lookups = NO_LOOKUPS  # of its next step
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
@@ -80,47 +92,82 @@ class StateMachine:
         `data` is empty in the entries that Raft itself makes. Keyspace events are recorded only on demand.
         `entry` is `data`, if that is decoded already. After HistoryDamaged the state is unusable.
         """
+        return whole(self._applying(index, data, wants_events, entry))
+
+    def step(self, index: int, data: bytes, wants_events: bool, entry: Entry | None = None) -> AppliedEntry | None:
+        """Like `apply`, but returns None if the entry pauses. The next call then goes on with it.
+
+        Meanwhile the store refuses lookups. The replica opens its gate when it has passed on what the entry did.
+        `applied_index`, `time_ms` and the hash change in the last step.
+        """
+        store = self.store
+        steps = self.paused or self._applying(index, data, wants_events, entry)
+        self.paused = None
+        store.is_midway = False
+        try:
+            self.lookups = next(steps)
+        except StopIteration as end:
+            applied: AppliedEntry = end.value
+            return applied
+        self.paused = steps
+        store.is_midway = store.gate.is_closed = True
+        return None
+
+    def _applying(self, index: int, data: bytes, wants_events: bool, entry: Entry | None) -> Lookups[AppliedEntry]:
         assert index > self.applied_index, f"entry {index} after {self.applied_index}"
         if not data:
             self.applied_index = index
             return AppliedEntry(self.time_ms, [])
         entry = entry or decode_entry(data)
-        return self._finish(index, data, entry, self._begin(index, entry, wants_events), _APPLIERS)
-
-    def apply_in_steps(self, index: int, data: bytes, wants_events: bool) -> Lookups[AppliedEntry]:
-        """Like `apply`, for an entry that `is_long`. `applied_index`, `time_ms` and the hash change in the last step.
-
-        Its result has the `Transaction` that the parts make.
-        """
-        entry = decode_entry(data)
-        [batch] = entry.batches
-        parts = yield from long_transactions.decode(batch.ops[0])
-        self._sizes_before = self.database_sizes()
-        before, self.store.operation = self._begin(index, entry, wants_events), 0
-        outcome = yield from self.store.gated(long_transactions.execute_in_steps(self.keyspace, parts))
-        entry = Entry(entry.time_ms, [Batch(batch.origin, batch.seq, [long_transactions.joined(parts)])])
-        return self._finish(index, data, entry, before, {Transaction: lambda *_: outcome})
-
-    def _begin(self, index: int, entry: Entry, wants_events: bool) -> _Before:
         store, keyspace = self.store, self.keyspace
-        keyspace.time_ms = max(self.time_ms, entry.time_ms)
+        time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
         keyspace.index, keyspace.wants_events = index, wants_events
-        keyspace.events, keyspace.changes, keyspace.expired, keyspace.work = {}, [], 0, 0
-        return store.memory_bytes, (store.generation, store.level, keyspace.settings)
+        keyspace.events, keyspace.changes, keyspace.expired = {}, [], 0
+        keyspace.work, keyspace.pause_at = 0, limits.STEPPED_FROM_WORK
+        self._sizes_before = keyspace.database_sizes()
+        before = store.memory_bytes, (store.generation, store.level, keyspace.settings)
 
-    def _finish(self, index: int, data: bytes, entry: Entry, before: _Before, appliers: dict[Any, Any]) -> AppliedEntry:
-        store, keyspace, (memory_before, view) = self.store, self.keyspace, before
-        time_ms = self.time_ms = keyspace.time_ms
-        hashed, results = [self.running_hash, data], []
+        functions = _APPLIERS, open_channel, effect_of
+        hashed = [self.running_hash, data]
+        results: list[BatchResult] = []
         for batch in entry.batches:
-            functions = appliers, open_channel, effect_of
-            outcomes, appended, effects = apply_batch(store, keyspace, batch.ops, time_ms, functions)
-            results.append(BatchResult(batch.origin, batch.seq, batch.ops, outcomes, appended, keyspace.events))
-            hashed.append(effects)
+            ops = batch.ops.copy()
+            outcomes: list[Any] = []
+            marks = [keyspace.work]
+            while (
+                appended := apply_batch(store, keyspace, ops, time_ms, functions, (outcomes, marks, hashed))
+            ) is None:
+                is_last = len(outcomes) == len(ops) and batch is entry.batches[-1]
+                for lookups in self._go_on(ops, outcomes, is_last):
+                    applied_ops = chain(*[result.ops for result in results], ops[: len(outcomes)])
+                    if BEHIND_GATE.issuperset(map(type, applied_ops)):
+                        yield lookups
+            results.append(BatchResult(batch.origin, batch.seq, ops, outcomes, appended, keyspace.events, marks))
             keyspace.events = {}
-            keyspace.work += max(len(outcomes), len(appended))
             if store.ranking.heaps:
                 store.ranking.changed.update(dict(appended.counts()))
+        return self._finish(index, data, results, hashed, before)
+
+    def _go_on(self, ops: list[AnyCommand], outcomes: list[Any], is_last: bool) -> Lookups[None]:
+        """Completes the operation at which a batch has stopped. A long transaction is replaced by its `Transaction`."""
+        keyspace, at = self.keyspace, len(outcomes) - 1
+        if type(ops[at]) is LongTransaction:
+            parts = yield from outcomes[at]
+            outcomes[at] = yield from long_transactions.execute_in_steps(keyspace, parts)
+            ops[at] = long_transactions.joined(parts)
+        elif type(outcomes[at]) is GeneratorType:
+            outcomes[at] = yield from outcomes[at]
+        if keyspace.work >= keyspace.pause_at and not is_last:
+            yield pause(keyspace)
+
+    def _finish(
+        self, index: int, data: bytes, results: list[BatchResult], hashed: list[bytes], before: _Before
+    ) -> AppliedEntry:
+        store, keyspace, (memory_before, view) = self.store, self.keyspace, before
+        time_ms = self.time_ms = keyspace.time_ms
+        self.lookups = NO_LOOKUPS
+        for result in results:  # small operations cause no pause, because the entry's size bounds them
+            keyspace.work += max(len(result.outcomes), len(result.appended))
         store.expire_due(time_ms)  # replicas must free the same: never change the order of these steps
         keyspace.free_due()
         store.make_room(time_ms, memory_before)
@@ -221,9 +268,7 @@ class StateMachine:
 
     def database_sizes(self) -> dict[int, tuple[int, int]]:
         """The keys of each database, and how many of them expire. An entry counts only when all of it is applied."""
-        if self.store.is_midway:
-            return self._sizes_before
-        return {database: self.keyspace.sizes(database) for database in (0, *self.keyspace.others)}
+        return self._sizes_before if self.store.is_midway else self.keyspace.database_sizes()
 
     @property
     def key_count(self) -> int:
@@ -348,6 +393,7 @@ class StateMachine:
         windows refer to each other, and nothing collects old cycles (runtime/collector.py).
         """
         store, keyspace = self.store, self.keyspace
+        self.paused = None
         for window in (*store.windows, *store.retired):
             window.heap = []
         if store.aborted:

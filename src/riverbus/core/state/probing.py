@@ -13,13 +13,12 @@ from zlib import crc32
 
 from riverbus import commands, limits
 from riverbus._native import Channel, ChannelStore, Excerpt, HistoryDamaged, Job, NotYet, Run
-from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, XAdd, touched_by
+from riverbus.commands import APART_PREFIX, FACTS, Transaction, Trim, XAdd, touched_by, types_taken_by
 from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.state.channels.catalog import Catalog
 from riverbus.core.state.channels.history import read_range
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.execute import query
-from riverbus.core.state.keys.estimate import ByType, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import EXPIRE_STEPS, Keyspace
 from riverbus.core.state.streams.deliveries import candidates, foresee, measure
@@ -224,29 +223,36 @@ def _read_lone(copy: Channel) -> None:
         Excerpt(copy, ID_MIN, 1, 1)
 
 
-_READS: ByType[Callable[[_Probe, Any, Channel], None]] = ByType()
+_Read = Callable[[_Probe, Any, Channel], None]
+_READS: dict[type, _Read] = {}
 
 
-@_READS.register
+def _register(read: _Read) -> _Read:
+    """Files a function under the command types that its second parameter is annotated with."""
+    _READS.update(dict.fromkeys(types_taken_by(read), read))
+    return read
+
+
+@_register
 def _run(probe: _Probe, run: Run, channel: Channel) -> None:
     if run.kind == XADD:
         probe.make_stream(channel)
     probe.add(channel, run.count, run.body_bytes)
 
 
-@_READS.register
+@_register
 def _publish(probe: _Probe, command: commands.Publish | commands.PublishRun, channel: Channel) -> None:
     if type(command) is commands.Publish and command.kind == XADD:
         probe.make_stream(channel)
     probe.add(channel, len(command.payloads), sum(map(len, command.payloads)))
 
 
-@_READS.register
+@_register
 def _publish_once(probe: _Probe, command: commands.PublishOnce, channel: Channel) -> None:
     probe.add(channel, 1, len(command.payload))
 
 
-@_READS.register
+@_register
 def _xadd(probe: _Probe, command: XAdd, channel: Channel) -> None:
     probe.make_stream(channel)
     probe.add(channel, 1, len(command.body))
@@ -254,7 +260,7 @@ def _xadd(probe: _Probe, command: XAdd, channel: Channel) -> None:
         probe.trim(channel, command.trim)
 
 
-@_READS.register
+@_register
 def _stream_write(probe: _Probe, command: commands.StreamWrite, channel: Channel) -> None:
     if command.verb == "create":
         probe.make_stream(channel)
@@ -262,39 +268,38 @@ def _stream_write(probe: _Probe, command: commands.StreamWrite, channel: Channel
         probe.add(channel, len(command.bodies), sum(map(len, command.bodies)))
 
 
-@_READS.register
+@_register
 def _xtrim(probe: _Probe, command: commands.XTrim, channel: Channel) -> None:
     probe.trim(channel, command.trim)
 
 
-@_READS.register
+@_register
 def _delete(
     probe: _Probe, command: commands.XDel | commands.XDelEx | commands.XAckDel | commands.Erase, channel: Channel
 ) -> None:
     probe.scratch.delete(probe.copy(channel), command.ids)
 
 
-@_READS.register
+@_register
 def _xsetid(probe: _Probe, command: commands.XSetId, channel: Channel) -> None:
     read_range(channel, -1, ID_MIN, ID_MAX, 1, reverse=True)
 
 
-@_READS.register
+@_register
 def _xreadgroup(probe: _Probe, command: commands.XReadGroup, channel: Channel) -> None:
     if (key := channel.stream) is None or key.name not in command.keys:
         return
     after, log_and_group = command.after[command.keys.index(key.name)], (channel.name, command.group)
-    if after is not None or command.claim_ms is not None:
-        estimate = Estimate(lambda _: probe.space)
-        measure(channel, sorted(candidates(estimate, estimate.expect(key.name), command, after)))
     group = key.groups.get(command.group)
+    if group is not None and (after is not None or command.claim_ms is not None):
+        measure(channel, sorted(candidates(group, command, after)))
     if after is None and (position := probe.positions.get(log_and_group, None if group is None else group.last_id)):
         most = command.limit or limits.READ_GROUP_ENTRIES_MAX
         if new := Excerpt(channel, position, most, limits.READ_GROUP_BYTES_MAX):
             probe.positions[log_and_group] = new.last_id
 
 
-@_READS.register
+@_register
 def _position_group(
     probe: _Probe, command: commands.XGroupCreate | commands.ChannelGroupCreate | commands.XGroupSetId, channel: Channel
 ) -> None:
@@ -303,24 +308,24 @@ def _position_group(
     probe.positions[channel.name, command.group] = command.after or ID_MAX
 
 
-@_READS.register
+@_register
 def _xautoclaim(probe: _Probe, command: commands.XAutoClaim, channel: Channel) -> None:
     reads = foresee(probe.space, channel, command, probe.time_ms)
     measure(channel, sorted(reads.returned + reads.checked))
 
 
-@_READS.register
+@_register
 def _claim(probe: _Probe, command: commands.XClaim | commands.XNack, channel: Channel) -> None:
     if type(command) is commands.XClaim or command.force:
         measure(channel, sorted(command.ids))
 
 
-@_READS.register
+@_register
 def _bus_ack(probe: _Probe, command: commands.BusAck, channel: Channel) -> None:
     read_done(probe.space.store, channel, command, probe.time_ms)
 
 
-@_READS.register
+@_register
 def _sweep(probe: _Probe, command: commands.Sweep, channel: Channel) -> None:
     if not channel.is_explicit:
         store, copy = probe.space.store, probe.copy(channel)
@@ -330,14 +335,14 @@ def _sweep(probe: _Probe, command: commands.Sweep, channel: Channel) -> None:
             probe.scratch.drop_messages(copy, count_to_cut(store, copy, min(command.cut_ms, probe.time_ms)))
 
 
-@_READS.register
+@_register
 def _query(probe: _Probe, command: commands.XRange | commands.XRead | commands.XLen, channel: Channel) -> None:
     if command is not probe.last_query:  # it may name many channels
         probe.last_query = command
         query(probe.space, command, probe.time_ms)
 
 
-@_READS.register
+@_register
 def _xinfo_stream(probe: _Probe, command: commands.XInfoStream, channel: Channel) -> None:
     """FULL does its own fetching, which can't be done within a probe."""
     query(probe.space, command._replace(full=False), probe.time_ms)

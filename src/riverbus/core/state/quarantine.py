@@ -90,7 +90,7 @@ class Quarantine:
             setattr(owner, method, partial(self._look_up, getattr(owner, method)))
 
     def _look_up(self, method: Callable[..., Any], name: bytes, *rest: int) -> Any:
-        if (damage := self._damage_of(name)) and not (self._is_lifted or self._machine.catalog.is_guessing):
+        if (damage := self._damage_of(name)) and not self._is_lifted:
             raise self._error(damage)
         return method(name, *rest)
 

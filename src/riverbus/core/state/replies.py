@@ -61,6 +61,10 @@ STORE_TOO_LARGE = ErrorReply(
 )
 RESULT_TOO_LARGE = ErrorReply(f"ERR the result is too large: the limit is {limits.COMBINED_MEMORY_MAX} bytes of memory")
 BITOP_TOO_LARGE = ErrorReply(f"ERR the sources are too large: the limit is {limits.BITOP_BYTES_MAX} bytes in all")
+TOO_MUCH_WORK = ErrorReply(
+    f"ERR a transaction or a script can do as much work as {limits.TRANSACTION_WORK_MAX} small writes, and one command "
+    f"as much as {limits.COMMAND_WORK_MAX}. The stored data that they read or search counts"
+)
 NO_FREQUENCY = ErrorReply(
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "
     "between policies at runtime LRU and LFU data will take some time to adjust."
@@ -79,6 +83,7 @@ LIMIT_ERRORS = (
     STORE_TOO_LARGE,
     BITOP_TOO_LARGE,
     PICK_TOO_LARGE,
+    TOO_MUCH_WORK,
 )
 ENTRY_BYTES = 48  # about the bytes that an entry takes in a reply, without its fields
 

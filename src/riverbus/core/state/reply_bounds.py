@@ -1,4 +1,4 @@
-"""Proves that most transactions can't have replies that are too large to send. admission.py rehearses the others.
+"""Proves that most transactions can't have too large replies, nor too much work. admission.py rehearses the others.
 
 The proof uses the whole size of the keys, and so holds however uneven their elements are. It assumes that every command
 returns all of that data, once for each name or field that it lists.
@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from riverbus import commands, limits
 from riverbus._native import size_of
 from riverbus.commands import FACTS, is_plain, touched_by
+from riverbus.commands.facts import has_few_elements
 from riverbus.core.state.execute import ON_STREAMS
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.operations import AnyCommand
@@ -18,22 +19,25 @@ from riverbus.core.state.replies import ENTRY_BYTES
 
 _EXPANSION = 8  # a reply takes at most so many times the stored size: framing outweighs the shortest fields
 _ITEM_BYTES = 16
+_BYTES_PER_WORK = 10  # no command counts more than a small write for so many stored bytes
 # These return only a number or an id. They are frequent on large streams, whose groups a rehearsal would have to copy.
-_NUMERIC: set[type] = {commands.XAck, commands.XAdd, commands.XDel, commands.XLen, commands.XTrim}
+_NUMERIC: set[type] = {commands.XAck, commands.XAdd, commands.XDel, commands.XLen, commands.XTrim, commands.ZAdd}
 # These may repeat an element or a consumer's name any number of times.
 _REPEATING = {commands.HRandField, commands.SRandMember, commands.ZRandMember, commands.XPending, commands.XInfoStream}
-_ALWAYS_SHORT = _NUMERIC | {kind for kind, facts in FACTS.items() if facts.is_plain is True}
+# The work of a scan depends on its pattern, too.
+_UNPROVEN = _REPEATING | {commands.HScan, commands.SScan, commands.ZScan}
+_ALWAYS_SHORT = _NUMERIC | {kind for kind, facts in FACTS.items() if facts.is_plain in (True, has_few_elements)}
 
 
-def may_reply_too_much(space: Keyspace, queued: Sequence[AnyCommand]) -> bool:
-    """False if the replies to these commands certainly fit into one.
+def may_reply_too_much(space: Keyspace, queued: Sequence[AnyCommand], work_max: int) -> bool:
+    """False if the replies to these commands certainly fit into one, and their work is within the limit.
 
     It ignores what an `is_expanding` command adds, because such a transaction is always rehearsed.
     """
     returning = [command for command in queued if type(command) not in _ALWAYS_SHORT and not is_plain(command)]
     if not returning:
         return False
-    if not _REPEATING.isdisjoint(map(type, returning)):
+    if not _UNPROVEN.isdisjoint(map(type, returning)):
         return True
     names = dict.fromkeys([name for command in queued for name in touched_by(command)])  # data may move between them
     size = size_of(tuple(queued), _ITEM_BYTES)
@@ -41,7 +45,8 @@ def may_reply_too_much(space: Keyspace, queued: Sequence[AnyCommand]) -> bool:
     if not ON_STREAMS.isdisjoint(map(type, returning)):
         size += sum([_message_bytes(space, name) for name in names])
     listed_items = size_of(tuple(returning), 1) - size_of(tuple(returning))
-    return listed_items * size * _EXPANSION > limits.OUTBOX_REPLIES_BYTES_MAX
+    harmless_bytes = min(limits.OUTBOX_REPLIES_BYTES_MAX // _EXPANSION, work_max * _BYTES_PER_WORK)
+    return listed_items * size > harmless_bytes
 
 
 def _message_bytes(space: Keyspace, name: bytes) -> int:

@@ -14,7 +14,6 @@ from itertools import islice
 import msgspec
 
 from riverbus import limits
-from riverbus._native import size_of
 from riverbus.commands import Command, Transaction
 from riverbus.core.delivery.replies import error_reply
 from riverbus.core.handlers.parts import admits_whole, by_shard, foreseen_refusal
@@ -150,10 +149,6 @@ class Commit:
                 return job.refused(refusal)
 
         write = Write((transaction,), _ignore, session, shards=(shard,))
-        work = sum([effect.work for effect in part.effects])
-        if not transaction.expected and work <= limits.SHORT_WORK_MAX:  # the route need not weigh it again
-            write.plain_count, write.size = work, size_of(transaction)
-            write.extra_work = work - len(part.effects)
         [result] = yield from _results_of(session, write)
 
         if result is NULL_ARRAY:

@@ -22,7 +22,7 @@ from riverbus.commands.scripts import UserStamp, Verdict
 from riverbus.core.access.rights import Denial
 from riverbus.core.consensus.drafting import Drafted
 from riverbus.core.consensus.reservations import Reservations, names_awaited_by
-from riverbus.core.handlers.parts import SEEDED, bounded
+from riverbus.core.handlers.parts import COUNTED, SEEDED, bounded
 from riverbus.core.handlers.scripting.calls import MAY_BLOCK, ON_DRAFTS, ScriptCaller
 from riverbus.core.local.state import machines_of
 from riverbus.core.loop.cold_reads import fetching, waiting_for, without_blocking
@@ -34,11 +34,10 @@ from riverbus.core.ports.writes import ack_of
 from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.writing import needs_node_size
 from riverbus.core.state.drafts.effects import draft_of_entry
-from riverbus.core.state.keys.estimate import BOUND
 from riverbus.messages import ErrorReply, Reply
 
 # These go into the log as they are, and their facts give all their names.
-_DIRECT = {kind: FACTS[kind] for kind in ON_DRAFTS - {*MAY_BLOCK, *SEEDED, *BOUND, commands.Erase, commands.Move}}
+_DIRECT = {kind: FACTS[kind] for kind in ON_DRAFTS - {*MAY_BLOCK, *SEEDED, *COUNTED, commands.Erase, commands.Move}}
 _XADD, _PUBLISH = FACTS[XAdd], FACTS[Publish]
 _new = tuple.__new__  # makes a named tuple in half the time
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Generator, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, compress, count, islice
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from riverbus._native import CHANNEL_COST, Archive, Channel, Flush, Job, NotYet, catalog_partition, channel_of_record
+from riverbus._native import CHANNEL_COST, Archive, Channel, Flush, Job, catalog_partition, channel_of_record
 from riverbus.core.model.slots import PARTITIONS
 
 if TYPE_CHECKING:
@@ -66,7 +66,6 @@ class Catalog:
         self.pinned: Names = {}
         self.has_cold = False  # something has left memory, so reads may need the archive
         self.quarantine: Quarantined | None = None
-        self.is_guessing = False
         self._held: Container[bytes] = ()
         self._flush: _Flush | None = None
         self.flushes = 0  # that have written something
@@ -134,7 +133,7 @@ class Catalog:
 
     def load(self, name: bytes) -> Channel | None:
         """Makes a name resident. Raises NotYet, HistoryDamaged."""
-        return None if self.is_guessing else self._take_record(name, self.archive.record(name))
+        return self._take_record(name, self.archive.record(name))
 
     def take_records(self, records: dict[bytes, bytes | None]) -> None:
         """Like `load`, for what was read since the last flush ended."""
@@ -146,19 +145,6 @@ class Catalog:
         """Until the next call these names are not evicted, and the cache has more room for pages."""
         self._held, self._may_evict = names, True
         self.archive.enlarge_cache(page_bytes)
-
-    def guess(self, poll: Callable[[Any], object], argument: Any) -> bool:
-        """Calls `poll` as if only resident channels existed. False if it has ended at messages that are not cached."""
-        self.is_guessing = True
-        self.archive.begin_probe()
-        try:
-            poll(argument)
-        except NotYet:
-            return False
-        finally:
-            self.is_guessing = False
-            self.archive.end_probe()
-        return True
 
     def _take_record(self, name: bytes, record: bytes | None) -> Channel | None:
         self._may_evict = True

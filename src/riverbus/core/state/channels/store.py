@@ -12,10 +12,10 @@ forgotten; `floor` is the highest id among the forgotten ones. Disk channels are
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from heapq import heappush
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from zlib import crc32
 
 import msgspec
@@ -24,7 +24,6 @@ from riverbus._native import CHANNEL_COST, CHUNK_COST, Archive, Channel, Channel
 from riverbus.commands import APART_PREFIX, OTHERS, Sweep, split_name
 from riverbus.commands.bounds import Count
 from riverbus.core.loop.cold_reads import Gate, Midway
-from riverbus.core.loop.steps import Made
 from riverbus.core.model.levels import LARGEST_FIRST, SHARED_TOMBSTONES
 from riverbus.core.model.long_names import weight_of
 from riverbus.core.model.rules import APART, DISK, MEMORY, UNLIMITED, Rules
@@ -45,8 +44,6 @@ MIGRATE_STEPS = 256
 CHUNKS_PER_STEP = 64  # the sweep drops so many chunks of one channel at a time
 CHUNKS_PER_ENTRY = 1024  # the sweep, or a change of rules, drops so many in one entry; the next entry continues
 FREED_PER_ENTRY = 256  # dropped chunks that one entry gives back to the allocator, at least
-
-Step = TypeVar("Step")
 
 
 class Snapshot(Protocol):
@@ -241,22 +238,9 @@ class Store(ChannelStore):
 
     # --- an entry that takes several turns ----------------------------------------------------------------------------
 
-    def gated(self, steps: Generator[Step, None, Made]) -> Generator[Step, None, Made]:
-        """Refuses lookups between the steps. The replica opens the gate when it has passed on what the entry did."""
-        self.gate.is_closed = True
-        while True:
-            try:
-                step = next(steps)
-            except StopIteration as end:
-                made: Made = end.value
-                return made
-            self.is_midway = True
-            yield step
-            self.is_midway = False
-
     @contextmanager
     def between_steps(self) -> Iterator[None]:
-        """Allows the lookups that prepare the next step of `gated`."""
+        """Allows the lookups that prepare the next step of a paused entry."""
         was_midway, self.is_midway = self.is_midway, False
         try:
             yield
@@ -264,13 +248,11 @@ class Store(ChannelStore):
             self.is_midway = was_midway
 
     def refuse_lookup(self) -> None:
-        """Raises NotYet or Midway, unless the caller only guesses."""
-        if self.catalog.is_guessing:
-            return
+        """Raises NotYet or Midway."""
         if not self.volume.may_block:
             raise NotYet(self.gate)
         self.gate.refused += 1
-        raise Midway("the shard is applying a long transaction")
+        raise Midway("the shard is applying a long entry")
 
     # --- the channels -------------------------------------------------------------------------------------------------
 

@@ -18,7 +18,6 @@ from riverbus.commands import Combine, CombineCount, CombineStore, ZRangeStore, 
 from riverbus.core.loop.steps import LazyArray, Steps, Task, streamed, whole
 from riverbus.core.state import replies
 from riverbus.core.state.collections import common, sorted_sets
-from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import Key, SetKey, SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import Couples, ErrorReply, Members, Reply
@@ -53,8 +52,8 @@ class _Extent(NamedTuple):
     def is_too_large(self) -> bool:
         return self.length > limits.COMBINED_ELEMENTS_MAX or self.size > limits.COMBINED_BYTES_MAX
 
-    def work(self, unit_bytes: int = limits.COPIED_BYTES_OF_WRITE) -> int:
-        return self.length // _VISITS_PER_WRITE + self.size // unit_bytes
+    def work(self) -> int:
+        return self.length // _VISITS_PER_WRITE + self.size // limits.COPIED_BYTES_OF_WRITE
 
 
 def _sources_of(command: Combination, keys: list[Key | None]) -> list[_Source] | ErrorReply:
@@ -216,48 +215,3 @@ def zrangestore(space: Keyspace, command: ZRangeStore) -> Reply:
     for flat in common.chunks_of(scores, Table.flat, ranks.start, ranks.stop):
         result.update(tuple(flat))
     return common.store(space, name, SortedSetKey, result, "zrangestore")
-
-
-# --- estimates --------------------------------------------------------------------------------------------------------
-
-
-def _expected(estimate: Estimate, name: bytes) -> _Extent:
-    key = estimate.expect(name)
-    return _Extent(key.elements + key.coming.entries, (key.size if key.elements else 0) + key.coming.size)
-
-
-def _expected_range(estimate: Estimate, command: ZRangeStore) -> _Extent:
-    length, size = _expected(estimate, command.keys[1])
-    count = min(length, sorted_sets.expected_count(estimate, command.keys[1], command))
-    return _Extent(count, size * count // max(1, length))
-
-
-def _clipped(extent: _Extent) -> _Extent:
-    """A write does no more than its limits allow."""
-    return _Extent(min(extent.length, limits.COMBINED_ELEMENTS_MAX), min(extent.size, limits.COMBINED_BYTES_MAX))
-
-
-@WORK.register
-def _read_work(estimate: Estimate, command: Combine | CombineCount) -> int:
-    return _visited(command.operation, [_expected(estimate, name) for name in command.keys]).work(estimate.unit_bytes)
-
-
-@WORK.register
-def _store_work(estimate: Estimate, command: CombineStore | ZRangeStore) -> int:
-    if isinstance(command, ZRangeStore):
-        visited = _expected_range(estimate, command)
-    else:
-        visited = _visited(command.operation, [_expected(estimate, name) for name in command.keys[1:]])
-    return _clipped(visited).work(estimate.unit_bytes)
-
-
-@GROWTH.register
-def _store_growth(estimate: Estimate, command: CombineStore | ZRangeStore) -> None:
-    """The result replaces the key, so only what it may have more than the key counts."""
-    if isinstance(command, ZRangeStore):
-        length, size = _clipped(_expected_range(estimate, command))
-    else:
-        length, size = _clipped(_leading(command.operation, [_expected(estimate, name) for name in command.keys[1:]]))
-    old, coming = _expected(estimate, command.keys[0]), estimate.forecasts[command.keys[0]]
-    coming.entries += max(0, length - old.length)
-    coming.size += max(0, size - old.size)

@@ -1,4 +1,4 @@
-"""What collections share: how a command opens one, the commands that they have alike, long reads, and estimates.
+"""What collections share: how a command opens one, the commands that they have alike, and long reads.
 
 A write opens its key with `for_adding` or `for_changing`, changes `key.items`, and then calls `changed`. No collection
 is empty between two commands. A long reply is read from a frozen copy while it is encoded.
@@ -20,7 +20,6 @@ from riverbus.core.model.sizes import popped_elements_max
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
 from riverbus.core.state.keys.commands import delete_if_there
-from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.key import (
     COLLECTION_COST,
     ELEMENT_COST_MAX,
@@ -43,7 +42,6 @@ Page: TypeAlias = list[tuple[bytes, Any]]
 
 _PATTERN_TOO_SLOW = ErrorReply("ERR the pattern is too complex for so long an element: shorten it, or use only *")
 _PAGE_US = SCAN_MATCH_US_MAX // 4
-_MATCH_US_PER_WRITE = 32  # more than a write takes: the cost is a worst case, and the size includes the values
 _REMOVAL_EVENTS: dict[type, str] = {HashKey: "hdel", SetKey: "srem", SortedSetKey: "zrem"}
 _KINDS: dict[type, type[CollectionKey]] = {
     **dict.fromkeys((commands.HDel, commands.HExists, commands.HGet, commands.HLen, commands.HMGet), HashKey),
@@ -196,7 +194,8 @@ def random_picks(
     if picks >= len(items):
         return listing(items, read, 0, picks, wrap)
     frozen = items.frozen()
-    return gathered((read(frozen, rank, rank + 1)[0] for rank in random_ranks(len(items), picks, seed)), wrap)
+    picked = (read(frozen, rank, rank + 1)[0] for rank in random_ranks(len(items), picks, seed))
+    return gathered(picked, wrap, limits.WORK_US)
 
 
 # --- reads of many elements -------------------------------------------------------------------------------------------
@@ -228,13 +227,15 @@ def chunks_of(items: Items, read: Read, start: int, stop: int, is_reversed: bool
             yield read(items, *each)[::step]
 
 
-def gathered(found: Iterable[Reply], wrap: Wrap = None) -> Reply:
+def gathered(found: Iterable[Reply], wrap: Wrap = None, each_us: int = 0) -> Reply:
     """Like `listing`, for elements that are looked up one by one in a frozen container."""
     rest = iter(found)
     first, second = _chunk(rest), _chunk(rest)
     if not second:
-        return first if wrap is None else wrap(first)
-    return streamed(LazyArray(chain((first, second), iter(lambda: _chunk(rest), [])), wrap))
+        reply = first if wrap is None else wrap(first)
+        return costing(reply, each_us * len(first)) if each_us else reply
+    chunks = chain((first, second), iter(lambda: _chunk(rest), []))
+    return streamed(LazyArray(chain.from_iterable((chunk, each_us * len(chunk)) for chunk in chunks), wrap))
 
 
 def _chunk(found: Iterator[Reply]) -> list[Reply]:
@@ -274,6 +275,7 @@ def scan_page(
         if glob.cost_us(max((len(name) for name, _ in page), default=0)) > SCAN_MATCH_US_MAX:
             return _PATTERN_TOO_SLOW
         cost_us = len(page) // 2 + glob.cost_us(sum(len(name) for name, _ in page))
+        cost_us += limits.WORK_US * sum(map((command.pattern or b"").count, b"*?[\\"))  # to compile it
         page = [pair for pair in page if glob.matches(pair[0])]
     return costing([b"%d" % cursor, show(page)], cost_us)
 
@@ -281,54 +283,3 @@ def scan_page(
 def _page_bytes(glob: Glob | None) -> int:
     """A slow pattern gets smaller pages."""
     return ELEMENT_CHUNK_BYTES // (1 if glob is None else 1 + glob.cost_us(ELEMENT_CHUNK_BYTES) // _PAGE_US)
-
-
-# --- estimates --------------------------------------------------------------------------------------------------------
-
-
-def note_growth(estimate: Estimate, name: bytes, strings: tuple[object, ...]) -> None:
-    coming = estimate.forecasts[name]
-    coming.entries += len(strings)
-    coming.size += size_of(strings)
-
-
-def expected_length(estimate: Estimate, name: bytes) -> int:
-    key = estimate.expect(name)
-    return key.elements + key.coming.entries
-
-
-def read_work(estimate: Estimate, name: bytes, count: int | None = None) -> int:
-    """The work of returning so many elements of average size, or all."""
-    key = estimate.expect(name)
-    length, size = key.elements + key.coming.entries, key.size + key.coming.size
-    count = length if count is None else min(count, length)
-    return count // limits.READ_ELEMENTS_PER_WRITE + size * count // max(1, length) // estimate.unit_bytes
-
-
-@WORK.register
-def _listing_work(estimate: Estimate, command: commands.HGetAll | commands.SMembers) -> int:
-    return read_work(estimate, command.key)
-
-
-@WORK.register
-def _picks_work(
-    estimate: Estimate, command: commands.HRandField | commands.SPop | commands.SRandMember | commands.ZRandMember
-) -> int:
-    """To pick one element takes as long as a small write. A negative count may exceed the length."""
-    name, count = command.key, command.picks
-    if count is not None and count < 0:
-        return -count * (1 + read_work(estimate, name, 1))
-    count, length = count or 1, expected_length(estimate, name)
-    return read_work(estimate, name, count) + (count if count < length else 0)
-
-
-@WORK.register
-def _scan_work(estimate: Estimate, command: commands.HScan | commands.SScan | commands.ZScan) -> int:
-    count = min(command.limit, SCAN_KEYS_MAX)
-    work = read_work(estimate, command.key, count)
-    if command.pattern is None:
-        return work
-    glob, key = Glob(command.pattern), estimate.expect(command.key)
-    size = (key.size + key.coming.size) * count // max(count, key.elements + key.coming.entries, 1)
-    matching = glob.cost_us(min(size, _page_bytes(glob))) // _MATCH_US_PER_WRITE
-    return work + sum(map(command.pattern.count, b"*?[\\")) + matching

@@ -10,7 +10,6 @@ from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.state import replies
 from riverbus.core.state.collections import common
 from riverbus.core.state.keys.commands import FLOAT_BYTES_MAX, float_sum, is_float, parse_integer
-from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import HashKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import OK, ErrorReply, Fields, Reply
@@ -83,13 +82,6 @@ def hincrbyfloat(space: Keyspace, command: commands.HIncrByFloat) -> Reply:
     if (total := float_sum(text, increment)) is None:
         return _INFINITE_SUM
     return _set(space, name, field, total, "hincrbyfloat") or total
-
-
-@GROWTH.register
-def _growth(
-    estimate: Estimate, command: commands.HSet | commands.HSetNx | commands.HIncrBy | commands.HIncrByFloat
-) -> None:
-    common.note_growth(estimate, command.key, command.pairs if isinstance(command, commands.HSet) else command[1:])
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------

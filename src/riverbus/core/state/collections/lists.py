@@ -8,7 +8,6 @@ from riverbus.commands import LIndex, LInsert, ListMove, ListPop, ListPush, LPos
 from riverbus.core.loop.steps import costing
 from riverbus.core.state import replies
 from riverbus.core.state.collections import common
-from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import ListKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
@@ -130,6 +129,11 @@ def ltrim(space: Keyspace, command: LTrim) -> Reply:
     return OK
 
 
+def _cut_work(length: int, kept: range) -> int:
+    """Returns the work of LTRIM. Each of its two cuts visits the smaller side."""
+    return (min(kept.stop, length - kept.stop) + min(kept.start, len(kept))) // limits.READ_ELEMENTS_PER_WRITE
+
+
 # --- reads ------------------------------------------------------------------------------------------------------------
 
 
@@ -156,49 +160,3 @@ def lpos(space: Keyspace, command: LPos, now_ms: int) -> Reply:
     found = key.items.find(element, rank < 0, max(0, abs(rank) - 1), 1 if limit is None else limit, compared_max)
     compared = min(len(key.items), compared_max or len(key.items))
     return costing(next(iter(found), None) if limit is None else found, compared // _COMPARED_PER_US)
-
-
-# --- estimates --------------------------------------------------------------------------------------------------------
-
-
-@GROWTH.register
-def _growth(estimate: Estimate, command: ListPush | LInsert | LSet) -> None:
-    common.note_growth(estimate, command.key, command.elements if isinstance(command, ListPush) else (command.element,))
-
-
-@GROWTH.register
-def _move_growth(estimate: Estimate, command: ListMove) -> None:
-    if command.key != command.new_key:
-        source, coming = estimate.expect(command.key), estimate.forecasts[command.new_key]
-        coming.entries += 1
-        coming.size += (source.size + source.coming.size) // max(1, source.elements + source.coming.entries)
-
-
-@WORK.register
-def _element_work(estimate: Estimate, command: ListPop | ListMove | LIndex) -> int:
-    return common.read_work(estimate, command.key, (command.limit or 1) if isinstance(command, ListPop) else 1)
-
-
-@WORK.register
-def _range_work(estimate: Estimate, command: LRange) -> int:
-    name, start, stop = command
-    return common.read_work(estimate, name, len(_span(common.expected_length(estimate, name), start, stop)))
-
-
-@WORK.register
-def _trim_work(estimate: Estimate, command: LTrim) -> int:
-    length = common.expected_length(estimate, command.key)
-    return _cut_work(length, _span(length, command.start, command.stop))
-
-
-def _cut_work(length: int, kept: range) -> int:
-    """Each of LTRIM's two cuts visits the smaller side."""
-    return (min(kept.stop, length - kept.stop) + min(kept.start, len(kept))) // limits.READ_ELEMENTS_PER_WRITE
-
-
-@WORK.register
-def _search_work(estimate: Estimate, command: LInsert | LRem | LPos) -> int:
-    length = common.expected_length(estimate, command.key)
-    if isinstance(command, LPos) and command.compared_max:
-        length = min(length, command.compared_max)
-    return length // _COMPARED_PER_WRITE

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from riverbus.commands import SCORED_PER_WRITE, PopFirst, PutBack, plain_name
+from riverbus.commands import PopFirst, PutBack, plain_name
 from riverbus.core.state.collections import lists, sorted_sets
-from riverbus.core.state.collections.common import changed, create, expected_length, for_changing, read_work
-from riverbus.core.state.keys.estimate import WORK, Estimate
+from riverbus.core.state.collections.common import changed, create, for_changing
 from riverbus.core.state.keys.key import ListKey, SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
@@ -43,10 +42,3 @@ def put_back(space: Keyspace, command: PutBack) -> Reply:
             key.items.set(member, score)
     changed(space, key, "zadd" if command.scores else "lpush" if command.end == "left" else "rpush")
     return OK
-
-
-@WORK.register
-def _work(estimate: Estimate, command: PopFirst) -> int:
-    count = min(command.limit or 1, max(expected_length(estimate, name) for name in command.keys))
-    removal = count // SCORED_PER_WRITE if command.key_type == "zset" else 0
-    return removal + max(read_work(estimate, name, count) for name in command.keys)

@@ -8,7 +8,6 @@ from riverbus.commands import SAdd, SMembers, SMIsMember, SMove, SPop, SScan
 from riverbus.core.model.sizes import popped_elements_max
 from riverbus.core.state import replies
 from riverbus.core.state.collections import common
-from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import SetKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Members, Reply
@@ -38,6 +37,7 @@ def spop(space: Keyspace, command: SPop) -> Reply:
         popped, count = key.items.names(0, count), 0
     if count > limits.PICKED_ELEMENTS_MAX:
         return replies.PICK_TOO_LARGE
+    space.work += count
     for rank in common.random_ranks(len(key.items), count, seed):
         popped += key.items.names(rank, rank + 1)
         if (size := size + len(popped[-1])) > limits.POPPED_BYTES_MAX:
@@ -66,11 +66,6 @@ def smove(space: Keyspace, command: SMove) -> Reply:
     if target.items.add(strings):
         common.changed(space, target, "sadd")
     return 1
-
-
-@GROWTH.register
-def _growth(estimate: Estimate, command: SAdd) -> None:
-    common.note_growth(estimate, *command)
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------

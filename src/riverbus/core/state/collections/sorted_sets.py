@@ -10,9 +10,9 @@ from riverbus._native import Table, format_double
 from riverbus.commands import SCORED_PER_WRITE, ZADD_CH, ZADD_GT, ZADD_INCR, ZADD_LT, ZADD_NX, ZADD_XX
 from riverbus.core.state import replies
 from riverbus.core.state.collections import common
-from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
-from riverbus.core.state.keys.key import SortedSetKey
+from riverbus.core.state.keys.key import Key, SortedSetKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.work import is_too_much
 from riverbus.messages import NULL_ARRAY, Couples, ErrorReply, Reply
 
 Selection: TypeAlias = commands.ZRange | commands.ZRangeStore
@@ -27,9 +27,9 @@ def _rank_at(scores: Table[float], end: commands.RangeEnd, length: int) -> int:
     return scores.rank_of_name(at, is_after) if isinstance(at, bytes) else scores.rank_of_score(at, is_after)
 
 
-def _ranks(scores: Table[float], command: Selection | commands.ZCount | commands.ZRemRange, coming: int = 0) -> range:
-    """The ranks between the command's ends. For an estimate, `coming` members count towards the length."""
-    length = len(scores) + coming
+def _ranks(scores: Table[float], command: Selection | commands.ZCount | commands.ZRemRange) -> range:
+    """The ranks between the command's ends."""
+    length = len(scores)
     start = _rank_at(scores, command.low, length)
     return range(start, max(start, _rank_at(scores, command.high, length)))
 
@@ -85,10 +85,21 @@ def zremrange(space: Keyspace, command: commands.ZRemRange) -> Reply:
     if not isinstance(key, SortedSetKey):
         return key or 0
     if ranks := _ranks(key.items, command)[: command.limit]:
-        space.work += min(len(ranks), len(key.items) - len(ranks)) // SCORED_PER_WRITE
+        if len(ranks) >= SCORED_PER_WRITE:
+            if is_too_much(space, work := removal_work(key, command)):
+                return replies.TOO_MUCH_WORK
+            space.work += work
         key.items.remove_slice(ranks.start, ranks.stop)
         common.changed(space, key, command.command)
     return len(ranks)
+
+
+def removal_work(key: Key | None, command: commands.ZRemRange) -> int:
+    """Returns the work of removing a range. If fewer members stay than go, the container copies those that stay."""
+    if not isinstance(key, SortedSetKey):
+        return 0
+    count = len(_ranks(key.items, command)[: command.limit])
+    return min(count, len(key.items) - count) // SCORED_PER_WRITE
 
 
 def pop(space: Keyspace, name: bytes, count: int, is_max: bool) -> list[tuple[bytes, float]] | ErrorReply:
@@ -102,6 +113,7 @@ def pop(space: Keyspace, name: bytes, count: int, is_max: bool) -> list[tuple[by
     if count > 1 and common.is_too_much_to_pop(space, scores, start, count):
         return replies.pop_too_large(space.level)
     if popped := scores.pairs(start, stop):
+        space.work += count // SCORED_PER_WRITE
         scores.remove_slice(start, stop)
         common.changed(space, key, "zpopmax" if is_max else "zpopmin")
     return popped[::-1] if is_max else popped
@@ -165,44 +177,3 @@ def zscan(space: Keyspace, command: commands.ZScan, now_ms: int) -> Reply:
     return common.scan_page(
         command, scores, lambda page: [it for name, score in page for it in (name, write(score).encode())]
     )
-
-
-# --- estimates --------------------------------------------------------------------------------------------------------
-
-
-@GROWTH.register
-def _growth(estimate: Estimate, command: commands.ZAdd) -> None:
-    common.note_growth(estimate, command.key, command.scored)
-
-
-def _expected(estimate: Estimate, name: bytes) -> tuple[Table[float], int]:
-    """What is stored, and how many members earlier commands may add."""
-    expected = estimate.expect(name)
-    key = estimate.keyspace_of(name).find(expected.name)
-    return key.items if isinstance(key, SortedSetKey) else common.EMPTY[SortedSetKey], expected.coming.entries
-
-
-def expected_count(estimate: Estimate, name: bytes, command: Selection) -> int:
-    """How many members it may select."""
-    scores, coming = _expected(estimate, name)
-    count = len(_ranks(scores, command, coming)) + (0 if isinstance(command.low.at, int) else coming)
-    return _limited(command, count)
-
-
-@WORK.register
-def _range_work(estimate: Estimate, command: commands.ZRange) -> int:
-    return common.read_work(estimate, command.key, expected_count(estimate, command.key, command))
-
-
-@WORK.register
-def _removal_work(estimate: Estimate, command: commands.ZRemRange) -> int:
-    """Coming members were counted when they were added. If fewer stay than go, the container copies those that stay."""
-    scores, _ = _expected(estimate, command.key)
-    count = len(_ranks(scores, command)[: command.limit])
-    return min(count, len(scores) - count) // SCORED_PER_WRITE
-
-
-@WORK.register
-def _pop_work(estimate: Estimate, command: commands.ZPop) -> int:
-    count = min(command.limit or 1, common.expected_length(estimate, command.key))
-    return count // SCORED_PER_WRITE + common.read_work(estimate, command.key, count)

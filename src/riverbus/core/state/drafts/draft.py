@@ -23,9 +23,9 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from riverbus import limits
-from riverbus._native import Channel, size_of
+from riverbus._native import Channel, reply_work, size_of
 from riverbus.commands import APART_PREFIX, FACTS, Publish
-from riverbus.core.loop.steps import LazyArray, Steps
+from riverbus.core.loop.steps import Steps
 from riverbus.core.model.refusals import REPLY_TOO_LARGE, SCRIPT_TOO_LARGE, SCRIPT_TOO_LONG
 from riverbus.core.model.rules import UNLIMITED
 from riverbus.core.model.slots import PARTITIONS
@@ -42,14 +42,12 @@ from riverbus.core.state.keys.key import Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.core.state.operations import AnyCommand
-from riverbus.core.state.replies import LIMIT_ERRORS, Deferred, Outcome
-from riverbus.messages import ErrorReply, Reply, Status, reply_bytes
+from riverbus.core.state.replies import LIMIT_ERRORS, TOO_MUCH_WORK, Deferred, Outcome
+from riverbus.core.state.work import measured
+from riverbus.messages import ErrorReply, Reply, Status
 
 _COMMAND_BYTES, _ITEM_BYTES = 256, 32  # the encoding of a command, and of each of its keys or ids, at most
 _SMALL_BYTES = 1024  # a command or a reply up to this size adds nothing to the work of one small write
-_FRAMING_BYTES = 8  # of a string in a reply, about
-_REPLY_UNIT_BYTES = 2 * limits.COPIED_BYTES_OF_WRITE  # so much of a reply counts as one small write
-_REPLY_ITEM_BYTES = _REPLY_UNIT_BYTES // limits.READ_ELEMENTS_PER_WRITE
 _PARTS_MAX, _REPLAYED_MAX = 4, 1024  # beyond these, a stream is copied whole, which bounds the replays
 _SCALARS = frozenset((NoneType, int, float, Status))
 _LOG_WRITES = WRITES | {Publish: pubsub.publish}
@@ -84,7 +82,7 @@ class Draft(Keyspace):
         self._partial: dict[bytes, tuple[Parts, list[AnyCommand]]] = {}  # logs with their parts, and their writes
 
         self.work = self.size = 0  # of the commands that were run
-        self.work_max = self.size_max = UNLIMITED
+        self.work_max = self.size_max = self.pause_at = UNLIMITED
         self.refusal: ErrorReply | None = None  # the first limit that one of them has met
         self.effects: list[AnyCommand] = []  # all writes. Even one that fails may have freed an expired key
         self.outcome: Outcome = None  # of the last write
@@ -163,31 +161,17 @@ class Draft(Keyspace):
             return self._read_in_steps(outcome)
         reply = outcome.render() if type(outcome) is Deferred else outcome
         if type(reply) is ErrorReply:
-            return self.refuse(reply) if not is_read and reply in LIMIT_ERRORS else reply
-        weight = size_of((reply,), _REPLY_ITEM_BYTES)
-        self.work += weight // _REPLY_UNIT_BYTES
-        most = min(self.reply_max, limits.OUTBOX_REPLIES_BYTES_MAX)
-        is_too_large = is_read and weight > most and reply_bytes(reply) > most
+            return self.refuse(reply) if reply in LIMIT_ERRORS else reply
+        work = reply_work(reply)
+        self.work += work
+        is_too_large = is_read and work > 0 and size_of((reply,)) > limits.OUTBOX_REPLIES_BYTES_MAX
         return self.refuse(REPLY_TOO_LARGE) if is_too_large else reply
 
     def _read_in_steps(self, steps: Steps) -> Steps:
-        reply = yield from steps
-        if type(reply) is not LazyArray:
-            return self._charge_reply(reply, is_read=True)
-        items: list[Reply] = []
-        room = min(self.reply_max, limits.OUTBOX_REPLIES_BYTES_MAX)
-        for chunk in reply.chunks:
-            if isinstance(chunk, int):
-                yield chunk
-                continue
-            work = size_of((chunk,), _REPLY_ITEM_BYTES) // _REPLY_UNIT_BYTES
-            self.work += work
-            room -= size_of((chunk,), _FRAMING_BYTES)
-            if room < 0 or self.work > self.work_max:
-                return self.refuse(REPLY_TOO_LARGE if room < 0 else SCRIPT_TOO_LONG)
-            items += chunk
-            yield limits.WORK_US * work
-        return items if reply.wrap is None else reply.wrap(items)
+        reply = yield from measured(self, steps, self.work_max)
+        if reply is TOO_MUCH_WORK:
+            return self.refuse(SCRIPT_TOO_LONG)
+        return self.refuse(REPLY_TOO_LARGE) if reply is REPLY_TOO_LARGE else reply
 
     def _space_to_read(self, command: AnyCommand, names: Sequence[bytes]) -> Keyspace:
         parts = parts_for(command) if type(command) in ON_STREAMS else KEY_ONLY

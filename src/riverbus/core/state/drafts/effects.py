@@ -15,6 +15,7 @@ from typing import Any
 
 from riverbus import limits
 from riverbus.commands import Transaction
+from riverbus.core.loop.steps import whole
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state.drafts.draft import Draft
 from riverbus.core.state.execute import execute_each
@@ -58,7 +59,7 @@ def apply_effects(space: Keyspace, effects: Transaction) -> int:
 def _execute(space: Keyspace, writes: Sequence[AnyCommand]) -> None:
     space.is_admitted = True
     try:
-        execute_each(space, writes, [], limits.OUTBOX_REPLIES_BYTES_MAX)
+        whole(execute_each(space, writes, [], limits.OUTBOX_REPLIES_BYTES_MAX))  # DRAFT_WORK bounds them
     finally:
         space.is_admitted = False
 

@@ -13,7 +13,6 @@ from riverbus.commands import BitAccess, BitCount, BitOp, BitPos, GetBits, SetBi
 from riverbus.core.loop.steps import Steps, whole
 from riverbus.core.state import replies
 from riverbus.core.state.keys.commands import delete_if_there, is_too_long
-from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, PIECE_BYTES, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.messages import ErrorReply, Reply
@@ -48,6 +47,7 @@ def _grown(space: Keyspace, name: bytes, size: int) -> tuple[StringKey, bool] | 
 
 def _overwrite(space: Keyspace, key: StringKey, start: int, data: bytes) -> None:
     space.changed(key)
+    space.work += min(key.size, PIECE_BYTES) // limits.COPIED_BYTES_OF_WRITE
     key.overwrite(start, data)
 
 
@@ -117,10 +117,8 @@ def _span(access: BitAccess) -> tuple[int, int, int]:
     return access.offset // 8, (end + 7) // 8, -end % 8
 
 
-def _reach(command: SetBits | SetRange) -> int:
+def _reach(command: SetBits) -> int:
     """The size that the string needs."""
-    if isinstance(command, SetRange):
-        return command.offset + len(command.value) if command.value else 0
     return max((_span(access)[1] for access in command.accesses if access.verb != "get"), default=0)
 
 
@@ -205,52 +203,3 @@ def _parts(key: StringKey, bits: range) -> Iterator[tuple[int, bytes]]:
     stop = (bits.stop + 7) // 8
     for at in range(bits.start // 8, stop, _STEP_BYTES) if bits else ():
         yield 8 * at, key.part(at, min(at + _STEP_BYTES, stop))
-
-
-# --- estimates --------------------------------------------------------------------------------------------------------
-
-
-def _expected_size(estimate: Estimate, name: bytes) -> int:
-    key = estimate.expect(name)
-    return key.coming.size + (0 if key.elements or (key.channel is not None and key.channel.is_explicit) else key.size)
-
-
-def _fitting_reach(estimate: Estimate, command: SetBits | SetRange) -> int:
-    """A write that is refused for its size adds nothing."""
-    return 0 if is_too_long(estimate.keyspace_of(command.key), reach := _reach(command)) else reach
-
-
-@GROWTH.register
-def _overwrite_growth(estimate: Estimate, command: SetBits | SetRange) -> None:
-    growth = _fitting_reach(estimate, command) - _expected_size(estimate, command.key)
-    coming = estimate.forecasts[command.key]
-    coming.size += max(0, growth)
-    coming.overwrites += 1
-
-
-@WORK.register
-def _overwrite_work(estimate: Estimate, command: SetBits | SetRange) -> int:
-    """Each change copies a piece. The first one cuts the string into pieces, which copies all of it."""
-    size, reach = _expected_size(estimate, command.key), _fitting_reach(estimate, command)
-    coming, key = estimate.forecasts[command.key], estimate.keyspace_of(command.key).find(command.key)
-    is_cut = coming.overwrites or (isinstance(key, StringKey) and len(key.first) <= PIECE_BYTES and not coming.size)
-    changes = 1 if isinstance(command, SetRange) else len(command.accesses)
-    copied = (0 if is_cut else size) + 2 * max(0, reach - size) + changes * min(max(size, reach), PIECE_BYTES)
-    return changes - 1 + copied // estimate.unit_bytes
-
-
-@WORK.register
-def _scan_work(estimate: Estimate, command: BitCount | BitPos) -> int:
-    return len(_bits_of(command, _expected_size(estimate, command.key))) // 8 // estimate.unit_bytes
-
-
-@GROWTH.register
-def _bitop_growth(estimate: Estimate, command: BitOp) -> None:
-    coming = estimate.forecasts[command.keys[0]]
-    coming.size, coming.overwrites = max(_expected_size(estimate, name) for name in command.keys), 0
-
-
-@WORK.register
-def _bitop_work(estimate: Estimate, command: BitOp) -> int:
-    size = sum(_expected_size(estimate, name) for name in command.keys[1:])
-    return min(size, limits.BITOP_BYTES_MAX) // estimate.unit_bytes

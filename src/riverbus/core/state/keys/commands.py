@@ -12,7 +12,7 @@ from itertools import repeat
 from msgspec.structs import replace
 
 from riverbus import commands
-from riverbus.commands import split_name, stored_name, touched_by
+from riverbus.commands import split_name, stored_name
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.model.levels import AT_HOME, HTTP_STREAMS, LAZY_FLUSHDB
 from riverbus.core.model.sizes import value_bytes_max
@@ -20,10 +20,10 @@ from riverbus.core.model.slots import PARTITIONS
 from riverbus.core.ports.results import CREATED
 from riverbus.core.state import replies
 from riverbus.core.state.keys import flushing, succession
-from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, HttpState, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
+from riverbus.core.state.work import argument_work
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status
 
@@ -128,6 +128,7 @@ def del_(space: Keyspace, command: commands.Del) -> Reply:
 
 
 def flushall(space: Keyspace, command: commands.FlushAll) -> Reply:
+    space.work += argument_work((command,))
     space.flush()
     if command.command == "flushall" and space.level >= AT_HOME:
         space.store.forget_messages()
@@ -136,6 +137,7 @@ def flushall(space: Keyspace, command: commands.FlushAll) -> Reply:
 
 def flush_database(space: Keyspace, command: commands.FlushDatabase) -> Reply:
     """If the shard has keys of this database alone, all go at once."""
+    space.work += argument_work((command,))
     size, cursor = space.sizes(command.database)[0], 0
     if size and size == space.count:
         space.flush()
@@ -189,16 +191,6 @@ def to_database(space: Keyspace, command: commands.Move) -> Reply:
     space.event("g", "move_from", command.key)
     space.event("g", "move_to", new_name)
     return 1
-
-
-@GROWTH.register
-def _rename_growth(estimate: Estimate, command: commands.Rename | commands.Move) -> None:
-    """If the new key may stay as it is, the larger of the two counts."""
-    old, new = map(estimate.expect, touched_by(command))
-    new.coming.merge(old.coming)
-    replaces = not new.size or (isinstance(command, commands.Rename) and not command.nx)
-    if old.size > new.size or (replaces and (old.size or old.groups)):
-        new.coming.source = old.name
 
 
 def _rename(space: Keyspace, key: Key, new_name: bytes) -> None:
@@ -334,15 +326,6 @@ def getex(space: Keyspace, command: commands.GetEx) -> Reply:
     return key.value
 
 
-@WORK.register
-def _old_value_work(estimate: Estimate, command: commands.GetDel | commands.GetEx | commands.SetString) -> int:
-    if isinstance(command, commands.SetString) and not command.get:
-        return 0
-    key = estimate.expect(command.key)
-    is_stream = key.channel is not None and key.channel.is_explicit
-    return (key.coming.size + (0 if is_stream or key.elements else key.size)) // estimate.unit_bytes
-
-
 # --- several strings at once, and strings as numbers and as texts that grow -------------------------------------------
 
 
@@ -363,12 +346,6 @@ def mset(space: Keyspace, command: commands.MSet) -> Reply:
     for name, value in zip(command.keys, command.values, strict=False):
         set_(space, commands.SetString(name, value))
     return 1 if command.command == "msetnx" else OK
-
-
-@GROWTH.register
-def _mset_growth(estimate: Estimate, command: commands.MSet) -> None:
-    for name, value in zip(command.keys, command.values, strict=False):
-        estimate.forecasts[name].size += len(value)
 
 
 def increase(space: Keyspace, command: commands.Increase) -> Reply:
@@ -414,13 +391,6 @@ def append(space: Keyspace, command: commands.Append) -> Reply:
     key.append(command.value)
     space.event("$", "append", command.key)
     return size
-
-
-@GROWTH.register
-def _value_growth(estimate: Estimate, command: commands.Append | commands.SetString) -> None:
-    coming = estimate.forecasts[command.key]
-    coming.size += len(command.value)
-    coming.overwrites = 0
 
 
 # --- numbers that are stored as text, in strings and in the fields of hashes ------------------------------------------

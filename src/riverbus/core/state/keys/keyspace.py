@@ -88,6 +88,7 @@ class Keyspace:
         self.changes: list[Event] = []  # these three are for the present `AppliedEntry`
         self.expired = 0
         self.work = 0
+        self.pause_at = 0  # when `work` has reached this, the turn's part of the entry is done (work.py)
         self.digest = 0  # for the running hash: a sum over the collections and `HttpState`s that the entry has changed
         self.is_admitted = False  # a transaction is being applied that was admitted as a whole (admission.py)
         self.install_draft: Callable[[Keyspace], None] | None = None  # at a leader; see drafts/effects.py
@@ -109,8 +110,19 @@ class Keyspace:
 
     def sizes(self, database: int) -> tuple[int, int]:
         """How many keys the database has, and how many of them expire."""
-        (keys, expiring), flush = self.stored_sizes(database), self.store.database_flushes.get(database)
-        return (keys, expiring) if flush is None else (keys - flush.keys, expiring - flush.expiring)
+        return self.database_sizes().get(database, (0, 0))
+
+    def database_sizes(self) -> dict[int, tuple[int, int]]:
+        """Returns `sizes` for all databases that are in use."""
+        keys, expiring = self.count, self.expiring_count
+        for other_keys, other_expiring in self.others.values():
+            keys -= other_keys
+            expiring -= other_expiring
+        sizes = {0: (keys, expiring), **self.others}
+        for database, flush in self.store.database_flushes.items():
+            keys, expiring = sizes.get(database, (0, 0))
+            sizes[database] = keys - flush.keys, expiring - flush.expiring
+        return sizes
 
     def stored_sizes(self, database: int) -> tuple[int, int]:
         if database:

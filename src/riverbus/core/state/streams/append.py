@@ -9,13 +9,12 @@ from collections.abc import Sequence
 
 from xxhash import xxh3_128_digest
 
-from riverbus._native import Channel, Run, most_fields
-from riverbus.commands import Publish, XAdd
+from riverbus._native import Channel, Run
+from riverbus.commands import XAdd
 from riverbus.core.model.levels import DERIVED_NODES, STREAM_ORIGINS
 from riverbus.core.state import replies
 from riverbus.core.state.channels.history import Id
 from riverbus.core.state.keys import succession
-from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams.stream import COST_MAX, create, is_of_xadd, lack_of_room, note_mixed, renew, separate
@@ -162,21 +161,6 @@ def xadd(space: Keyspace, command: XAdd) -> Reply:
     if how is not None and count and trim(space, key, channel, how, count) and space.wants_events:
         space.event("t", "xtrim", name)
     return reply
-
-
-@GROWTH.register
-def _append_growth(estimate: Estimate, command: XAdd | Publish) -> None:
-    bodies = (command.body,) if isinstance(command, XAdd) else tuple(command.payloads)
-    note_entries(estimate, command[0], bodies, isinstance(command, XAdd) or command.kind == XADD)
-
-
-def note_entries(estimate: Estimate, name: bytes, bodies: tuple[bytes, ...], have_fields: bool) -> None:
-    coming = estimate.forecasts[name]
-    coming.entries += len(bodies)
-    coming.size += sum(map(len, bodies))
-    coming.largest = max(coming.largest, *map(len, bodies))
-    if have_fields:
-        coming.widest = max(coming.widest, most_fields(bodies))
 
 
 def _top(space: Keyspace, channel: Channel | None) -> Id:

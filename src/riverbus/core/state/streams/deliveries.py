@@ -2,7 +2,7 @@
 
 Also here are CLAIM of XREADGROUP (Redis 8.4), XACKDEL (8.2) and XNACK (8.8). Who gets an entry is decided when the
 command is applied, at the time of its log entry, so every replica knows it. One command hands out a limited number of
-bytes (limits.READ_GROUP_BYTES_MAX); the rest is left for the next one.
+bytes and fields (`_Budget`); the rest is left for the next one.
 """
 
 from __future__ import annotations
@@ -10,25 +10,25 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import accumulate, islice, zip_longest
+from itertools import accumulate, islice, takewhile
 from math import inf
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from riverbus import limits
 from riverbus._native import Channel, Excerpt, PendingEntry
-from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup, keys_of
+from riverbus.commands import Pairs, XAck, XAckDel, XAutoClaim, XClaim, XNack, XReadGroup
 from riverbus.commands.fields import field_count
-from riverbus.core.model.levels import ALL_OR_NOTHING, STREAMS_OF_8_8, UNREAD_ATTEMPTS
+from riverbus.core.model.levels import ALL_OR_NOTHING, MEASURED_WORK, STREAMS_OF_8_8, UNREAD_ATTEMPTS
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.entries import message_fields
-from riverbus.core.state.keys.estimate import BOUND, GROWTH, IDS_MAX, WORK, Clock, Estimate, Expected, KeyspaceOf
-from riverbus.core.state.keys.key import DELIVERIES_MAX, NOBODY, PENDING_COST, UNKNOWN, Consumer, Group
+from riverbus.core.state.keys.key import DELIVERIES_MAX, NOBODY, PENDING_COST, Consumer, Group
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.replies import Deferred, Outcome
 from riverbus.core.state.streams.groups import FoundGroup, advance, consumer_of, find_group, has_room_for, touched
 from riverbus.core.state.streams.stream import Found
-from riverbus.core.state.streams.trimming import acknowledge, delete_by_references
+from riverbus.core.state.streams.trimming import acknowledge, asking_work, delete_by_references
+from riverbus.core.state.work import is_too_much
 from riverbus.limits import ATTEMPTS_PER_CLAIM, READ_GROUP_BYTES_MAX, READ_GROUP_ENTRIES_MAX, READ_GROUP_PENDING_MAX
 from riverbus.messages import (
     ID_MAX,
@@ -44,19 +44,32 @@ from riverbus.messages import (
 )
 
 _new = tuple.__new__  # makes a named tuple in half the time
+_EXAMINED_PER_WRITE = 4  # pending entries
 _UNREAD = history.Stored(ID_MIN, XADD, memoryview(b""))  # stands for a message that exists
 
 # --- XREADGROUP -------------------------------------------------------------------------------------------------------
 
 
 class _Budget:
-    """The entries and bytes that one command may still hand out."""
+    """The entries, bytes and fields that one command may still hand out. Its streams have `shares` of the fields."""
 
-    __slots__ = ("bytes", "entries")
+    __slots__ = ("_fields", "_fields_max", "bytes", "entries")
 
-    def __init__(self, limit: int | None, entries_max: int = READ_GROUP_ENTRIES_MAX) -> None:
-        self.entries = min(limit or entries_max, entries_max)
+    def __init__(self, space: Keyspace, limit: int | None, shares: int = 1) -> None:
+        self.entries = min(limit or READ_GROUP_ENTRIES_MAX, READ_GROUP_ENTRIES_MAX)
         self.bytes = READ_GROUP_BYTES_MAX
+        self._fields = 0
+        self._fields_max = limits.COPIED_FIELDS_MAX // shares if space.level >= MEASURED_WORK else inf
+
+    def admits(self, message: history.Stored | None) -> bool:
+        """Counts a message's fields. If they don't fit, the budget is spent. Those of the first one always fit."""
+        is_first = not self._fields
+        if message is not None and message.kind == XADD:
+            self._fields += field_count(message.body)
+        if is_first or self._fields <= self._fields_max:
+            return True
+        self.entries = 0
+        return False
 
     def take(self, entries: int, size: int) -> None:
         self.entries -= entries
@@ -100,7 +113,7 @@ def xreadgroup(space: Keyspace, command: XReadGroup) -> Outcome:
                 effect += new.effect()
                 size += new.bytes + replies.ENTRY_BYTES * len(new)
         elif after != ID_MAX:  # there is no id above it
-            found = _read_history(space, target, consumer, after, _Budget(limit))
+            found = _read_history(space, target, consumer, after, _Budget(space, limit, len(names)))
             answers.append((target.key.name, found))
             effect.append(len(found))
             size += reply_bytes(found)
@@ -131,6 +144,7 @@ def _hand_out(space: Keyspace, target: FoundGroup, consumer: Consumer, no_ack: b
 def _give(space: Keyspace, target: FoundGroup, consumer: Consumer, entry: PendingEntry) -> None:
     """Makes the entry pending for this consumer, whoever had it before."""
     group = target.group
+    space.work += 1
     before = group.pending.find(entry.id)
     if before is None:
         space.charge_stream(target.key, PENDING_COST)
@@ -156,8 +170,9 @@ def _read_history(
     own = target.group.pending.entries(after.next(), ID_MAX, consumer.number)
     held = list(islice(own, min(budget.entries, READ_GROUP_PENDING_MAX)))
     for entry, message in _with_messages(target, held):
-        if budget.bytes <= 0:
+        if budget.bytes <= 0 or not budget.admits(message):
             break
+        space.work += 1
         if message is None:
             found.append([entry.id.to_bytes(), NULL_ARRAY])
             continue
@@ -171,7 +186,7 @@ def _read_and_claim(
     space: Keyspace, command: XReadGroup, targets: Sequence[FoundGroup], consumers: Sequence[Consumer], claim_ms: int
 ) -> Outcome:
     """XREADGROUP with CLAIM: first entries that have been idle for long, then new ones. COUNT is for all streams."""
-    budget = _Budget(command.limit)
+    budget = _Budget(space, command.limit)
     claimed: list[list[Reply]] = []
     for target, consumer, after in zip(targets, consumers, command.after, strict=True):
         claimed.append(_claim_idle(space, target, consumer, claim_ms, budget) if after is None else [])
@@ -179,9 +194,11 @@ def _read_and_claim(
     for target, consumer, after, found in zip(targets, consumers, command.after, claimed, strict=True):
         if after is not None:
             if after != ID_MAX:
-                answers.append((target.key.name, _read_history(space, target, consumer, after, _Budget(command.limit))))
+                own = _read_history(space, target, consumer, after, _Budget(space, command.limit, len(targets)))
+                answers.append((target.key.name, own))
             continue
-        if not budget.is_spent and (new := Excerpt(target.channel, target.group.last_id, budget.entries, budget.bytes)):
+        if not budget.is_spent and (new := _new_entries(target, budget)):
+            space.work += len(new)
             _hand_out(space, target, consumer, command.no_ack, new)
             budget.take(len(new), new.bytes)
             for (ms, seq), kind, bodies in new.runs(EntryRun):
@@ -193,6 +210,13 @@ def _read_and_claim(
     return Pairs(tuple(answers)) if answers else NULL_ARRAY
 
 
+def _new_entries(target: FoundGroup, budget: _Budget) -> Excerpt | None:
+    """Returns the new entries that fit into the budget."""
+    new = Excerpt(target.channel, target.group.last_id, budget.entries, budget.bytes)
+    count = len(list(takewhile(budget.admits, history.read_ids(target.channel, new.ids()))))
+    return Excerpt(target.channel, target.group.last_id, count, budget.bytes) if count else None
+
+
 def _claim_idle(space: Keyspace, target: FoundGroup, consumer: Consumer, claim_ms: int, budget: _Budget) -> list[Reply]:
     found: list[Reply] = []
     now_ms = space.time_ms
@@ -200,9 +224,10 @@ def _claim_idle(space: Keyspace, target: FoundGroup, consumer: Consumer, claim_m
         return found
     held = target.group.pending.delivered_until(now_ms - claim_ms, min(budget.entries, READ_GROUP_PENDING_MAX))
     for entry, message in _with_messages(target, held):
-        if budget.is_spent:
+        if budget.is_spent or not budget.admits(message):
             break
         if message is None:
+            space.work += 1
             acknowledge(space, target.key, target.group.name, [entry.id])
             continue
         fields = [message.id.to_bytes(), message_fields(message.kind, bytes(message.body))]
@@ -228,6 +253,9 @@ def xackdel(space: Keyspace, command: XAckDel) -> Reply:
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or [-1] * len(command.ids)
+    if is_too_much(space, work := asking_work(target.key, len(command.ids), command.references)):
+        return replies.TOO_MUCH_WORK
+    space.work += work
     answers = []
     for id_ in command.ids:
         if not acknowledge(space, touched(space, target).key, command.group, [id_]):
@@ -270,6 +298,9 @@ def xclaim(space: Keyspace, command: XClaim) -> Reply:
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or replies.no_group(command.key, command.group)
+    if _claims_too_much(space, target.channel, command):
+        return replies.TOO_MUCH_WORK
+    space.work += len(command.ids) // _EXAMINED_PER_WRITE
     group = touched(space, target).group
     now_ms = space.time_ms
     if command.last_id is not None and command.last_id > group.last_id:
@@ -304,6 +335,15 @@ def xclaim(space: Keyspace, command: XClaim) -> Reply:
     return found
 
 
+def _claims_too_much(space: Keyspace, channel: Channel, command: XClaim) -> bool:
+    """True if its entries have too many bytes or fields for one reply. It can't leave some for a next call."""
+    is_small = len(command.ids) <= 1 or len(command.ids) * channel.retained_bytes <= READ_GROUP_BYTES_MAX
+    if is_small or command.just_id or space.level < MEASURED_WORK:
+        return False
+    sizes, fields = measure(channel, command.ids, limits.OUTBOX_REPLIES_BYTES_MAX)
+    return sum(sizes) > limits.OUTBOX_REPLIES_BYTES_MAX or is_too_much(space, sum(fields) // limits.FIELDS_OF_WRITE)
+
+
 def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
@@ -314,11 +354,14 @@ def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
         return consumer
     now_ms = space.time_ms
     consumer.seen_ms = now_ms
-    budget = _Budget(max(command.limit, 1), READ_GROUP_PENDING_MAX)
+    if space.level >= MEASURED_WORK and history.is_bulky(target.channel):
+        command = command._replace(limit=foresee(space, target.channel, command, now_ms).limit)
+    budget = _Budget(space, min(max(command.limit, 1), READ_GROUP_PENDING_MAX))
     attempts, must_read = _attempts(group, command), _must_read(space, target.channel, command, now_ms)
     messages = history.read_ids(target.channel, [entry.id for entry in attempts if must_read(entry)])
     found: list[Reply] = []
     deleted: list[Reply] = []
+    space.work += len(attempts) // _EXAMINED_PER_WRITE
     at = 0
     for entry in attempts:
         if budget.is_spent:
@@ -332,6 +375,9 @@ def xautoclaim(space: Keyspace, command: XAutoClaim) -> Reply:
             continue
         if now_ms - entry.time_ms < command.min_idle_ms:
             continue
+        if not command.just_id and not budget.admits(message):
+            at -= 1
+            break
         count = entry.deliveries + (not command.just_id)
         _give(space, target, consumer, PendingEntry(entry.id, now_ms, count, consumer.number))
         consumer.active_ms = now_ms
@@ -358,58 +404,7 @@ def _must_read(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: i
     return lambda it: it.id < first_id or it.id <= max_deleted or (not command.just_id and it.time_ms <= idle_since_ms)
 
 
-# --- work and bounds --------------------------------------------------------------------------------------------------
-
-
-@WORK.register
-def _xreadgroup_work(estimate: Estimate, command: XReadGroup) -> int:
-    work, most = 0, command.limit or READ_GROUP_PENDING_MAX
-    for name, after in zip(command.keys, command.after, strict=False):
-        stream = estimate.expect(name)
-        if after is not None or command.claim_ms is not None:
-            ids = candidates(estimate, stream, command, after)
-            work += _copy_work(estimate, stream, ids, most, READ_GROUP_BYTES_MAX)
-            continue
-        channel, group, coming = stream.channel, stream.groups.get(command.group), stream.coming
-        size = min(coming.size, most * coming.largest)
-        if channel is not None and channel.length and (group is None or group.last_id < channel.last_id):
-            read = 0 if group is None or group.entries_read == UNKNOWN else group.entries_read
-            size += stream.size // channel.length * min(most, channel.length, max(1, channel.added - read))
-        work += min(size, READ_GROUP_BYTES_MAX) // estimate.unit_bytes
-        is_back = group is not None and group.pending.length and group.last_id < group.pending.last_id
-        if (is_back or coming.groups) and estimate.is_cautious and not command.no_ack:
-            work += most  # new entries below a pending one become pending one by one
-    return work
-
-
-@GROWTH.register
-def _xreadgroup_growth(estimate: Estimate, command: XReadGroup) -> None:
-    for name in command.keys:
-        estimate.forecasts[name].pending += command.limit or READ_GROUP_PENDING_MAX
-
-
-@WORK.register
-def _claim_work(estimate: Estimate, command: XClaim | XAutoClaim) -> int:
-    if command.just_id:
-        return 0
-    stream = estimate.expect(command.key)
-    if isinstance(command, XClaim):
-        return _copy_work(estimate, stream, command.ids, len(command.ids), stream.size)
-    ids = candidates(estimate, stream, command, None)
-    work = _copy_work(estimate, stream, ids, command.limit, READ_GROUP_BYTES_MAX)
-    if estimate.is_cautious and stream.channel is not None and history.is_bulky(stream.channel):
-        # It has no clock, so more entries may be idle than it has measured.
-        size = min(command.limit * stream.size // stream.channel.length, READ_GROUP_BYTES_MAX)
-        return max(work, size // estimate.unit_bytes)
-    return work
-
-
-def _copy_work(estimate: Estimate, stream: Expected, ids: Sequence[MessageId], most: int, bytes_max: int) -> int:
-    """The work to reply with the `most` largest of these entries, and with entries that are still coming."""
-    size, fields = (sum(sorted(each, reverse=True)[:most]) for each in measure(stream.channel, ids, bytes_max))
-    size = min(size, bytes_max) + min(stream.coming.size, most * stream.coming.largest)
-    fields += min(stream.coming.entries, most) * stream.coming.widest
-    return size // estimate.unit_bytes + fields // limits.FIELDS_OF_WRITE
+# --- what a command will read -----------------------------------------------------------------------------------------
 
 
 def measure(
@@ -447,7 +442,7 @@ def foresee(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: int)
         return Foreseen([], [entry.id for entry in attempts], command.limit)
     now_ms, first_id = max(now_ms, space.time_ms), channel.first_id
     must_read = _must_read(space, channel, command, now_ms)
-    checked_max = limits.PREFETCH_BYTES_MAX * channel.length // channel.retained_bytes
+    checked_max = READ_GROUP_BYTES_MAX * channel.length // channel.retained_bytes
     found, taken = Foreseen([], [], command.limit), 0
     for at, entry in enumerate(attempts):
         is_idle, is_trimmed = now_ms - entry.time_ms >= command.min_idle_ms, entry.id < first_id
@@ -462,66 +457,21 @@ def foresee(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: int)
     return found
 
 
-def candidates(
-    estimate: Estimate, stream: Expected, command: XAutoClaim | XReadGroup, after: MessageId | None
-) -> list[MessageId]:
-    """The ids of which the command takes some. Unless the stream is bulky, any entry may be idle by then."""
-    group, most = stream.groups.get(command.group), command.limit or READ_GROUP_PENDING_MAX
-    if stream.channel is None or after == ID_MAX:
-        return []
-    if group is None:  # a write ahead may create it
-        return list(Excerpt(stream.channel, ID_MIN, most, READ_GROUP_BYTES_MAX).ids()) if stream.coming.groups else []
-    if isinstance(command, XAutoClaim):
-        if history.is_bulky(stream.channel):
-            return foresee(estimate.keyspace_of(command.key), stream.channel, command, estimate.now_ms).returned
-        most = min(most * ATTEMPTS_PER_CLAIM, READ_GROUP_PENDING_MAX) if command.min_idle_ms else most
-        return [entry.id for entry in islice(group.pending.entries(command.start, ID_MAX), most)]
-    if after is None and command.claim_ms is not None:
-        new = Excerpt(stream.channel, group.last_id, most, READ_GROUP_BYTES_MAX)
-        return [*[entry.id for entry in group.pending.delivered_until(ID_MAX.ms, most)], *new.ids()]
-    if after is None or (consumer := group.consumers.get(command.consumer)) is None or not consumer.pending:
+def candidates(group: Group, command: XReadGroup, after: MessageId | None) -> list[MessageId]:
+    """Returns the pending ids of which a read of history, or one with CLAIM, takes some. Any may be idle by then."""
+    most = command.limit or READ_GROUP_PENDING_MAX
+    if after is None:
+        return [entry.id for entry in group.pending.delivered_until(ID_MAX.ms, most)]
+    consumer = group.consumers.get(command.consumer)
+    if after == ID_MAX or consumer is None or not consumer.pending:
         return []
     return [entry.id for entry in islice(group.pending.entries(after.next(), ID_MAX, consumer.number), most)]
 
 
-@BOUND.register
-def _bound_xreadgroup(keyspace_of: KeyspaceOf, command: XReadGroup, among: int, clock: Clock) -> tuple[XReadGroup, int]:
-    """It also loses its BLOCK. COUNT holds for each stream; with CLAIM, for all streams together."""
-    group, consumer, keys, afters, limit, _, no_ack, claim_ms = command
-    is_new = claim_ms is None and not any(afters)
-    shares = among * len(keys) if claim_ms is None else among
-    most = (limits.READ_GROUP_NEW_MAX if is_new else limits.WRITE_ITEMS_MAX) // shares or 1
-    command = _new(XReadGroup, (group, consumer, keys, afters, min(limit or most, most), None, no_ack, claim_ms))
-    if is_new:
-        return command, 0
-    return _of_few_fields(Estimate(keyspace_of), command, among * len(keys))
-
-
-@BOUND.register
-def _bound_xautoclaim(keyspace_of: KeyspaceOf, command: XAutoClaim, among: int, clock: Clock) -> tuple[XAutoClaim, int]:
-    command = command._replace(limit=min(command.limit, limits.WRITE_ITEMS_MAX // among or 1))
-    space, estimate = keyspace_of(command.key), Estimate(keyspace_of, clock())
-    if (channel := space.store.log_of(command.key)) is not None and history.is_bulky(channel):
-        command = command._replace(limit=foresee(space, channel, command, estimate.now_ms).limit)
-    return (command, 0) if command.just_id else _of_few_fields(estimate, command, among)
-
-
-def _of_few_fields(estimate: Estimate, command: Any, among: int) -> tuple[Any, int]:
-    """Lowers COUNT until even the widest of the entries that it may take have few enough fields."""
-    looked_up = 0
-    for name, after in zip_longest(keys_of(command), getattr(command, "after", ())):
-        stream = estimate.expect(name)
-        _, fields = measure(stream.channel, candidates(estimate, stream, command, after))
-        most = _fitting(sorted(fields, reverse=True), limits.COPIED_FIELDS_MAX // among)
-        command = command._replace(limit=min(command.limit, most))
-        looked_up += len(fields)
-    return command, looked_up
-
-
-@IDS_MAX.register
-def _xclaim_ids_max(space: Keyspace, command: XClaim) -> int:
+def claimed_ids_max(channel: Channel | None, command: XClaim) -> int:
+    """Returns how many of its first ids have few enough fields for one operation."""
     ids = () if command.just_id else command.ids[: limits.WRITE_ITEMS_MAX]
-    _, fields = measure(space.store.log_of(command.key), ids, inf)
+    _, fields = measure(channel, ids, inf)
     return _fitting(fields, limits.COPIED_FIELDS_MAX)
 
 

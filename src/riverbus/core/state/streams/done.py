@@ -21,9 +21,19 @@ from riverbus.core.state.channels import history
 from riverbus.core.state.channels.store import Store
 from riverbus.core.state.channels.windows import Window
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.replies import TOO_MUCH_WORK
 from riverbus.core.state.streams.groups import FoundGroup, find_group, touched
 from riverbus.core.state.streams.stream import Found
-from riverbus.core.state.streams.trimming import ack_chunks_max, acknowledge, delete, drop, is_referenced, unreferenced
+from riverbus.core.state.streams.trimming import (
+    ASKS_PER_WRITE,
+    ack_chunks_max,
+    acknowledge,
+    delete,
+    drop,
+    is_referenced,
+    unreferenced,
+)
+from riverbus.core.state.work import is_too_much
 from riverbus.messages import ID_MAX, ID_MIN, SEQ_MAX, MessageId, Reply
 
 LEFT_BEHIND_EXAMINED = 256  # a command without ids examines so many messages
@@ -40,12 +50,17 @@ def bus_ack(space: Keyspace, command: BusAck) -> Reply:
     target = find_group(space, command.key, command.group)
     if not isinstance(target, FoundGroup):
         return target or 0
+    chunks_max = ack_chunks_max(command)
+    work = chunks_max * (len(target.key.groups) // ASKS_PER_WRITE)
+    if work and is_too_much(space, work):
+        return TOO_MUCH_WORK
+    space.work += work
     count = acknowledge(space, touched(space, target).key, command.group, command.ids)
     found = Found(target.key, target.channel)
     if _has_left_behind(found.channel):
         _drop_left_behind(space, found, command.ids)
     if found.channel.dropped_id != ID_MAX:  # there is no id above it
-        _drop_done(space, found, ack_chunks_max(command))
+        _drop_done(space, found, chunks_max)
     return count
 
 

@@ -15,7 +15,6 @@ from riverbus import commands
 from riverbus._native import Channel, Excerpt
 from riverbus.core.model.levels import STREAMS_OF_8_8
 from riverbus.core.state import replies
-from riverbus.core.state.keys.estimate import GROWTH, WORK, Estimate
 from riverbus.core.state.keys.key import (
     CONSUMER_COST,
     GROUP_COST,
@@ -122,13 +121,6 @@ def xgroup_setid(space: Keyspace, command: commands.XGroupSetId) -> Reply:
     return OK
 
 
-@GROWTH.register
-def _group_growth(
-    estimate: Estimate, command: commands.XGroupCreate | commands.ChannelGroupCreate | commands.XGroupSetId
-) -> None:
-    estimate.forecasts[command.key].groups += 1
-
-
 def _shrunk(table: dict[Name, Item]) -> dict[Name, Item]:
     """A dict keeps the room of deleted items. A copy replaces it once it is larger than the rest is charged."""
     return dict(table) if getsizeof(table) > CONSUMER_COST * (len(table) + 1) else table
@@ -176,13 +168,6 @@ def xgroup_delconsumer(space: Keyspace, command: commands.XGroupDelConsumer) -> 
     space.charge_stream(target.key, -held)
     space.event("t", "xgroup-delconsumer", command.key)
     return consumer.pending
-
-
-@WORK.register
-def _delconsumer_work(estimate: Estimate, command: commands.XGroupDelConsumer) -> int:
-    """All pending entries of the group may be searched."""
-    group = estimate.expect(command.key).groups.get(command.group)
-    return 0 if group is None else group.pending.length // _SEARCHED_PER_WRITE
 
 
 def has_room_for(group: Group, consumer: bytes) -> bool:

@@ -13,11 +13,10 @@ from riverbus.commands import BusClose, StreamDelete, StreamProducer, StreamWrit
 from riverbus.commands import StreamVerdict as Verdict
 from riverbus.commands.http_streams import pack_mark
 from riverbus.core.state import replies
-from riverbus.core.state.keys.estimate import GROWTH, Estimate
 from riverbus.core.state.keys.key import NO_EXPIRY, OF_XADD, HttpState, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.streams import http_producers
-from riverbus.core.state.streams.append import append, note_entries
+from riverbus.core.state.streams.append import append
 from riverbus.core.state.streams.stream import COST_MAX, Found, create, find, lack_of_room, renew
 from riverbus.messages import XADD, ErrorReply, MessageId, Reply
 
@@ -62,12 +61,6 @@ def bus_close(space: Keyspace, command: BusClose) -> Reply:
     if state.ttl_s is not None:
         renew(space, found.key, state.ttl_s)
     return int(not state.is_closed)
-
-
-@GROWTH.register
-def _write_growth(estimate: Estimate, command: StreamWrite) -> None:
-    if command.bodies:
-        note_entries(estimate, command.key, command.bodies, True)
 
 
 def _written(key: StreamKey, channel: Channel, verdict: Verdict, numbers: tuple[int, int]) -> bytes:

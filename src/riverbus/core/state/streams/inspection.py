@@ -8,9 +8,9 @@ A reply that may be long is made in steps. The first step copies what the later 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 
 from riverbus._native import Channel, Pending, PendingEntry, node_entries
 from riverbus.commands import Pairs, Trim, XInfoConsumers, XInfoGroups, XInfoStream, XLen, XPending, XRange, XRead
@@ -21,22 +21,22 @@ from riverbus.core.model.refusals import REPLY_TOO_LARGE
 from riverbus.core.state import replies
 from riverbus.core.state.channels import history
 from riverbus.core.state.channels.history import View
-from riverbus.core.state.keys.estimate import WORK, Estimate
 from riverbus.core.state.keys.key import BLOCK_ENTRIES, NOBODY, UNKNOWN, Group, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.replies import ENTRY_BYTES
 from riverbus.core.state.streams.groups import estimate_read, has_tombstones
-from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX
+from riverbus.core.state.work import is_too_much
+from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_MAX, WORK_US
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, SEQ_MAX, XADD, ErrorReply, Message, MessageId, Reply
 
-_PAGE = 1000  # messages that are read at a time
-# A row about a group or consumer takes as long as a small write. A transaction is refused only for so many times more,
-# so that it can list the largest group.
-_ROWS_PER_WRITE = 20
+_PAGE = 1000  # more pending entries are listed from a copy
+_PAGE_OF_RANGE = 16  # messages that are read at a time; all of them may be large
+_SHORT_RANGE_BYTES = 1024  # such a range needs no task
 _BLOCKS_PER_US = 32  # of pending entries, that a search for those of a consumer skips
 
 Map = dict[Reply, Reply]
 _ConsumerThen = tuple[bytes, int, int, int, int]
+_body = attrgetter("body")
 _consumer_then = attrgetter("name", "number", "seen_ms", "active_ms", "pending")
 
 
@@ -66,14 +66,13 @@ def log_to_read(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorRep
     return None if channel is None or channel.is_explicit else channel
 
 
-def _messages(space: Keyspace, channel: Channel, wanted: XRange, step: int = _PAGE) -> Iterator[Message]:
-    """Reads a page at a time."""
+def _pages(space: Keyspace, channel: Channel, wanted: XRange) -> Iterator[list[Message]]:
     _, first, last, limit, is_reverse = wanted
     left, cut_ms = SEQ_MAX if limit is None else limit, space.store.cut_ms(channel, space.time_ms)
     while first <= last and left > 0:
-        page = history.read_range(channel, cut_ms, first, last, min(step, left), is_reverse)
-        yield from page
-        if len(page) < min(step, left) or (end := page[-1].id) in (ID_MIN, ID_MAX):
+        page = history.read_range(channel, cut_ms, first, last, min(_PAGE_OF_RANGE, left), is_reverse)
+        yield page
+        if len(page) < min(_PAGE_OF_RANGE, left) or (end := page[-1].id) in (ID_MIN, ID_MAX):
             return
         left -= len(page)
         first, last = (first, end.previous()) if is_reverse else (end.next(), last)
@@ -88,16 +87,43 @@ def _entries(messages: Iterator[Message], room: _Room) -> list[Reply]:
     return found
 
 
+def _read_ranges(
+    space: Keyspace, ranges: list[tuple[Channel, XRange]], combine: Callable[[list[list[Reply]]], Reply]
+) -> Reply | Steps:
+    """Reads the messages of some ranges at once. If they are many, it returns a task that takes them apart."""
+    found: list[list[list[Message]]] = []
+    count = size = 0
+    for channel, wanted in ranges:
+        found.append([])
+        for page in _pages(space, channel, wanted):
+            found[-1].append(page)
+            count += len(page)
+            size += ENTRY_BYTES * len(page) + sum(map(len, map(_body, page)))
+            if size > OUTBOX_REPLIES_BYTES_MAX:
+                return REPLY_TOO_LARGE
+            if is_too_much(space, count):
+                return replies.TOO_MUCH_WORK
+
+    def task() -> Steps:
+        entries: list[list[Reply]] = []
+        for pages in found:
+            entries.append([])
+            for page in pages:
+                fields = sum([field_count(body) for _, kind, body in page if kind == XADD])
+                yield WORK_US * (len(page) + fields // FIELDS_OF_WRITE)
+                entries[-1] += map(replies.entry, page)
+        return combine(entries)
+
+    return task() if size > _SHORT_RANGE_BYTES else whole(task())
+
+
 def xrange(space: Keyspace, command: XRange, now_ms: int) -> Reply:
     channel = log_to_read(space, command.channel, now_ms)
     if not isinstance(channel, Channel):
         return channel or []
     if command.limit == 0:
         return NULL_ARRAY if channel.is_explicit or space.length_of(channel) else []
-    try:
-        return _entries(_messages(space, channel, command), _Room())
-    except _TooLarge:
-        return REPLY_TOO_LARGE
+    return _read_ranges(space, [(channel, command)], itemgetter(0))
 
 
 def xlen(space: Keyspace, command: XLen, now_ms: int) -> Reply:
@@ -120,18 +146,17 @@ def xread(space: Keyspace, command: XRead, now_ms: int) -> Reply:
     for channel in channels:
         if isinstance(channel, ErrorReply):
             return channel
-    room = _Room()
-    items: list[tuple[bytes, Reply]] = []
-    for name, channel, after in zip(command.channels, channels, command.after, strict=True):
-        if not isinstance(channel, Channel) or after is None or after == ID_MAX:
-            continue
-        try:
-            found = _entries(_messages(space, channel, _range_after(name, after, command.limit)), room)
-        except _TooLarge:
-            return REPLY_TOO_LARGE
-        if found:
-            items.append((name, found))
-    return Pairs(tuple(items)) if items else NULL_ARRAY
+    ranges = [
+        (channel, _range_after(name, after, command.limit))
+        for name, channel, after in zip(command.channels, channels, command.after, strict=True)
+        if isinstance(channel, Channel) and after is not None and after != ID_MAX
+    ]
+
+    def by_stream(entries: list[list[Reply]]) -> Reply:
+        items = [(wanted.channel, some) for (_, wanted), some in zip(ranges, entries, strict=True) if some]
+        return Pairs(tuple(items)) if items else NULL_ARRAY
+
+    return _read_ranges(space, ranges, by_stream)
 
 
 # --- XPENDING ---------------------------------------------------------------------------------------------------------
@@ -289,7 +314,7 @@ def xinfo_stream(space: Keyspace, command: XInfoStream, now_ms: int) -> Reply | 
 
 def _stream_head(space: Keyspace, channel: Channel) -> Map:
     key = channel.stream
-    first = next(_messages(space, channel, XRange(channel.name, ID_MIN, ID_MAX, 1, False)), None)
+    first = next(iter(next(_pages(space, channel, XRange(channel.name, ID_MIN, ID_MAX, 1, False)))), None)
     length = space.length_of(channel)
     # Nodes of the release before have to find the same in a transaction: its replies are in the running hash.
     nodes = -(-length // node_entries(channel, Trim().node_entries, 0)) if space.level >= AT_HOME else 1
@@ -384,69 +409,3 @@ class _GroupThen:
             | self._given_back
             | {b"pending": pending, b"consumers": consumers}
         )
-
-
-# --- the work of reads in transactions and scripts --------------------------------------------------------------------
-
-
-@WORK.register
-def _xrange_work(estimate: Estimate, command: XRange) -> int:
-    return _ranges_work(estimate, [command])
-
-
-@WORK.register
-def _xread_work(estimate: Estimate, command: XRead) -> int:
-    starts = [(name, at) for name, at in zip(command.channels, command.after, strict=False) if at and at != ID_MAX]
-    return _ranges_work(estimate, [_range_after(name, at, command.limit) for name, at in starts])
-
-
-@WORK.register
-def _xinfo_stream_work(estimate: Estimate, command: XInfoStream) -> int:
-    if not command.full:
-        return _ranges_work(estimate, [XRange(command.key, ID_MIN, ID_MAX, 1, reverse) for reverse in (False, True)])
-    stream, most = estimate.expect(command.key), command.limit or estimate.command_work_max
-    work = 2 * min(most, stream.coming.pending)  # pending entries are listed for the group, and for their consumer
-    work += sum(len(group.consumers) + 2 * min(most, group.pending.length) for group in stream.groups.values())
-    return work + _ranges_work(estimate, [XRange(command.key, ID_MIN, ID_MAX, most, False)])
-
-
-@WORK.register
-def _xpending_work(estimate: Estimate, command: XPending) -> int:
-    stream, space = estimate.expect(command.key), estimate.keyspace_of(command.key)
-    if command.limit is None:
-        if (group := stream.groups.get(command.group)) is None or not group.pending.length:
-            return 0
-        return _rows_work(estimate, len(group.consumers) // 16 + min(len(group.consumers), group.pending.length))
-    most = min(command.limit, estimate.command_work_max)
-    found = whole(xpending(space, command._replace(key=stream.name, limit=most), max(estimate.now_ms, space.time_ms)))
-    return min(most, stream.coming.pending) + (len(found) if isinstance(found, list) else 0)
-
-
-@WORK.register
-def _xinfo_rows_work(estimate: Estimate, command: XInfoConsumers | XInfoGroups) -> int:
-    groups = estimate.expect(command.key).groups
-    if isinstance(command, XInfoGroups):
-        return _rows_work(estimate, len(groups))
-    return _rows_work(estimate, len(groups[command.group].consumers) if command.group in groups else 0)
-
-
-def _rows_work(estimate: Estimate, rows: int) -> int:
-    return rows if estimate.is_cautious else rows // _ROWS_PER_WRITE
-
-
-def _ranges_work(estimate: Estimate, ranges: list[XRange]) -> int:
-    """Each entry counts, and so do the fields or bytes of a large one. It stops once there is too much work."""
-    work, unit = 0, estimate.unit_bytes
-    for name, first, last, limit, reverse in ranges:
-        stream, most = estimate.expect(name), limit or estimate.command_work_max
-        count = min(stream.coming.entries, most)
-        size = min(stream.coming.size, count * stream.coming.largest)
-        work += count + max(count * (stream.coming.widest // FIELDS_OF_WRITE), size // unit)
-        if stream.channel is None:
-            continue
-        wanted = XRange(name, first, last, most, reverse)
-        for _, kind, body in _messages(estimate.keyspace_of(name), stream.channel, wanted, step=16):  # all may be large
-            work += 1 + max(field_count(body) // FIELDS_OF_WRITE if kind == XADD else 0, len(body) // unit)
-            if estimate.work + work > estimate.work_max or work > estimate.command_work_max:
-                return work
-    return work

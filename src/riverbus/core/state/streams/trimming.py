@@ -12,14 +12,15 @@ from itertools import islice
 
 from riverbus import limits
 from riverbus._native import Channel
-from riverbus.commands import BusAck, Erase, Trim, XAckDel, XAdd, XDel, XDelEx, XTrim
-from riverbus.core.model.levels import DERIVED_NODES, STREAMS_OF_8_8
+from riverbus.commands import BusAck, Erase, Trim, XDel, XDelEx, XTrim
+from riverbus.core.model.levels import DERIVED_NODES, MEASURED_WORK, STREAMS_OF_8_8
 from riverbus.core.ports.results import ERASED
 from riverbus.core.state.channels import history
-from riverbus.core.state.keys.estimate import BOUND, IDS_MAX, WORK, Clock, Estimate, KeyspaceOf
-from riverbus.core.state.keys.key import PENDING_COST, StreamKey
+from riverbus.core.state.keys.key import PENDING_COST, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.replies import TOO_MUCH_WORK
 from riverbus.core.state.streams.stream import Found, find
+from riverbus.core.state.work import is_too_much
 from riverbus.messages import ID_MIN, MessageId, Reply
 
 
@@ -28,6 +29,9 @@ def trim(space: Keyspace, key: StreamKey, channel: Channel, how: Trim, count: in
     if how.references == "keepref" or not key.groups:
         drop(space, channel, count)
         return count
+    if how.references == "delref" and how.limit and space.level >= MEASURED_WORK:
+        count = min(count, asked_ids_max(key))  # with ACKED, a smaller part would end at the first kept entries
+    space.work += asking_work(key, count)
     if how.references == "acked" and space.level >= STREAMS_OF_8_8:
         return _trim_acknowledged(space, key, channel, how, count)
     ids = _first_ids(channel, count)
@@ -47,6 +51,7 @@ def _trim_acknowledged(space: Keyspace, key: StreamKey, channel: Channel, how: T
     ids = _first_ids(channel, count)
     free = unreferenced(key, ids)
     if len(free) < count < (how.limit or 0) and how.maxlen is not None:
+        space.work += asking_work(key, min(how.limit or 0, channel.length))
         free = unreferenced(key, _first_ids(channel, how.limit or 0))[:count]
     leading = sum(one == other for one, other in zip(ids, free, strict=False))
     if leading:
@@ -129,6 +134,7 @@ def xdel(space: Keyspace, command: XDel) -> Reply:
     found = find(space, command.key)
     if not isinstance(found, Found):
         return found or 0
+    space.work += len(command.ids)
     return len(delete(space, found, command.ids))
 
 
@@ -136,6 +142,9 @@ def xdelex(space: Keyspace, command: XDelEx) -> Reply:
     found = find(space, command.key)
     if not isinstance(found, Found):
         return found or [-1] * len(command.ids)
+    if is_too_much(space, work := asking_work(found.key, len(command.ids), command.references)):
+        return TOO_MUCH_WORK
+    space.work += work
     return delete_by_references(space, found, command.ids, command.references)
 
 
@@ -197,51 +206,19 @@ def _erase_channel(space: Keyspace, name: bytes, ids: tuple[MessageId, ...]) -> 
 
 # --- the work of asking every group: DELREF, ACKED and BUS.ACK --------------------------------------------------------
 
-_ASKS = 8  # so many times a group is asked about an id in the time of a small write
+ASKS_PER_WRITE = 8  # so many times a group is asked about an id in the time of a small write
 
 
-def _groups(estimate: Estimate, name: bytes) -> int:
-    stream = estimate.expect(name)
-    return min(len(stream.groups) + stream.coming.groups, limits.GROUPS_PER_STREAM_MAX)
+def asking_work(key: StreamKey, id_count: int, references: str = "acked") -> int:
+    """Returns the work of deleting so many entries. Unless references are kept, each group is asked about each."""
+    return id_count + (0 if references == "keepref" else id_count * len(key.groups) // ASKS_PER_WRITE)
 
 
-@WORK.register
-def _delete_work(estimate: Estimate, command: XAckDel | XDelEx) -> int:
-    return 0 if command.references == "keepref" else len(command.ids) * _groups(estimate, command.key) // _ASKS
+def asked_ids_max(key: Key | None) -> int:
+    """Returns how many ids one operation may have, if all groups are asked about each."""
+    group_count = len(key.groups) if isinstance(key, StreamKey) else 0
+    return min(limits.WRITE_ITEMS_MAX, limits.GROUPS_ASKED_MAX // max(1, group_count))
 
 
 def ack_chunks_max(command: BusAck) -> int:
     return len(command.ids) + limits.ACK_MORE_CHUNKS if command.ids else limits.ACK_CHUNKS_WITHOUT_IDS
-
-
-@WORK.register
-def _bus_ack_work(estimate: Estimate, command: BusAck) -> int:
-    return ack_chunks_max(command) * (_groups(estimate, command.key) // _ASKS)
-
-
-@WORK.register
-def _trim_work(estimate: Estimate, command: XAdd | XTrim) -> int:
-    """A transaction is not refused for the groups, since its trims are cut down."""
-    if command.trim is None or command.trim.references == "keepref":
-        return 0
-    entries, groups = command.trim.limit or 0, _groups(estimate, command.key) if estimate.is_cautious else 0
-    return entries // _ASKS + entries * (groups // _ASKS)
-
-
-@IDS_MAX.register
-def _ids_max(space: Keyspace, command: BusAck | XAckDel | XDelEx) -> int:
-    key = space.find(command.key)
-    if not isinstance(key, StreamKey) or not key.groups or getattr(command, "references", None) == "keepref":
-        return limits.WRITE_ITEMS_MAX
-    return min(limits.WRITE_ITEMS_MAX, limits.GROUPS_ASKED_MAX // len(key.groups))
-
-
-@BOUND.register
-def _bound_trim(keyspace_of: KeyspaceOf, command: XAdd | XTrim, among: int, _: Clock) -> tuple[XAdd | XTrim, int]:
-    """Such entries go one by one, even with `~`, as in Redis 8.6: the trim gets nodes of one entry, and a limit."""
-    if (trim := command.trim) is None or trim.references == "keepref":
-        return command, 0
-    # With ACKED, a smaller part would end at the first entries that are kept.
-    most = _ids_max(keyspace_of(command.key), command) if trim.references == "delref" else limits.WRITE_ITEMS_MAX
-    limit = min(trim.limit or most, most // among or 1, limits.ADD_TRIMS_MAX if isinstance(command, XAdd) else most)
-    return command._replace(trim=trim._replace(is_approximate=True, node_entries=1, limit=limit)), 0

@@ -1,0 +1,32 @@
+"""Keeps a connection with heavy writes from filling the log ahead of other clients.
+
+Nobody knows the work of a write before it is applied. So each counts as much as the connection's last ones of its kind
+have done, and the connection has only so much of that in flight. Plain writes are always light, and don't count.
+"""
+
+from __future__ import annotations
+
+from riverbus import limits
+
+
+class WorkWindow:
+    """Further writes wait while `in_flight` is SESSION_INFLIGHT_WORK or more."""
+
+    __slots__ = ("_work_by_kind", "in_flight", "measured")
+
+    def __init__(self) -> None:
+        self.in_flight = 0
+        self.measured = 0  # of the write that is about to be answered
+        self._work_by_kind: dict[type, int] = {}
+
+    def enter(self, kind: type) -> tuple[type, int]:
+        """Counts a write that starts. Returns the arguments for `leave`."""
+        work = self._work_by_kind.get(kind, limits.UNMEASURED_WORK)
+        self.in_flight += work
+        return kind, work
+
+    def leave(self, kind: type, work: int) -> None:
+        """Learns from a write that is answered. One light write only halves what a heavy one has shown."""
+        self.in_flight -= work
+        self._work_by_kind[kind] = max(self.measured, self._work_by_kind.get(kind, 0) // 2, limits.MEASURED_WORK_MIN)
+        self.measured = 0

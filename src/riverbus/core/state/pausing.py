@@ -1,0 +1,19 @@
+"""Says where an entry may pause.
+
+The store's gate hides keys and channels while an entry is applied in part. It does not hide presence, users, rules and
+the other tables. So an entry never pauses after an operation on those, and routes and leaders put no operation that may
+be heavy behind one.
+"""
+
+from __future__ import annotations
+
+from riverbus import commands
+from riverbus._native import Run
+from riverbus.commands import FACTS
+from riverbus.core.state.execute import ON_STREAMS, ON_VALUES
+
+_PUBLISHES = (Run, commands.Publish, commands.PublishOnce, commands.PublishRun, commands.PublishRuns)
+_ON_KEYS = ON_STREAMS | ON_VALUES | {commands.Transaction, commands.LongTransaction}
+
+BEHIND_GATE: frozenset[type] = _ON_KEYS | {*_PUBLISHES, commands.ScriptCalls, commands.ScriptAnswers}
+MAY_BE_HEAVY: frozenset[type] = frozenset(kind for kind in _ON_KEYS if FACTS[kind].is_plain is not True)

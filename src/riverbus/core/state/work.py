@@ -1,0 +1,103 @@
+"""Measures the work of commands while they run. The unit is a small write, which takes some 5 us.
+
+`Keyspace.work` is the meter. Whoever runs a command adds its `reply_work`. The command adds only what its reply does
+not show, such as a search: a write adds it to the meter, and a read returns a task that yields its cost.
+
+An entry pauses between two commands once the meter has reached `Keyspace.pause_at`. A pause changes no state, so
+replicas may pause at different points. But the work of a rehearsal can refuse its transaction (admission.py). So a
+command must count the same on every replica, whatever is cached. To change a count takes a new level.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable
+from typing import TypeAlias
+
+from riverbus import limits
+from riverbus._native import reply_work, size_of
+from riverbus.commands import FACTS, Command, Transaction
+from riverbus.core.loop.cold_reads import Fetch
+from riverbus.core.loop.steps import LazyArray, Made, Steps
+from riverbus.core.model.levels import MEASURED_WORK
+from riverbus.core.model.refusals import REPLY_TOO_LARGE
+from riverbus.core.model.rules import UNLIMITED
+from riverbus.core.state.keys.keyspace import Keyspace
+from riverbus.core.state.replies import TOO_MUCH_WORK
+from riverbus.messages import Reply
+
+# Work that may pause. At a pause, it yields a transaction with the names that have to be fetched for the next step.
+Lookups: TypeAlias = Generator[Transaction, None, Made]
+NO_LOOKUPS = Transaction((), ())
+
+_FRAMING_BYTES = 8  # of a string in a reply, about
+
+
+def pause(space: Keyspace, lookups: Transaction = NO_LOOKUPS) -> Transaction:
+    """Sets the end of the next step. Returns what the caller has to yield."""
+    space.pause_at = space.work + limits.STEP_WORK
+    return lookups
+
+
+def is_too_much(space: Keyspace, work: int) -> bool:
+    """True if one command may not do this work. It then returns TOO_MUCH_WORK, before its first change."""
+    return work > limits.COMMAND_WORK_MAX and space.level >= MEASURED_WORK
+
+
+def argument_work(commands: Iterable[Command]) -> int:
+    """Returns the work that the arguments of these commands show, whatever is stored."""
+    work = 0
+    for command in commands:
+        if type(command) is Transaction:
+            work += argument_work(command.commands)
+        else:
+            work_of = FACTS[type(command)].work
+            work += 1 if work_of is None else work_of(command)
+    return work
+
+
+def measured(space: Keyspace, read: Steps, work_max: int = UNLIMITED) -> Steps:
+    """Runs the task of a read, and counts its steps and its reply. It gives up when the meter passes `work_max`."""
+    steps = _collected(read)
+    uncounted_us = 0
+    while space.work <= work_max:
+        try:
+            cost_us = next(steps)
+        except StopIteration as end:
+            return end.value
+        if type(cost_us) is not Fetch:  # which depends on this node's cache
+            work, uncounted_us = divmod(uncounted_us + cost_us, limits.WORK_US)
+            space.work += work
+        yield cost_us
+    return TOO_MUCH_WORK
+
+
+def read_with_pauses(space: Keyspace, read: Steps, work_max: int = UNLIMITED) -> Lookups[Reply]:
+    """Like `measured`, for a read in a transaction."""
+    steps = measured(space, read, work_max)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value
+        if space.work >= space.pause_at:
+            yield pause(space)
+
+
+def _collected(read: Steps) -> Steps:
+    """Makes the whole reply of a read, and also yields the cost of that."""
+    reply = yield from read
+    if type(reply) is not LazyArray:
+        yield limits.WORK_US * reply_work(reply)
+        return reply
+    items: list[Reply] = []
+    room = limits.OUTBOX_REPLIES_BYTES_MAX
+    for chunk in reply.chunks:
+        if isinstance(chunk, int):
+            yield chunk
+            continue
+        room -= size_of((chunk,), _FRAMING_BYTES)
+        if room < 0:
+            return REPLY_TOO_LARGE
+        items += chunk
+        yield limits.WORK_US * reply_work(chunk)
+    return items if reply.wrap is None else reply.wrap(items)
