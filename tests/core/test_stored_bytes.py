@@ -154,7 +154,7 @@ def test_data_that_a_write_under_way_brings_counts_as_stored(growing: bytes) -> 
 
     node.turn(both)
     send(node, client, b"")
-    assert node.engine.applied_entries - before >= 10
+    assert node.engine.applied_entries - before >= 5
     assert not node.counts["errors"]
     assert not node.engine.shards[0].route.pending_bytes
 

@@ -123,7 +123,8 @@ class StateMachine:
         time_ms = keyspace.time_ms = max(self.time_ms, entry.time_ms)
         keyspace.index, keyspace.wants_events = index, wants_events
         keyspace.events, keyspace.changes, keyspace.expired = {}, [], 0
-        keyspace.work, keyspace.pause_at = 0, limits.STEPPED_FROM_WORK
+        keyspace.work = 0
+        keyspace.pause_at = limits.STEPPED_FROM_WORK // 2  # the end of the same turn may take a second step
         self._sizes_before = keyspace.database_sizes()
         before = store.memory_bytes, (store.generation, store.level, keyspace.settings)
 
