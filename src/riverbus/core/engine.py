@@ -90,6 +90,7 @@ class Engine(CoreBase):
         self.query, self.view = self.local.query, self.local.view
         self.registry = Registry(self, HANDLERS, self.local, settings.storage.reads)
         self.registry.take_directly(HANDLERS, BATCHED)
+        self.registry.watch_turns.peer_nodes = self.peer_nodes
         self.registry.short_transactions = partial(ShortTransactions, self.registry)
         self.registry.reports.add("groups", Groups(self, self.local).report)
         self.pusher = PusherService(self.registry, settings.origin)

@@ -308,7 +308,7 @@ class Pulse(Record, tag=43):
     is_unfit: bool  # the home drains, or is cut off
     is_catching_up: bool = False  # it has yet to get entries from a leader that the gateway has seen already
     is_cut_off: bool = False  # it reaches no majority now
-    wait_s: float = FAILOVER_WAIT_S  # its setting
+    wait_s: float = FAILOVER_WAIT_S  # its setting, and the time that long transactions have taken meanwhile
     request_bytes: int = REQUEST_BYTES_MAX  # see core/model/request_budget.py
 
 

@@ -14,6 +14,7 @@ from riverbus.core.ports.interfaces import Links
 from riverbus.messages import BusError, NotAccepted
 
 _UNHEARD_TICKS = round(limits.PEER_UNHEARD_S / limits.TICK_S)
+_BUSY_PERIODS_MAX = 128
 
 
 class Reachable(Protocol):
@@ -100,3 +101,29 @@ class Deadline:
             return
         self.is_cut_off = now - self.reached_at >= self.cut_off_s
         self.too_old = now - (limits.COMMAND_DEADLINE_S if self.is_cut_off else self.wait_s)
+
+
+class BusyTime:
+    """The periods in which a shard has worked on long transactions. They don't count towards a command's deadline.
+
+    Several such transactions may take far longer than any deadline. Commands behind them wait, as they do in Redis.
+    """
+
+    def __init__(self) -> None:
+        self._periods: list[tuple[float, float]] = []  # when each began and ended, the oldest first
+
+    def on_busy(self, now: float) -> None:
+        """Begins or prolongs a period. It lasts a little longer, while the entries behind the long one are applied."""
+        is_prolonged = bool(self._periods) and self._periods[-1][1] >= now
+        began = self._periods.pop()[0] if is_prolonged else now - limits.TICK_S
+        self._periods.append((began, now + limits.COMMAND_DEADLINE_S))
+        del self._periods[:-_BUSY_PERIODS_MAX]
+
+    def extension_s(self, now: float, too_old: float) -> float:
+        """Returns by how much the busy periods move `Deadline.too_old` into the past."""
+        extension_s = 0.0
+        for began, ended in reversed(self._periods):
+            if ended <= too_old - extension_s:
+                break
+            extension_s += min(ended, now) - began
+        return extension_s

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from math import inf
 
 from riverbus import limits
 from riverbus._native import ENTRY_NORMAL, HistoryDamaged, Log, LogDamaged, Raft, Volume
@@ -18,6 +17,7 @@ from riverbus.core.consensus.barriers import Barriers
 from riverbus.core.consensus.members import Members
 from riverbus.core.consensus.memory_acks import EarlyApplier, MemoryAcks, Recovery
 from riverbus.core.consensus.prefetch import Prefetcher
+from riverbus.core.consensus.reach import BusyTime
 from riverbus.core.consensus.replica import Host, Replica
 from riverbus.core.consensus.route import Audience, Route
 from riverbus.core.consensus.screen import Screen
@@ -81,7 +81,7 @@ class Shard:
     screen: Screen
     origin: int
     mark: Callable[[], None]  # the end of the turn has something to do here
-    excused_until: float = -inf  # no command times out during a long entry, or while those behind it are applied
+    busy_time: BusyTime = field(default_factory=BusyTime)
 
     @property
     def store(self) -> Store:
@@ -124,10 +124,10 @@ class Shard:
     ) -> None:
         """See `Route.on_tick` for `too_old` and `fault`, and `SnapshotKeeper.on_tick` for the other arguments."""
         self.replica.after_tick()
-        if self.replica.prefetcher.is_advancing or self.replica.is_resting:
-            self.excused_until = now + limits.COMMAND_DEADLINE_S
-        if now < self.excused_until:
-            too_old = -inf
+        is_applying = self.replica.prefetcher.is_advancing or self.replica.is_resting
+        if is_applying or (fault is None and self.route.is_cutting):
+            self.busy_time.on_busy(now)
+        too_old -= self.busy_time.extension_s(now, too_old)
         self.route.on_tick(now, too_old, fault)
         self.barriers.on_tick(now, too_old, fault)
         self.keeper.on_tick(now, flushed, completed, may_begin)
@@ -143,7 +143,7 @@ class Shard:
     def is_awaited(self) -> bool:
         """The next tick has something to do here."""
         has_snapshot = self.keeper.is_wanted or self.install.is_under_way
-        counts_ticks = self.replica.needs_ticks or self.recovery.is_under_way
+        counts_ticks = self.replica.needs_ticks or self.recovery.is_under_way or self.replica.prefetcher.is_stepping
         return has_snapshot or counts_ticks or bool(self.route.pending_bytes) or self.barriers.is_waiting
 
     def end_turn_in_memory(self) -> bool:
