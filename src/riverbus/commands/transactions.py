@@ -51,6 +51,7 @@ class Transaction(NamedTuple):
     stamps: tuple[tuple[Name, Name], ...] = ()  # from level 7 on: a script's keys, see core/state/drafts/stamps.py
     time_ms: Count = 0  # with `stamps`: the time at which the script ran
     drafted_for: Count = 0  # from level 11 on: it has the effects of scripts that ran just before this index
+    earlier_reply_bytes: Count = 0  # from level 11 on: the replies to the parts of its EXEC in other shards
 
 
 @command("", log=210, level=LARGE_WRITES, work=lambda _: 0)

@@ -63,3 +63,36 @@ def test_elements_of_8_mib_stay_at_the_real_limit(large, small, lines):
     client.do(ListPush(b"a", (b"x",) * small, "rpush"))
     assert error_text(multi(client, *lines)).startswith(TOO_LARGE)
     assert ask(client, "LLEN a") == large + small
+
+
+POPS_OF_TWO_SHARDS = ["LPOP a 5", "LPOP b 6"]
+
+
+def test_the_replies_of_several_shards_count_together(monkeypatch):
+    client = connect(*LIST, f"RPUSH b {' '.join(LARGE)}", shards=2, memory=limits.MIB)
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 80_000)
+    assert error_text(multi(client, *POPS_OF_TWO_SHARDS)).startswith(TOO_LARGE)
+    assert [ask(client, "LLEN a"), ask(client, "LLEN b")] == [len(LARGE + SMALL), len(LARGE)]
+    assert list(map(len, multi(client, "LPOP a 1", "LPOP b 8"))) == [1, 8]
+
+
+@pytest.mark.parametrize("stepped_from", [0, limits.STEPPED_FROM_WORK])
+def test_a_later_shard_keeps_the_elements_that_came_after_the_check(monkeypatch, stepped_from):
+    client = connect(*LIST, shards=2, memory=limits.MIB)
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 80_000)
+    monkeypatch.setattr(limits, "STEPPED_FROM_WORK", stepped_from)
+    client.send(*nouns("MULTI", *POPS_OF_TWO_SHARDS, "EXEC"))
+    for _ in range(20):
+        client.node.end_turn()
+    ask(client.node.connect(), f"RPUSH b {' '.join(LARGE)}")
+    popped, refusal = client.read()[-1]
+    assert len(popped) == 5
+    assert "too large" in error_text(refusal)
+    assert ask(client, "LLEN b") == len(LARGE)
+
+
+def test_a_command_outside_the_log_takes_no_room_from_popped_elements(monkeypatch):
+    client = connect(*LIST, memory=limits.MIB)
+    monkeypatch.setattr(limits, "OUTBOX_REPLIES_BYTES_MAX", 80_000)
+    _, popped = multi(client, f"ECHO {'x' * 40_000}", "LPOP a 6")
+    assert popped == [each.encode() for each in LARGE[:6]]

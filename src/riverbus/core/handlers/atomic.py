@@ -21,6 +21,7 @@ from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import (
     COUNTED,
     admits_whole,
+    are_replies_too_large,
     bounded,
     by_shard,
     foreseen_refusal,
@@ -181,6 +182,9 @@ def _admitted(session: Session, operations: list[Operation], work_max: int) -> T
         refusal = foreseen if foreseen in (TOO_MUCH_WORK, REPLY_TOO_LARGE) else None
     if later and refusal is None:
         refusal = yield from foreseen_refusal(session, [(each.shard, each.transaction) for each in later], work_max)
+    if later and refusal is None:
+        parts = [(each.shard, each.transaction) for each in operations]
+        refusal = REPLY_TOO_LARGE if (yield from are_replies_too_large(session, parts, work_max)) else None
     if refusal is TOO_MUCH_WORK:
         return TRANSACTION_TOO_LONG
     if refusal is not None:

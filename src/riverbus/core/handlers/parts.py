@@ -31,11 +31,11 @@ from riverbus.commands import (
     needs_one_shard,
 )
 from riverbus.core.delivery.replies import error_reply
-from riverbus.core.local.state import machines_of
+from riverbus.core.local.state import keyspace_of, machines_of
 from riverbus.core.loop.steps import Made, Task
 from riverbus.core.model.levels import ALL_OR_NOTHING, LARGE_WRITES, LEVEL, LONG_NAMES
 from riverbus.core.model.long_names import NO_LONG_NAMES_YET, has_long_name
-from riverbus.core.model.refusals import CROSS_SHARD
+from riverbus.core.model.refusals import CROSS_SHARD, REPLY_TOO_LARGE
 from riverbus.core.ports.interfaces import Backend
 from riverbus.core.ports.writes import ack_of, first_error
 from riverbus.core.sessions.registry import Registry
@@ -43,6 +43,8 @@ from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.writing import Plan, with_node_size
 from riverbus.core.state.admission import refusal_of, rehearse
 from riverbus.core.state.operations import refusal_at
+from riverbus.core.state.reply_bounds import may_reply_too_much, may_return_data
+from riverbus.core.state.work import Lookups
 from riverbus.limits import WRITE_ITEMS_MAX
 from riverbus.messages import OK, BusError, ErrorReply, Reply
 
@@ -216,13 +218,45 @@ def foreseen_refusal(
         else:
             pieces = [Transaction((), tuple(some)) for some in steps_of(command.commands)]
             steps = rehearse(space, command, pieces, work_max)
-        error = None
-        try:
-            while machines()[shard].keyspace is space:  # a snapshot may replace it
-                next(steps)
-                yield limits.TURN_BUDGET_US
-        except StopIteration as end:
-            error = end.value
+        error = yield from _until_replaced(session, shard, steps)
         if isinstance(error, ErrorReply):
             return error
     return None
+
+
+def are_replies_too_large(session: Session, parts: Sequence[tuple[int, Transaction]], work_max: int) -> Task[bool]:
+    """True if the replies to the parts of several shards would not fit into one, by this node's replicas."""
+    machines = partial(machines_of, session.registry)
+    returning = [(shard, part) for shard, part in parts if may_return_data(part.commands)]
+    if len(returning) < 2:
+        return False
+    share = limits.OUTBOX_REPLIES_BYTES_MAX // len(returning)
+
+    def may_exceed_share(shard: int, part: Transaction) -> bool:
+        is_long = len(part.commands) > limits.STEPPED_FROM_WORK  # the proof would take one long step
+        return is_long or may_reply_too_much(machines()[shard].keyspace, part.commands, work_max, share)
+
+    if not any(may_exceed_share(shard, part) for shard, part in returning):
+        return False
+    sizes = [0]
+    for shard, part in returning:
+        space = machines()[shard].keyspace
+        head = part._replace(ignores_memory=True, earlier_reply_bytes=sizes[-1])
+        pieces = [Transaction((), tuple(some)) for some in steps_of(part.commands)]
+        steps = rehearse(space, head, pieces, work_max, reply_sizes=sizes)
+        if (yield from _until_replaced(session, shard, steps)) is REPLY_TOO_LARGE:
+            return True
+    return False
+
+
+def _until_replaced(session: Session, shard: int, steps: Lookups[Reply]) -> Task[Reply]:
+    """Takes the steps of a rehearsal, and returns its refusal. None also if a snapshot replaces the shard's state."""
+    space = keyspace_of(session.registry, shard)
+    refusal: Reply = None
+    try:
+        while keyspace_of(session.registry, shard) is space:
+            next(steps)
+            yield limits.TURN_BUDGET_US
+    except StopIteration as end:
+        refusal = end.value
+    return refusal

@@ -17,7 +17,7 @@ from riverbus.core.handlers.scripts import SCRIPTS, exec_with_scripts
 from riverbus.core.local.state import between_entries
 from riverbus.core.loop.steps import NOTHING, Task, whole
 from riverbus.core.model import refusals
-from riverbus.core.model.levels import LARGE_WRITES
+from riverbus.core.model.levels import LARGE_WRITES, MEASURED_WORK
 from riverbus.core.model.sizes import transaction_bytes_max, transaction_commands_max, transaction_work_max
 from riverbus.core.ports.writes import Result, messages_in
 from riverbus.core.sessions.session import Session
@@ -31,7 +31,7 @@ from riverbus.core.sessions.transaction import (
     reply_of_exec,
 )
 from riverbus.core.sessions.writing import Plan, follow
-from riverbus.messages import OK, BusError, ErrorReply, NotAccepted, Reply, Several
+from riverbus.messages import OK, BusError, ErrorReply, NotAccepted, Reply, Several, reply_bytes
 
 NOT_BEGUN = error_reply(NotAccepted("an earlier part of the transaction, in another shard, has failed"))
 _SCRIPTS = frozenset(SCRIPTS)
@@ -234,13 +234,19 @@ def _carry_out(
     def on_done(_: Reply) -> None:
         session.registry.spawn(answering()) if is_long else whole(answering())
 
-    follow(session, _in_turn(operations, results), on_done)
+    follow(session, _in_turn(session, operations, results), on_done)
 
 
-def _in_turn(operations: list[Operation], results: list[Result]) -> Plan:
-    """One operation after the other, until one fails. Another client may see some done and others not yet."""
-    for operation in operations:
-        results += yield {operation.shard: operation.transaction}
+def _in_turn(session: Session, operations: list[Operation], results: list[Result]) -> Plan:
+    """Submits one operation after the other, until one fails. Another client may see some done and others not yet.
+
+    A shard refuses its operation if the earlier replies leave no room for its own, which would be lost.
+    """
+    earlier_bytes = 0
+    for shard, transaction, _ in operations:
+        if results and session.backend.view.level >= MEASURED_WORK:
+            earlier_bytes += reply_bytes(results[-1])
+        results += yield {shard: transaction._replace(earlier_reply_bytes=earlier_bytes)}
         if not isinstance(results[-1], list):
             break
     return None

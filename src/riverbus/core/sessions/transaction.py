@@ -178,9 +178,10 @@ class Execution:
             command = self._queue[0]
             if type(command) is Answered and not command.command:
                 self._queue.popleft()
-                before = self._reply_bytes
-                self.answer(command.reply)
-                session.registry.queue.spend(2 + (self._reply_bytes - before) // _WEIGHED_BYTES_PER_US)
+                size = reply_bytes(command.reply)
+                self._reply_bytes += size
+                self._items.append(command.reply)  # its shard has bounded it, and it may have data that is gone there
+                session.registry.queue.spend(2 + size // _WEIGHED_BYTES_PER_US)
                 if session.registry.queue.left <= 0 and self._queue:
                     session.want_turn()
                     return

@@ -108,7 +108,8 @@ def refusal_of(space: Keyspace, transaction: Transaction, work_max: int | None) 
 
     Without `work_max`, neither its work nor its replies can refuse it.
     """
-    may_be_too_large = work_max is not None and may_reply_too_much(space, transaction.commands, work_max)
+    room = limits.OUTBOX_REPLIES_BYTES_MAX - transaction.earlier_reply_bytes
+    may_be_too_large = work_max is not None and may_reply_too_much(space, transaction.commands, work_max, room)
     if not may_be_too_large and not needs_rehearsal(space, transaction):
         return None
     if execute.has_conflict(space, transaction):
@@ -119,9 +120,10 @@ def refusal_of(space: Keyspace, transaction: Transaction, work_max: int | None) 
 def owes_replies(transaction: Transaction, is_script: bool) -> bool:
     """True if the transaction is to be refused when its replies are too large to send.
 
-    A script has had its replies already. A later part of a transaction across shards must follow its first part.
+    A script has had its replies already. So has the later part of one, which `ignores_memory`. The later part of an
+    EXEC differs from that by its `earlier_reply_bytes`.
     """
-    return not (is_script or transaction.ignores_memory)
+    return transaction.earlier_reply_bytes > 0 or not (is_script or transaction.ignores_memory)
 
 
 def rehearse(
@@ -130,15 +132,17 @@ def rehearse(
     parts: Sequence[Transaction],
     work_max: int | None,
     is_script: bool = False,
+    reply_sizes: list[int] | None = None,
 ) -> Lookups[Reply]:
     """Like `refusal_of`, but it always runs the commands on a draft.
 
-    `parts` have the commands. Each begins with a pause, unless it is the transaction itself.
+    `parts` have the commands. Each begins with a pause, unless it is the transaction itself. If it is admitted,
+    `reply_sizes` gets the bytes of its replies and of the earlier ones.
     """
     draft = Draft(space)
     draft.work_max = UNLIMITED if work_max is None else work_max
     draft.pause_at = min(space.pause_at - space.work, limits.STEP_WORK)
-    refusal = yield from _run_on(draft, space, transaction, parts, work_max is not None, is_script)
+    refusal = yield from _run_on(draft, space, transaction, parts, work_max is not None, is_script, reply_sizes)
     space.work += draft.work
     if len(parts) > 1:
         yield from _freeing(draft)
@@ -166,10 +170,11 @@ def _run_on(
     parts: Sequence[Transaction],
     counts_replies: bool,
     is_script: bool,
+    reply_sizes: list[int] | None,
 ) -> Lookups[Reply]:
     """Runs the commands on an empty draft, and returns the first refusal."""
     is_measured = draft.work_max < UNLIMITED
-    room = limits.OUTBOX_REPLIES_BYTES_MAX
+    room = limits.OUTBOX_REPLIES_BYTES_MAX - transaction.earlier_reply_bytes
     if is_measured:
         room -= reply_bytes([])  # of the array itself
     skipped = () if counts_replies else execute.READS
@@ -210,6 +215,8 @@ def _run_on(
                 return replies.TOO_MUCH_WORK
             if counts_replies and (room := room - _counted_bytes(outcome, is_measured)) < 0:
                 return REPLY_TOO_LARGE
+    if reply_sizes is not None:
+        reply_sizes.append(limits.OUTBOX_REPLIES_BYTES_MAX - room)
     return None
 
 

@@ -51,6 +51,7 @@ class _TransactionParts(NamedTuple):
     stamps: tuple[tuple[Name, Name], ...] = ()
     time_ms: Count = 0
     drafted_for: Count = 0
+    earlier_reply_bytes: Count = 0
 
 
 def _decode_ack(command: type[AnyCommand], decode: Callable[[bytes], AnyCommand], fields: bytes) -> AnyCommand:
@@ -81,8 +82,10 @@ def refusal_at(level: int, command: AnyCommand) -> BusError | None:
 def _encode_transaction(command: Transaction) -> bytes:
     """Encodes it without the last fields if they are unused, because lower levels can't read those."""
     parts = command.watched, [(CODES[type(each)], each) for each in command.commands], *command[2:]
-    if command.drafted_for:
+    if command.earlier_reply_bytes:
         return _encode(parts)
+    if command.drafted_for:
+        return _encode(parts[:7])
     if command.stamps:
         return _encode(parts[:6])
     return _encode(parts[: 4 if any(command[2:]) else 2])
@@ -90,7 +93,8 @@ def _encode_transaction(command: Transaction) -> bytes:
 
 def encode_part(part: Transaction) -> bytes:
     """Encodes a part of a `LongTransaction`. `decode_transaction` reads it."""
-    return _encode((part.watched, [(CODES[type(each)], each) for each in part.commands], *part[2:6]))
+    conditions = part[2:] if part.earlier_reply_bytes else part[2:6]
+    return _encode((part.watched, [(CODES[type(each)], each) for each in part.commands], *conditions))
 
 
 def decode_transaction(data: bytes) -> Transaction:

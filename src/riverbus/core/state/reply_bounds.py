@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from riverbus import commands, limits
+from riverbus import commands
 from riverbus._native import size_of
 from riverbus.commands import FACTS, is_plain, touched_by
 from riverbus.commands.facts import has_few_elements
@@ -29,8 +29,13 @@ _UNPROVEN = _REPEATING | {commands.HScan, commands.SScan, commands.ZScan}
 _ALWAYS_SHORT = _NUMERIC | {kind for kind, facts in FACTS.items() if facts.is_plain in (True, has_few_elements)}
 
 
-def may_reply_too_much(space: Keyspace, queued: Sequence[AnyCommand], work_max: int) -> bool:
-    """False if the replies to these commands certainly fit into one, and their work is within the limit.
+def may_return_data(queued: Sequence[AnyCommand]) -> bool:
+    """False if the types of these commands show that all their replies are short."""
+    return not _ALWAYS_SHORT.issuperset(map(type, queued))
+
+
+def may_reply_too_much(space: Keyspace, queued: Sequence[AnyCommand], work_max: int, room: int) -> bool:
+    """False if the replies to these commands certainly fit into `room` bytes, and their work is within the limit.
 
     It ignores what an `is_expanding` command adds, because such a transaction is always rehearsed.
     """
@@ -45,7 +50,7 @@ def may_reply_too_much(space: Keyspace, queued: Sequence[AnyCommand], work_max: 
     if not ON_STREAMS.isdisjoint(map(type, returning)):
         size += sum([_message_bytes(space, name) for name in names])
     listed_items = size_of(tuple(returning), 1) - size_of(tuple(returning))
-    harmless_bytes = min(limits.OUTBOX_REPLIES_BYTES_MAX // _EXPANSION, work_max * _BYTES_PER_WORK)
+    harmless_bytes = min(room // _EXPANSION, work_max * _BYTES_PER_WORK)
     return listed_items * size > harmless_bytes
 
 
