@@ -29,6 +29,7 @@ from riverbus.runtime.config.machine import request_bytes_of
 from riverbus.runtime.config.sections import Config
 
 REPLY_SECONDS_MAX = 120
+WORKERS = 2
 Peaks = dict[str, int]  # in MiB, by process
 
 
@@ -143,7 +144,7 @@ def servers(at: str, memory_mib: int, peaks: Peaks) -> Iterator[list[int]]:
         home = f"127.0.0.1:{port + 4}"
         for_edges = f'[gateway]\nlisten = "{home}"\nsecret_file = "{secret}"\n' if at == "edge" else ""
         serve = ["serve", "--data", str(directory / "data"), "--peer", f"127.0.0.1:{port + 3}"]
-        serve += ["--workers", "2" if at == "worker" else "0"]
+        serve += ["--workers", str(WORKERS if at == "worker" else 0)]
         with ExitStack() as stack:
             pids = {"node": stack.enter_context(_process(directory, config + for_edges, port, *serve))}
             if at == "edge":
@@ -164,14 +165,15 @@ def _fill(port: int, room_mib: int) -> None:
     resp_call(port, "DEL", *keys[:room_mib])
 
 
-def budget_mib_of(memory_mib: int) -> int:
-    return request_bytes_of(Config(file={"limits": {"memory": memory_mib * MIB}})) // MIB
+def budget_mib_of(memory_mib: int, at: str) -> int:
+    settings = {"limits": {"memory": memory_mib * MIB}, "node": {"workers": WORKERS if at == "worker" else 0}}
+    return request_bytes_of(Config(file=settings)) // MIB
 
 
 def measure(load: Load, at: str, memory_mib: int, clients: int) -> tuple[Peaks, Counter[str]]:
     peaks: Peaks = {}
     with servers(at, memory_mib, peaks) as ports, ThreadPoolExecutor(clients) as threads:
-        _fill(ports[0], max(budget_mib_of(memory_mib), clients) + 2)
+        _fill(ports[0], max(2 * budget_mib_of(memory_mib, at), clients) + 2)
         if load.preparation:
             assert outcome_of(ports[0], load.preparation) == "done"
         outcomes = Counter(threads.map(outcome_of, cycle(ports), repeat(load.request), range(clients)))
@@ -186,7 +188,7 @@ def main() -> int:
     parser.add_argument("names", nargs="*", default=[""])
     asked = parser.parse_args()
     highest = 0
-    for name, make_load in loads(budget_mib_of(asked.memory)).items():
+    for name, make_load in loads(budget_mib_of(asked.memory, asked.at)).items():
         if any(part in name for part in asked.names):
             peaks, outcomes = measure(make_load(), asked.at, asked.memory, asked.clients)
             memory = ", ".join(f"{process} {peak} MiB" for process, peak in peaks.items())
