@@ -153,8 +153,7 @@ TRACE_PART_BYTES = 1 * MIB  # a node hands out so much at once: more would hold 
 TRACE_SILENCE_S = 5.0  # a trace ends if nobody has asked about it for so long
 
 # --- what all clients of a node make it hold --------------------------------------------------------------------------
-REQUEST_PART = 28  # a request may have this part of the memory: with its copies in the log, that is a quarter
-REQUEST_BYTES_MAX = TRANSACTION_BYTES_MAX  # from 3.5 GiB on, because a machine of 4 GiB reports less than that
+REQUEST_BYTES_MAX = TRANSACTION_BYTES_MAX  # a transaction or a script's commands; less on a small machine
 REQUEST_BYTES_MIN = MESSAGE_BYTES_MAX + MIB  # every node takes the largest message
 CLIENT_MEMORY_BYTES_DEFAULT = 1 * GIB  # unfinished and waiting commands, unread replies; less on a small machine
 CLIENT_MEMORY_BYTES_MIN = 2 * SESSION_INFLIGHT_BYTES_MAX  # half of it lets one client finish its largest input

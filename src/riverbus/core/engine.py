@@ -161,7 +161,9 @@ class Engine(CoreBase):
     def _open_shard(self, number: int, snapshots: Snapshots) -> Shard:
         rights = RightsCheck(self, lambda: self.shards[USERS_SHARD].replica.applied_index, lambda: self.mark(number))
         for_route = self.fanout, self.registry.counters, self._journal, rights
-        return open_shard(number, self.settings, self.log, self.links, snapshots, self, *for_route)
+        shard = open_shard(number, self.settings, self.log, self.links, snapshots, self, *for_route)
+        shard.route.request_budget = self.registry.request_budget
+        return shard
 
     # --- inputs -----------------------------------------------------------------------------------------------------
 

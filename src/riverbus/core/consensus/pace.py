@@ -6,6 +6,8 @@ could not reach its full pace.
 
 from __future__ import annotations
 
+from math import inf
+
 from riverbus.limits import UNDER_WAY_S
 
 
@@ -18,11 +20,11 @@ class Pace:
         self.done_bytes = 0
         self._at = 0.0
 
-    def on_tick(self, now: float, is_late: bool) -> None:
+    def on_tick(self, now: float, is_late: bool, bytes_max: float = inf) -> None:
         """`is_late`: a write has been under way for so long that the known pace may be wrong."""
         if now <= self._at:
             return
-        reached = self.done_bytes / (now - self._at) * UNDER_WAY_S
+        reached = min(self.done_bytes / (now - self._at) * UNDER_WAY_S, bytes_max)
         # One slow flush says little, so the known pace counts for half.
         self.room_bytes = float(self._bytes_min) if is_late else max((self.room_bytes + reached) / 2, self._bytes_min)
         self.done_bytes = 0

@@ -31,6 +31,7 @@ from riverbus.core.consensus.tickets import SEQ_MASK, UNCHECKED, RightsCheck, St
 from riverbus.core.journal.journal import FOR_NEXT_LEADER, FOR_ROOM, FOR_ROUND, Journal, SentBatch
 from riverbus.core.model.counters import Counters
 from riverbus.core.model.levels import LARGE_WRITES, LEVEL, RESENDS, UPGRADE_IS_UNDER_WAY
+from riverbus.core.model.request_budget import RequestBudget
 from riverbus.core.model.rules import MEMORY
 from riverbus.core.ports.results import BatchResult
 from riverbus.core.ports.writes import Client, Write, hand_out, payloads_of, split
@@ -117,6 +118,7 @@ class BaseRoute(ABC):
         self._blind_until = 0  # a snapshot has replaced the log up to here
         self.flying_bytes = 0
         self._has_hole = False  # batches were taken back. The leader takes a later one only as the first in flight
+        self.request_budget = RequestBudget()  # its process puts its own here
         self._pace = Pace(limits.UNDER_WAY_BYTES_MIN // self._shards)
         self.pending_bytes = 0
         self.room_bytes: float = self._pending_bytes_max  # for what is pending; see `is_full`
@@ -421,7 +423,8 @@ class BaseRoute(ABC):
         `fault`: why nothing can be sent now. Then more writes may wait: up to half of what there is memory for.
         """
         oldest = next(iter(self._flying.values()), None)
-        self._pace.on_tick(now, oldest is not None and now - oldest.submitted_at > 2 * limits.UNDER_WAY_S)
+        is_late = oldest is not None and now - oldest.submitted_at > 2 * limits.UNDER_WAY_S
+        self._pace.on_tick(now, is_late, self.request_budget.under_way_bytes / self._shards)
         self.room_bytes = self._pace.room_bytes if fault is None else self._pending_bytes_max / 2
         if not self.pending_bytes:
             return

@@ -226,6 +226,7 @@ class Gateway(CoreBase):
             for n in range(shards):
                 rights = RightsCheck(self, lambda: positions[USERS_SHARD].index, partial(self._dirty.add, n))
                 self.routes.append(GatewayRoute(n, shards, self.origin, self._home, self.registry, rights))
+                self.routes[-1].request_budget = self.registry.request_budget
         if (welcome.cluster_id, welcome.shards) == (self._cluster_id, len(self.routes)):
             self.home = welcome.node
         else:

@@ -9,6 +9,8 @@ At the full size, the limits are those of limits.py.
 
 from __future__ import annotations
 
+from math import inf
+
 from riverbus import limits
 from riverbus.core.model import refusals
 from riverbus.limits import MIB
@@ -35,6 +37,8 @@ class RequestBudget:
         self.size = min(self.own_bytes, self._others_bytes)  # of a transaction, or of a script's commands
         self.command_bytes = min(self.size, limits.COMMAND_BYTES_MAX)
         self.unlogged_bytes = 2 * self.size  # of a reply, or of the memory of Lua
+        # Writes on their way to the log are copied like one request. The last one may pass this.
+        self.under_way_bytes = self.size / 2 if self.size < limits.REQUEST_BYTES_MAX else inf
         self.small_scripts = self.unlogged_bytes // limits.SCRIPT_SMALL_BYTES  # as much as one large script
 
     @property

@@ -335,7 +335,9 @@ class Pipeline:
     @property
     def room_bytes(self) -> int:
         """The bytes that a reply may take."""
-        return limits.OUTBOX_REPLIES_BYTES_MAX if self.execution is None else self.execution.room_bytes
+        if self.execution is not None:
+            return self.execution.room_bytes
+        return self._session.registry.request_budget.reply_bytes
 
     def answer_with(self, pending: PendingReply, produce: Callable[[], Reply], error: BusError | None = None) -> None:
         """Calls `produce` once there is time and room, unless there is an `error`. It returns the reply, or a task.

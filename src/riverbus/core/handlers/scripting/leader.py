@@ -141,6 +141,7 @@ class _DraftRun:
         kept = len(draft.effects)
         draft.work_max = draft.work + limits.DRAFT_WORK
         draft.size_max = draft.size + limits.DRAFT_BYTES
+        draft.reply_max = limits.SCRIPT_SMALL_BYTES  # Lua could not take more
         try:
             reply = yield from self._interpreter.run(script, caller)
             data = _encoded(reply) if isinstance(reply, ErrorReply) else reply.data

@@ -312,7 +312,8 @@ class Draft(Keyspace):
         if not self.bytes_before_script or freed <= 0:
             return
         wanted = self.bytes_before_script + freed + limits.SCRIPT_OVERDRAFT_BYTES
-        ceiling = store.memory_max + store.memory_max // limits.OVERDRAFT_SHARE
+        equal_part = self._real.store.rules.shard_bytes_max  # other shards may have left this one much less
+        ceiling = store.memory_max + max(store.memory_max, equal_part) // limits.OVERDRAFT_SHARE
         store.memory_max = min(max(store.memory_max, wanted), ceiling)
         self.bytes_before_script = 0
 
