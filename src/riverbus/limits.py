@@ -204,7 +204,6 @@ REPEATED_PICKS_MAX = 1024 * 1024  # a negative count of SRANDMEMBER and its like
 SCORE_BYTES_MAX = 2 * KIB  # the text of a score; any double can be written out exactly in 1,077 bytes
 SCAN_MATCH_US_MAX = 128_000  # the estimated time of MATCH for one element of a collection, which may have 32 MiB
 ELEMENTS_PER_WRITE = 8  # to add or remove so many strings takes as long as a small write
-READ_ELEMENTS_PER_WRITE = 32  # the same for reading consecutive elements
 CHUNK_ELEMENTS = 512  # one step of a long read, or one record of a snapshot
 ELEMENT_CHUNK_BYTES = 256 * KIB  # such a chunk, or a page of a scan, ends with the element that reaches this size
 

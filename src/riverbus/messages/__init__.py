@@ -8,7 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Annotated, NamedTuple, TypeAlias
+from itertools import chain
+from operator import length_hint
+from types import NoneType
+from typing import Annotated, Any, NamedTuple, TypeAlias
 
 from msgspec import Meta
 
@@ -246,6 +249,9 @@ NULL_ARRAY = object()  # RESP2's `*-1` (XREAD that timed out, an aborted EXEC); 
 # bytes and str are bulk strings, None the null bulk string; a dict is a map in RESP3 and a flat array in RESP2.
 Reply: TypeAlias = object
 
+_PART_BYTES = 16  # what each part of a reply counts beside its string
+_FEW_ITEMS = 32
+
 
 def reply_bytes(reply: Reply) -> int:
     """About how many bytes a reply takes on the wire. It may have thousands of entries, so there is no recursion."""
@@ -254,7 +260,10 @@ def reply_bytes(reply: Reply) -> int:
         if type(part) is bytes:
             size += len(part)
         elif type(part) is list:
-            parts += part
+            if len(part) > _FEW_ITEMS and (flat_bytes := _flat_bytes(part)) is not None:
+                size += flat_bytes
+            else:
+                parts += part
         elif isinstance(part, str):
             size += len(part)
         elif isinstance(part, Verbatim):
@@ -267,4 +276,16 @@ def reply_bytes(reply: Reply) -> int:
             parts += (*part, *part.values())
         elif isinstance(part, tuple):
             parts += part
-    return size + 16 * len(parts)
+    return size + _PART_BYTES * len(parts)
+
+
+def _flat_bytes(items: list[Any]) -> int | None:
+    """Sums up `reply_bytes` of scalars, or of arrays of them, without a loop in Python. None for other items."""
+    kinds, count = set(map(type, items)), len(items)
+    if kinds <= {list, tuple}:
+        items = list(chain.from_iterable(items))
+        kinds, count = set(map(type, items)), count + len(items)
+    if not kinds <= {bytes, int, float, NoneType}:
+        return None
+    lengths = map(len, items) if kinds == {bytes} else map(length_hint, items)
+    return _PART_BYTES * count + sum(lengths)

@@ -24,11 +24,15 @@ LARGE_BLOCK_BYTES = 1 << 20  # above the buffers of an ordinary entry
 
 
 def fit_allocator(config: Config) -> None:
-    """Has a process with little memory give large blocks back at once. Call it before the log is replayed.
+    """Sets the options of malloc. Call it before the log is replayed.
 
-    Otherwise glibc keeps freed blocks of up to 32 MiB, for each thread. That saves page faults, but adds more than half
-    to the memory that large requests take.
+    A thread frees large collections. By default, glibc merges their blocks at the event loop's next large allocation,
+    which then takes 0.3 s for a million elements.
+
+    A process with little memory gives large blocks back at once. Otherwise glibc keeps freed blocks of up to 32 MiB,
+    for each thread. That saves page faults, but adds more than half to the memory that large requests take.
     """
+    system.merge_freed_blocks()
     if request_bytes_of(config) < limits.REQUEST_BYTES_MAX:
         system.return_freed_blocks(LARGE_BLOCK_BYTES, KEPT_BYTES)
 

@@ -17,7 +17,7 @@ from riverbus.system import cgroups
 assert sys.platform == "linux"
 
 _PR_SET_PDEATHSIG = 1
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_M_MXFAST, _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = 1, -1, -3
 
 # --- files ------------------------------------------------------------------------------------------------------------
 
@@ -95,11 +95,19 @@ def resident_bytes() -> int:
 
 
 def return_freed_blocks(least_bytes: int, kept_bytes: int) -> None:
-    import ctypes  # few processes need it
+    _set_malloc_option(_M_MMAP_THRESHOLD, least_bytes)
+    _set_malloc_option(_M_TRIM_THRESHOLD, kept_bytes)
+
+
+def merge_freed_blocks() -> None:
+    _set_malloc_option(_M_MXFAST, 0)
+
+
+def _set_malloc_option(option: int, value: int) -> None:
+    import ctypes  # only servers need it
 
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:  # musl has none, and needs none
-        mallopt(_M_MMAP_THRESHOLD, least_bytes)
-        mallopt(_M_TRIM_THRESHOLD, kept_bytes)
+        mallopt(option, value)
 
 
 def memory_limit() -> int | None:

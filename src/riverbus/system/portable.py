@@ -152,6 +152,10 @@ def return_freed_blocks(least_bytes: int, kept_bytes: int) -> None:
     """Has malloc give freed blocks of `least_bytes` or more back to the system, and keep `kept_bytes` of the rest."""
 
 
+def merge_freed_blocks() -> None:
+    """Has malloc merge each small block with its neighbours when it is freed, and not all of them at a later time."""
+
+
 def memory_limit() -> int | None:
     """The limit of this process' container or service, if it has one."""
     return None

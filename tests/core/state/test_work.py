@@ -21,7 +21,7 @@ LARGE_KEYS = [
     *(f"XREADGROUP GROUP g0 c{at} COUNT 1 STREAMS s >" for at in range(200)),
 ]
 COUNTING = """
-    LREM l 0 y; LINSERT l BEFORE y y; LTRIM l 0 4000; LPOS l y; LRANGE l 1 -1; LINDEX l 0; LPOP l; LMOVE l l LEFT LEFT;
+    LREM l 0 y; LINSERT l BEFORE y y; LPOS l y; LRANGE l 1 -1; LINDEX l 0; LPOP l; LMOVE l l LEFT LEFT;
     LMPOP 1 l LEFT; HGET h large; HMGET h large; HGETALL h; HRANDFIELD h 100; HSCAN h 0 COUNT 1000; SMEMBERS t;
     SPOP t 100; SRANDMEMBER t 100; SSCAN t 0 COUNT 1000; SDIFF t t; SINTERCARD 2 t t; SUNIONSTORE u t; ZRANGE z 0 -1;
     ZREMRANGEBYRANK z 0 2000; ZPOPMIN z 100; ZRANDMEMBER z 100; ZSCAN z 0 COUNT 1000; ZRANGESTORE u z 0 -1;
@@ -33,10 +33,10 @@ COUNTING = """
 """
 # Their work follows from their arguments. XGroupDelConsumer counts only in a far larger group: see test_many_groups.py.
 INDEPENDENT = """
-    ChannelGroupCreate Del Erase Exists GetBits HDel HExists HLen HSet HStrLen LLen ListPush MSet Move Object PfAdd
-    PfCount PfMerge PublishRun PublishRuns PutBack Rename SAdd SCard SIsMember SMIsMember SMove SRem StrLen Ttl Type
-    XAck XAddCapped XCfgSet XDel XGroupCreate XGroupCreateConsumer XGroupDelConsumer XGroupDestroy XGroupSetId XLen
-    XNack ZAdd ZCard ZCount ZMScore ZRank ZRem ZScore
+    ChannelGroupCreate Del Erase Exists GetBits HDel HExists HLen HSet HStrLen LLen LTrim ListPush MSet Move Object
+    PfAdd PfCount PfMerge PublishRun PublishRuns PutBack Rename SAdd SCard SIsMember SMIsMember SMove SRem StrLen Ttl
+    Type XAck XAddCapped XCfgSet XDel XGroupCreate XGroupCreateConsumer XGroupDelConsumer XGroupDestroy XGroupSetId
+    XLen XNack ZAdd ZCard ZCount ZMScore ZRank ZRem ZScore
 """
 
 
@@ -50,7 +50,7 @@ def test_each_command_counts_on_a_large_key_or_is_listed_as_independent_of_it():
     assert others == INDEPENDENT.split()
 
 
-@pytest.mark.parametrize("line", ["LREM l 0 x", "LINSERT l BEFORE x y", "LTRIM l 0 5000", "ZREMRANGEBYRANK z 0 5000"])
+@pytest.mark.parametrize("line", ["LREM l 0 x", "LINSERT l BEFORE x y", "ZREMRANGEBYRANK z 0 5000"])
 def test_a_replica_that_catches_up_counts_the_stored_data_that_an_entry_has_visited(shard, line):
     elements = tuple(b"%d" % number for number in range(10_000))
     shard.do(ListPush(b"l", elements, "rpush"))

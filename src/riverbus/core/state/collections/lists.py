@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from riverbus import limits
+from collections.abc import Iterator
+
 from riverbus._native import Deque
 from riverbus.commands import LIndex, LInsert, ListMove, ListPop, ListPush, LPos, LRange, LRem, LSet, LTrim
-from riverbus.core.loop.steps import costing
+from riverbus.core.loop.steps import LazyArray, costing, streamed
+from riverbus.core.model.levels import MEASURED_WORK
 from riverbus.core.state import replies
 from riverbus.core.state.collections import common
 from riverbus.core.state.keys.key import ListKey
@@ -15,6 +17,7 @@ from riverbus.messages import NULL_ARRAY, OK, ErrorReply, Reply
 _OUT_OF_RANGE = ErrorReply("ERR index out of range")
 _COMPARED_PER_WRITE = 256  # to search so many elements takes as long as a small write
 _COMPARED_PER_US = 128
+_SEARCHED_PER_STEP = 16_384
 
 
 def _span(length: int, start: int, stop: int) -> range:
@@ -122,16 +125,10 @@ def ltrim(space: Keyspace, command: LTrim) -> Reply:
     if not isinstance(key, ListKey):
         return key or OK
     kept = _span(len(key.items), command.start, command.stop)
-    space.work += _cut_work(len(key.items), kept)
     key.items.remove_slice(kept.stop, len(key.items))
     key.items.remove_slice(0, kept.start)
     common.changed(space, key, "ltrim")
     return OK
-
-
-def _cut_work(length: int, kept: range) -> int:
-    """Returns the work of LTRIM. Each of its two cuts visits the smaller side."""
-    return (min(kept.stop, length - kept.stop) + min(kept.start, len(kept))) // limits.READ_ELEMENTS_PER_WRITE
 
 
 # --- reads ------------------------------------------------------------------------------------------------------------
@@ -157,6 +154,26 @@ def lpos(space: Keyspace, command: LPos, now_ms: int) -> Reply:
     key = common.for_reading(space, name, ListKey, now_ms)
     if not isinstance(key, ListKey):
         return key or (None if limit is None else [])
-    found = key.items.find(element, rank < 0, max(0, abs(rank) - 1), 1 if limit is None else limit, compared_max)
     compared = min(len(key.items), compared_max or len(key.items))
+    may_find_many = limit is not None and min(limit or compared, compared) > _SEARCHED_PER_STEP
+    if may_find_many and space.level >= MEASURED_WORK:  # older entries count the whole of too long a reply
+        return streamed(LazyArray(_positions(key.items.frozen(), command, compared)))
+    found = key.items.find(element, rank < 0, max(0, abs(rank) - 1), 1 if limit is None else limit, compared_max)
     return costing(next(iter(found), None) if limit is None else found, compared // _COMPARED_PER_US)
+
+
+def _positions(items: Deque, command: LPos, compared: int) -> Iterator[list[Reply] | int]:
+    """Yields the chunks of a long LPOS and their costs. It cuts what it has searched off `items`, which is a copy."""
+    from_right, skipped, wanted = command.rank < 0, max(0, abs(command.rank) - 1), command.limit or compared
+    for searched in range(0, compared, _SEARCHED_PER_STEP):
+        count = min(_SEARCHED_PER_STEP, compared - searched)
+        found = items.find(command.element, from_right, 0, 0, count)
+        chosen = found[skipped : skipped + wanted]
+        yield count // _COMPARED_PER_US
+        yield [at if from_right else searched + at for at in chosen]
+        skipped = max(0, skipped - len(found))
+        wanted -= len(chosen)
+        if not wanted:
+            return
+        start = len(items) - count if from_right else 0
+        items.remove_slice(start, start + count)

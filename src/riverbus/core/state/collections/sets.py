@@ -32,9 +32,12 @@ def spop(space: Keyspace, command: SPop) -> Reply:
     count = 1 if picks is None else min(picks, len(key.items))
     if count > popped_elements_max(space.level):
         return replies.pop_too_large(space.level)
-    popped, size = [], 0
     if count == len(key.items) and key.items.size <= limits.POPPED_BYTES_MAX:
-        popped, count = key.items.names(0, count), 0
+        popped = key.items.names(0, count)
+        key.items.remove_slice(0, count)
+        common.changed(space, key, "spop")
+        return popped[0] if picks is None else Members(popped)
+    popped, size = [], 0
     if count > limits.PICKED_ELEMENTS_MAX:
         return replies.PICK_TOO_LARGE
     space.work += count
