@@ -12,6 +12,7 @@ from riverbus.core.model.levels import LEVEL, MEASURED_WORK
 from riverbus.core.state.entries import encode_batch, encode_entry
 from tests.core.churn import Client, Node
 from tests.core.fakes import FakeNode, error_text
+from tests.core.gateway.rig import Home
 from tests.core.handlers.test_large_replies import CASES
 from tests.core.state.shard import FOREVER, START_MS, machine_at
 from tests.core.test_long_transactions import LINES, parsed, transact
@@ -134,6 +135,22 @@ def test_light_clients_wait_for_few_of_the_heavy_writes_that_others_have_pipelin
         assert removed(node) - before <= 24, lines
     assert 0 < removed(node) < 100
     assert not node.counts["errors"]
+
+
+def test_a_heavy_client_of_a_gateway_does_not_starve_a_light_one(heavy_searches):
+    home = Home()
+    linked = home.add_gateway()
+    heavy, light = linked.connect(), linked.connect()
+    heavy.do("RPUSH l" + " x" * 5000)
+    heavy.send(*["LREM l 1 x"] * 100)
+    for _ in range(10):
+        linked.turn()
+        home.end_turn()
+    light.send("RPUSH l y", "LLEN l")
+    home.advance(1)
+    pushed, length = light.read()
+    assert 4985 < length <= pushed < 5001
+    assert heavy.read() == [1] * 100
 
 
 def test_tasks_and_ticks_find_all_gates_open_while_entries_pause_back_to_back(heavy_searches):

@@ -52,7 +52,6 @@ class Effect(msgspec.Struct, gc=False):
     called: Command
     command: Command  # the same, but an XADD has the id that the script was given
     names: Sequence[bytes] = ()
-    work: int = 1
     outcome: Outcome = None
     is_uncertain: bool = False  # the draft lacked messages that the script had published to its own keys
 
@@ -210,7 +209,7 @@ class Attempt(ScriptCaller):
         work_before = draft.work
         reply = draft.run(command, names)
         if type(command) in WRITES and type(reply) is not ErrorReply:
-            effect = Effect(command, command, names, draft.work - work_before, draft.outcome)
+            effect = Effect(command, command, names, draft.outcome)
             self.effects.append(effect)
             if type(command) in ON_STREAMS:
                 self._pin_down(effect)

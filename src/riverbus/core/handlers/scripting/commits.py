@@ -87,7 +87,7 @@ class Commit:
                     continue
                 for shard, piece in by_shard(self._session, effect.command).items():
                     part = self._parts[shard]
-                    part.effects.append(effect if piece is effect.command else Effect(piece, piece, (), effect.work))
+                    part.effects.append(effect if piece is effect.command else Effect(piece, piece, ()))
                     part.is_uncertain |= effect.is_uncertain
             yield 2 * len(effects)
 
