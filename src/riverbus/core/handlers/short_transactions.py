@@ -55,6 +55,7 @@ class ShortTransactions:
         self._is_on = view.level >= LONG_NAMES and not logs_every_command
         self._has_rules = view.has_special_rules or needs_node_size(registry)
         self._count_max = min(FEW_WRITES, limits.STEPPED_FROM_WORK, limits.TRANSACTION_COMMANDS_MAX)
+        self._size_max = min(limits.PUBLISH_RUN_BYTES_MAX, limits.TRANSACTION_BYTES_MAX)
         self._by_shard: dict[int, list[_Exec]] = {}
         self._count = 0  # of the writes in these
         self._size = 0
@@ -119,9 +120,9 @@ class ShortTransactions:
                 return 0
         transaction = Transaction((), tuple(writes))
         size = size_of(transaction)
-        if size > limits.PUBLISH_RUN_BYTES_MAX:
+        if size > self._size_max:
             return None
-        if self._count + count > limits.BATCH_COMMANDS_MAX or self._size + size > limits.PUBLISH_RUN_BYTES_MAX:
+        if self._count + count > limits.BATCH_COMMANDS_MAX or self._size + size > self._size_max:
             self.submit()
         queued_slot = session.reserve()
         started = _Exec(session, transaction, "exec", names)
