@@ -18,7 +18,6 @@ from riverbus.core.consensus.prefetch import FetchRounds
 from riverbus.core.local.state import LocalState
 from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch, Gate, Wake, waiting_for
 from riverbus.core.loop.steps import Task
-from riverbus.core.model.levels import MEASURED_WORK
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
 from riverbus.messages import BusError
@@ -32,7 +31,8 @@ _NEED_THEIR_KEY = (
     commands.XTrim,
 )
 _PUBLISHES = frozenset((Publish, commands.PublishOnce, commands.PublishRun, commands.PublishRuns))
-_READ_STATE = frozenset((*_NEED_THEIR_KEY, commands.XClaim, commands.Erase, commands.Exec))
+_REDELIVERIES = (commands.XAutoClaim, commands.XClaim, commands.XReadGroup)  # in the log, a stuck disk would halt them
+_READ_STATE = frozenset((*_NEED_THEIR_KEY, *_REDELIVERIES, commands.Erase, commands.Exec))
 
 
 class Warmer:
@@ -130,9 +130,8 @@ def _uses_to_warm(session: Session, command: Any) -> list[Use]:
             return []
         if all(map(is_plain, queued.commands)) and Publish not in map(type, queued.commands):
             return []
-        placed = [in_database(each, session.database) for each in queued.commands]
-        view = session.backend.view
-        may_be_rehearsed_here = len(view.shards) > 1 or view.level < MEASURED_WORK or Publish in map(type, placed)
-        return uses_of(placed) if may_be_rehearsed_here else _names(placed)
+        return uses_of([in_database(each, session.database) for each in queued.commands])
     some = [in_database(command, session.database)]
+    if type(command) is commands.XReadGroup and command.claim_ms is None and not any(command.after):
+        return []
     return _names(some) if isinstance(command, _NEED_THEIR_KEY) else uses_of(some)

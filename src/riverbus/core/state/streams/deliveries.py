@@ -442,7 +442,7 @@ def foresee(space: Keyspace, channel: Channel, command: XAutoClaim, now_ms: int)
         return Foreseen([], [entry.id for entry in attempts], command.limit)
     now_ms, first_id = max(now_ms, space.time_ms), channel.first_id
     must_read = _must_read(space, channel, command, now_ms)
-    checked_max = READ_GROUP_BYTES_MAX * channel.length // channel.retained_bytes
+    checked_max = limits.PREFETCH_BYTES_MAX * channel.length // channel.retained_bytes  # results depend on it
     found, taken = Foreseen([], [], command.limit), 0
     for at, entry in enumerate(attempts):
         is_idle, is_trimmed = now_ms - entry.time_ms >= command.min_idle_ms, entry.id < first_id

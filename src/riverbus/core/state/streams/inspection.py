@@ -30,7 +30,7 @@ from riverbus.limits import BYTES_PER_US, FIELDS_OF_WRITE, OUTBOX_REPLIES_BYTES_
 from riverbus.messages import ID_MAX, ID_MIN, NULL_ARRAY, SEQ_MAX, XADD, ErrorReply, Message, MessageId, Reply
 
 _PAGE = 1000  # more pending entries are listed from a copy
-_PAGE_OF_RANGE = 16  # messages that are read at a time; all of them may be large
+_PAGE_OF_RANGE = 16  # messages that are read at a time from a large stream, in which all may be large
 _SHORT_RANGE_BYTES = 1024  # such a range needs no task
 _BLOCKS_PER_US = 32  # of pending entries, that a search for those of a consumer skips
 
@@ -69,10 +69,11 @@ def log_to_read(space: Keyspace, name: bytes, now_ms: int) -> Channel | ErrorRep
 def _pages(space: Keyspace, channel: Channel, wanted: XRange) -> Iterator[list[Message]]:
     _, first, last, limit, is_reverse = wanted
     left, cut_ms = SEQ_MAX if limit is None else limit, space.store.cut_ms(channel, space.time_ms)
+    step = _PAGE_OF_RANGE * (4 if channel.retained_bytes <= OUTBOX_REPLIES_BYTES_MAX else 1)
     while first <= last and left > 0:
-        page = history.read_range(channel, cut_ms, first, last, min(_PAGE_OF_RANGE, left), is_reverse)
+        page = history.read_range(channel, cut_ms, first, last, min(step, left), is_reverse)
         yield page
-        if len(page) < min(_PAGE_OF_RANGE, left) or (end := page[-1].id) in (ID_MIN, ID_MAX):
+        if len(page) < min(step, left) or (end := page[-1].id) in (ID_MIN, ID_MAX):
             return
         left -= len(page)
         first, last = (first, end.previous()) if is_reverse else (end.next(), last)
