@@ -12,6 +12,7 @@ from tests.golden.lapses import LAPSES
 from tests.golden.lasting_producers import PRODUCER_ENTRIES
 from tests.golden.loaded_scripts import LOADED_SCRIPTS
 from tests.golden.marked_offsets import MARKED_OFFSET_ENTRIES
+from tests.golden.measured_work import MEASURED
 
 ENTRIES_OF_11 = [
     LevelSet(11),
@@ -21,4 +22,5 @@ ENTRIES_OF_11 = [
     *LOADED_SCRIPTS,
     *MARKED_OFFSET_ENTRIES,
     *DRAFTED_SCRIPTS,  # they name their index, so later subjects go below
+    *MEASURED,
 ]

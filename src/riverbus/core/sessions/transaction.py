@@ -359,7 +359,7 @@ def reply_of_exec(session: Session, transaction: Transaction, began: float, resu
     for reply in result:
         if type(reply) is ErrorReply:
             session.counters.count_error(reply)
-    return result if reply_bytes(result) <= limits.OUTBOX_REPLIES_BYTES_MAX else REPLY_TOO_LARGE
+    return result  # its shard has bounded it
 
 
 def count_publishes(session: Session, count: int, began: float, result: Result) -> None:
