@@ -55,9 +55,9 @@ def argument_work(commands: Iterable[Command]) -> int:
     return work
 
 
-def measured(space: Keyspace, read: Steps, work_max: int = UNLIMITED) -> Steps:
+def measured(space: Keyspace, read: Steps, work_max: int = UNLIMITED, bytes_max: int = UNLIMITED) -> Steps:
     """Runs the task of a read, and counts its steps and its reply. It gives up when the meter passes `work_max`."""
-    steps = _collected(read)
+    steps = _collected(read, bytes_max)
     uncounted_us = 0
     while space.work <= work_max:
         try:
@@ -83,14 +83,14 @@ def read_with_pauses(space: Keyspace, read: Steps, work_max: int = UNLIMITED) ->
             yield pause(space)
 
 
-def _collected(read: Steps) -> Steps:
+def _collected(read: Steps, bytes_max: int) -> Steps:
     """Makes the whole reply of a read, and also yields the cost of that."""
     reply = yield from read
     if type(reply) is not LazyArray:
         yield limits.WORK_US * reply_work(reply)
         return reply
     items: list[Reply] = []
-    room = limits.OUTBOX_REPLIES_BYTES_MAX
+    room = min(bytes_max, limits.OUTBOX_REPLIES_BYTES_MAX)
     for chunk in reply.chunks:
         if isinstance(chunk, int):
             yield chunk

@@ -164,11 +164,11 @@ class Draft(Keyspace):
             return self.refuse(reply) if reply in LIMIT_ERRORS else reply
         work = reply_work(reply)
         self.work += work
-        is_too_large = is_read and work > 0 and size_of((reply,)) > limits.OUTBOX_REPLIES_BYTES_MAX
+        is_too_large = is_read and work > 0 and size_of((reply,)) > min(self.reply_max, limits.OUTBOX_REPLIES_BYTES_MAX)
         return self.refuse(REPLY_TOO_LARGE) if is_too_large else reply
 
     def _read_in_steps(self, steps: Steps) -> Steps:
-        reply = yield from measured(self, steps, self.work_max)
+        reply = yield from measured(self, steps, self.work_max, self.reply_max)
         if reply is TOO_MUCH_WORK:
             return self.refuse(SCRIPT_TOO_LONG)
         return self.refuse(REPLY_TOO_LARGE) if reply is REPLY_TOO_LARGE else reply

@@ -1,0 +1,157 @@
+"""With little memory, large requests are refused before the log, and large scripts take turns.
+
+The budget is far smaller here than on any machine. benchmarks/peak_memory.py measures real processes.
+"""
+
+import pytest
+
+from riverbus import limits
+from riverbus.core.model import refusals
+from riverbus.core.model.request_budget import RequestBudget
+from riverbus.core.model.rules import Rules
+from riverbus.core.sessions.lua import LuaInterpreter
+from riverbus.limits import KIB, MIB
+from riverbus.messages import LOW_MEMORY
+from riverbus.wire.redis.protocol import GatewayProtocol, RedisProtocol
+from tests.core.gateway.rig import Client, Home
+from tests.core.lua import CODEC
+
+VALUE = bytes(256 * KIB)
+SETS = "local s = string.rep('x', 2^16) for i = 1, %d do redis.pcall('set', KEYS[1], s) end return 1"
+GROWS = "local t = {} for i = 1, 400 do t[i] = string.rep('x', 4000) .. i end "
+
+
+@pytest.fixture
+def home(monkeypatch):
+    """A node with a budget of 2 MiB, where four scripts run at once."""
+    monkeypatch.setattr(limits, "SCRIPT_SMALL_BYTES", MIB)
+    monkeypatch.setattr(limits, "REQUEST_BYTES_MIN", MIB)
+    home = Home(Rules(shard_bytes_max=16 * MIB))
+    registry = home.registry
+    registry.request_budget.set_own(2 * MIB)
+    registry.interpreter = LuaInterpreter(registry.queue, CODEC, 0, registry.request_budget)
+    yield home
+    assert not registry.scripting.large
+
+
+def script(source, key="k"):
+    return ["EVAL", source, 1, key]
+
+
+def test_the_full_budget_lowers_no_limit():
+    budget = RequestBudget()
+    assert budget.size == limits.TRANSACTION_BYTES_MAX == limits.SCRIPT_COMMANDS_BYTES_MAX
+    assert (budget.command_bytes, budget.reply_bytes) == (limits.COMMAND_BYTES_MAX, limits.OUTBOX_REPLIES_BYTES_MAX)
+    assert (budget.unlogged_bytes, budget.small_scripts) == (limits.SCRIPT_MEMORY_BYTES, limits.SCRIPTS_RUNNING_MAX)
+    assert budget.explained(refusals.SCRIPT_TOO_LARGE) is refusals.SCRIPT_TOO_LARGE
+
+
+@pytest.mark.parametrize(
+    ("commands", "words"),
+    [
+        ([script(SETS % 40)], ["2 MiB", LOW_MEMORY]),
+        ([script("for i = 1, 40 do redis.call('publish', 'k', string.rep('x', 2^16)) end")], ["2 MiB", LOW_MEMORY]),
+        ([script("redis.call('set', 'k', 1) return #string.rep('x', 2^23)")], ["4 MiB", LOW_MEMORY]),
+        ([script("for i = 1, 40 do redis.call('setrange', 'k' .. i, 2^20, 'x') end")], ["OOM", "limits.retained"]),
+        (["MULTI", *[["SET", "k", VALUE]] * 9, "EXEC"], ["2 MiB", LOW_MEMORY, "EXECABORT"]),
+    ],
+    ids=["effects", "messages", "Lua", "copies of keys", "MULTI"],
+)
+def test_a_large_request_is_refused_before_the_log(home, commands, words):
+    client, replica = home.connect(), home.engine.shards[0].replica
+    before = replica.logged_bytes
+    replies = str(client.do(*commands))
+    assert all(each in replies for each in words), replies
+    assert replica.logged_bytes - before < 512
+    assert client.do("DBSIZE") == 0
+
+
+@pytest.mark.parametrize("protocol", [RedisProtocol, GatewayProtocol])
+def test_a_large_command_is_refused_and_the_connection_goes_on(home, protocol):
+    registry = home.registry if protocol is RedisProtocol else home.add_gateway().registry
+    client = Client(home, registry, protocol(command_bytes=registry.request_budget.command_bytes), 2)
+    refused, accepted = client.do(["SET", "k", VALUE * 9], ["SET", "k", VALUE * 7])
+    assert str(refused).endswith(f"the limit is {2 * MIB}. {LOW_MEMORY}")
+    assert accepted == b"OK"
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [["LRANGE list 0 -1"], [script("return #redis.call('lrange', 'list', 0, -1)")], ["MULTI", *["GET k"] * 17, "EXEC"]],
+    ids=["alone", "script", "MULTI"],
+)
+def test_a_large_read_is_refused(home, commands):
+    client = home.connect()
+    client.do(["SET", "k", b"x" * len(VALUE)], *[["RPUSH", "list", b"x" * len(VALUE)]] * 17)
+    is_refused = refusals.REPLY_TOO_LARGE.text in str(client.do(*commands))
+    assert is_refused
+
+
+def test_large_scripts_take_turns_until_their_effects_are_in_the_log(home, monkeypatch):
+    clients, submit = [home.connect() for _ in range(20)], home.registry.backend.submit
+    held = []
+    monkeypatch.setattr(home.registry.backend, "submit", held.append)
+    for number, client in enumerate(clients):
+        client.send("MULTI", script(SETS % 4, f"k{number}"), "EXEC")
+    for _ in clients:
+        home.settle()
+        assert len(held) == 1
+        submit(held.pop())
+    home.settle()
+    assert [client.read()[-1] for client in clients] == [[1]] * 20
+
+
+def test_twenty_large_jobs_with_locks_and_conflicts_all_end_once(home):
+    """Each has a second script, which needs room to run, and a key that it has not declared."""
+    clients, writer = [home.connect() for _ in range(20)], home.connect()
+    for number, client in enumerate(clients):
+        first = script(f"redis.call('incr', 'shared') {GROWS}", f"k{number % 7}")
+        client.send("MULTI", first, script("return 1", f"k{number % 7}"), "EXEC")
+    for _ in range(30):
+        writer.send("INCR shared")
+        home.now += 0.002
+        home.end_turn()
+    home.advance(1)
+    assert [client.read()[-1] for client in clients] == [[None, 1]] * 20
+    assert home.connect().do("GET shared") == b"50"
+
+
+def test_a_script_that_is_killed_or_loses_its_client_leaves_the_permit_to_the_next(home, monkeypatch):
+    first, killed, gone, last = (home.connect() for _ in range(4))
+    held = []
+    with monkeypatch.context() as patch:
+        patch.setattr(home.registry.backend, "submit", held.append)
+        first.do("MULTI", script(SETS % 4, "first"), "EXEC")
+    killed.do("MULTI", script(SETS % 4, "killed"), "EXEC")
+    assert home.connect().do("SCRIPT KILL") == b"OK"
+    assert "killed by user" in str(killed.read())
+    gone.do("MULTI", script(SETS % 4, "gone"), "EXEC")
+    last.do("MULTI", script(SETS % 4, "last"), "EXEC")
+    gone.disconnect()
+    home.registry.backend.submit(held.pop())
+    home.settle()
+    assert first.read() == last.read() == [[1]]
+    assert last.do("EXISTS killed") == 0
+
+
+@pytest.mark.parametrize(("shards", "filler"), [(1, "{a}filler"), (4, "{a}filler"), (4, "{b}filler")])
+def test_a_full_queue_drains_while_the_leader_moves_the_limits_of_shards(shards, filler):
+    home = Home(Rules(shard_bytes_max=MIB // shards), shards)
+    home.registry.interpreter = LuaInterpreter(home.registry.queue, CODEC, 0)
+    home.advance(0.5)
+    client = home.connect()
+    client.do(["RPUSH", "{a}jobs", *range(6)])
+    client.do(*[["RPUSH", filler, bytes(2**power)] for power in range(19, -1, -1)])
+    pop = "local job = redis.call('lpop', KEYS[1]) redis.call('zadd', KEYS[2], 1, job:rep(200)) return job"
+    for job in range(6):
+        home.advance(0.3)
+        assert "OOM" in str(client.do(["RPUSH", "{a}jobs", bytes(KIB)]))
+        assert client.do(["EVAL", pop, 2, "{a}jobs", "{a}reserved"]) == b"%d" % job
+
+
+def test_a_fast_shard_has_no_more_under_way_than_the_budget_allows(home):
+    client, route = home.connect(), home.engine.shards[0].route
+    for _ in range(2 * limits.ELECTION_TICKS):
+        client.do(["SET", "k", VALUE * 6])
+        home.advance(limits.TICK_S)
+    assert MIB / 2 < route.room_bytes <= MIB
