@@ -47,3 +47,11 @@ def test_lpos_finds_the_same_in_steps(monkeypatch):
 @pytest.mark.parametrize("items", [[b"ab"], [b"a", None, 7], [(b"abc", 0.5), []], [[b"1-1", [b"f"]]], [OK], ["é"]])
 def test_a_long_array_counts_as_much_as_its_items(items):
     assert reply_bytes(items * 100) == reply_bytes([]) + 100 * sum(map(reply_bytes, items))
+
+
+@pytest.mark.parametrize("wrap", [None, Members])
+def test_the_long_result_of_a_write_stays_whole_for_the_commit(monkeypatch, wrap):
+    items = [bytes(400)] * 4000
+    monkeypatch.setattr(Caller, "call", lambda *_: streamed(items if wrap is None else wrap(items)))
+    assert Lua().result("return #redis.call('spop', 'k', 4000)") == ":4000"
+    assert items == [bytes(400)] * 4000

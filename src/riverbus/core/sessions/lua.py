@@ -101,12 +101,14 @@ class LuaInterpreter:
                 is_command = type(event) is not tuple
                 if is_command:
                     work_before = meter.work
-                    reply = call(event)
-                    if type(reply) is GeneratorType:
+                    reply: Any = call(event)
+                    is_task = type(reply) is GeneratorType
+                    if is_task:
                         reply = yield from reply
-                        if FACTS[type(event)].order is not Order.WRITE:
-                            reply = yield from _encode_if_long(reply, self._codec.encoders[machine.is_resp3])
-                    queue.left -= limits.WORK_US * (meter.work - work_before)
+                    work_us = limits.WORK_US * (meter.work - work_before)
+                    queue.left -= work_us
+                    if is_task or work_us > limits.QUANTUM_US:
+                        reply = yield from _encode_if_long(event, reply, self._codec.encoders[machine.is_resp3])
                     event = machine.answer(reply, encoders)
                 elif event[0] in ("returned", "failed"):
                     return self._end(run, machine, *event)
@@ -195,10 +197,13 @@ class LuaInterpreter:
             raise ScriptAborted(SCRIPT_NO_MEMORY) from None
 
 
-def _encode_if_long(reply: Reply, encoder: BoundedEncoder) -> Steps:
-    """Encodes and frees a long reply in steps. That empties it, so it is not for a write, whose result is kept."""
+def _encode_if_long(command: Command, reply: Reply, encoder: BoundedEncoder) -> Steps:
+    """Encodes a long reply in steps. That of a read is emptied meanwhile, because to free it at once is slow, too."""
     if type(reply) is bytes or encoder.encode_within(reply, CHUNK_BYTES) is not None:
         return reply
-    if isinstance(reply, Couples | Fields | Members) and isinstance(reply.items, list):
+    if FACTS[type(command)].order is Order.WRITE:
+        if not isinstance(reply, Couples | Members):
+            return reply  # the encoder would empty its lists, but the commit needs the result
+    elif isinstance(reply, Couples | Fields | Members) and isinstance(reply.items, list):
         reply = LazyArray(drained(reply.items), type(reply))
     return (yield from StreamingEncoder(encoder, UNLIMITED, lambda _: None).encode(reply))

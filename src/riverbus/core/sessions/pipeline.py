@@ -49,7 +49,7 @@ from riverbus.core.sessions.long_replies import CHUNK_BYTES, BoundedEncoder, Lon
 from riverbus.core.sessions.transaction import Execution, may_write, names_of_exec, refuse
 from riverbus.core.sessions.work_window import WorkWindow
 from riverbus.core.sessions.writing import start_batch
-from riverbus.messages import BusError, ErrorReply, Push, Reply, Several
+from riverbus.messages import BusError, Couples, ErrorReply, Members, Push, Reply, Several
 
 if TYPE_CHECKING:
     from riverbus.core.access.rights import Rights
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 Handler: TypeAlias = Callable[["Session", Any], Reply]  # NOTHING: it has reserved a reply slot, or has no reply
 
 _WRITE, _READ = Order.WRITE, Order.READ  # an enum lookup takes as long as a call
-_UNBOUNDED = frozenset((bytes, list, dict, Pairs, GeneratorType))  # replies of these types may be long
+_UNBOUNDED = frozenset((bytes, list, dict, Couples, Members, Pairs, GeneratorType))  # such replies may be long
 
 
 class Pipeline:
