@@ -12,6 +12,7 @@ import pytest
 
 from riverbus._native import SimTrees
 from riverbus.commands import Eval, MemoryShare, Publish, SPop, XAdd, in_database, stored_name
+from riverbus.core.loop.steps import whole
 from riverbus.core.model.levels import LEVEL
 from riverbus.core.model.refusals import SCRIPT_KILLED
 from riverbus.core.model.rules import ChannelRule, Rules
@@ -118,8 +119,7 @@ class Replicas:
         self.follower, self.direct = [StateMachine(RULES, volume=SimTrees().volume(1)) for _ in range(2)]
         self.follower.store.level = self.direct.store.level = LEVEL
         self.writers, self.watches = [], []
-        self._apply = StateMachine.apply
-        monkeypatch.setattr(StateMachine, "apply", lambda *given, **named: self._apply_everywhere(*given, **named))
+        monkeypatch.setattr(StateMachine, "step", lambda *given, **named: self._apply_everywhere(*given, **named))
         self.node = ColdNode(rules=RULES)
         self.node.registry.interpreter = self.interpreter
         self.machines = *self.node.machines, self.follower, self.direct
@@ -131,9 +131,9 @@ class Replicas:
         ops = [op for batch in decode_entry(data).batches for op in batch.ops] if data else []
         if ops and getattr(ops[0], "drafted_for", 0):
             self.direct.keyspace.install_draft = partial(self._execute_directly, ops)
-        applied = self._apply(leader, index, data, *given, **named)
+        applied = leader.apply(index, data, *given, **named)
         for machine in self.direct, self.follower:
-            theirs = self._apply(machine, index, data)
+            theirs = machine.apply(index, data)
             assert figures_of(machine) == figures_of(leader)
             assert (set(theirs.changes), theirs.expired_keys) == (set(applied.changes), applied.expired_keys)
             assert messages_in(theirs) == messages_in(applied)
@@ -146,7 +146,7 @@ class Replicas:
         for number in numbers:
             for command, reply in self.interpreter.calls.pop(number):
                 outcomes = []
-                execute_each(space, [next(seeded) if type(command) is SPop else command], outcomes, 10**9)
+                whole(execute_each(space, [next(seeded) if type(command) is SPop else command], outcomes, 10**9))
                 assert reply == encoded(command, outcomes[0]), (number, command)
         space.is_admitted = False
         self.counts["kept"] += len(numbers)
