@@ -6,8 +6,9 @@ from tests.sim import script_stories
 from tests.sim.script_mutants import SCRIPT_MUTANTS
 from tests.sim.stories import Broken, Stage
 from tests.sim.transaction_mutants import DIRECTED_MUTANTS
+from tests.sim.work_mutants import WORK_MUTANTS
 
-STORY_OF = SCRIPT_MUTANTS | DIRECTED_MUTANTS
+STORY_OF = SCRIPT_MUTANTS | DIRECTED_MUTANTS | WORK_MUTANTS
 STORIES = [
     *dict.fromkeys(STORY_OF.values()),
     script_stories.a_lone_node_was_screening_an_empty_entry,
