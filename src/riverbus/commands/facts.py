@@ -56,7 +56,7 @@ class Facts:
     order: Order
     keys_of: Callable[[Any], tuple[bytes, ...]]
     subjects_of: Callable[[Any], Subjects]
-    work: Callable[[Any], int] | None  # to apply it, in small writes (core/state/keys/estimate.py). None: one
+    work: Callable[[Any], int] | None  # to apply it, in small writes (core/state/work.py). None: one
     order_of: Callable[[Any, ShardOf], Order] | None = None  # replaces `order` where that depends on the arguments
     log: int | None = None  # its code in the log, for ever
     level: int | Callable[[Any], int] = 1  # the lowest level whose log may hold it

@@ -572,7 +572,7 @@ def writes_in(batch: bytes) -> int | BusError:
 
 
 def _note_work(writes: Sequence[Write], marks: Sequence[int]) -> None:
-    """Tells the writes of a batch how much work they have done. Publishes have no marks."""
+    """Gives each write of a batch the work that it has done. Publishes have no marks."""
     start = 0
     for write in writes:
         end = start + len(write.commands) - countOf(map(type, write.commands), Publish)

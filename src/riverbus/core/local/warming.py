@@ -18,6 +18,7 @@ from riverbus.core.consensus.prefetch import FetchRounds
 from riverbus.core.local.state import LocalState
 from riverbus.core.loop.cold_reads import STUCK, ColdReads, DiskStuck, Fetch, Gate, Wake, waiting_for
 from riverbus.core.loop.steps import Task
+from riverbus.core.sessions.registry import Registry
 from riverbus.core.sessions.session import Session
 from riverbus.core.state.probing import Missing, Use, probe, uses_of
 from riverbus.messages import BusError
@@ -116,6 +117,12 @@ class Warmer:
         for cost in steps():
             if type(cost) is Fetch and self._reads.parks(cost, wake):
                 yield 0
+
+
+def warm(registry: Registry, uses: list[Use]) -> Task[None]:
+    """Waits until the names are in memory, with what their commands will read. Raises DiskStuck."""
+    if isinstance(registry.warming, Warmer):
+        yield from registry.warming.fetching(uses)
 
 
 def _names(some: Sequence[Command]) -> list[Use]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from riverbus import limits
 from riverbus._native import size_of
@@ -49,9 +49,6 @@ _WRITE = Order.WRITE  # an enum lookup takes as long as a call
 
 class Warming(KeyFetcher, Protocol):
     """Fetches from the disk what a write reads before it is proposed (core/local/warming.py)."""
-
-    def fetching(self, uses: list[tuple[bytes, Any]]) -> Task[None]:
-        """Waits until the names are in memory, with what their commands will read. Raises DiskStuck."""
 
     def lacks_for_rights(self, session: Session, command: Command) -> bool: ...
 

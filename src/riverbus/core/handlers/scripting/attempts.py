@@ -24,6 +24,7 @@ from riverbus.core.handlers.scripting.calls import ScriptCaller
 from riverbus.core.handlers.scripting.jobs import Answer, Job, awaiting
 from riverbus.core.handlers.scripting.sources import fetch, load_script, script_of
 from riverbus.core.local.state import keyspace_of, keyspaces_by_name, machine_of, machines_of
+from riverbus.core.local.warming import warm
 from riverbus.core.loop.permits import Permit
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model import refusals
@@ -40,7 +41,7 @@ _SMALL_PART = 16  # an attempt needs no permit for this part of the request budg
 _READ_BYTES_PER_WORK = 2 * limits.COPIED_BYTES_OF_WRITE  # the most of a reply that a draft counts as one small write
 
 
-class Connection(Protocol):
+class JobOwner(Protocol):
     """What a job needs of its `ScriptQueue`."""
 
     def await_read_index(self, shards: set[int]) -> Task[ErrorReply | None]: ...
@@ -68,7 +69,7 @@ class Effect(msgspec.Struct, gc=False):
 
 
 class Attempt(ScriptCaller):
-    def __init__(self, session: Session, job: Job, connection: Connection) -> None:
+    def __init__(self, session: Session, job: Job, connection: JobOwner) -> None:
         registry = session.registry
         self.stamps = Stamps(keyspaces_by_name(registry))
         super().__init__(registry, Draft(keyspace_of(registry, 0), self.stamps.source_of))
@@ -94,7 +95,7 @@ class Attempt(ScriptCaller):
         watched = self.job.watched or {}
         if self._registry.warming is not None:
             try:
-                yield from self._registry.warming.fetching([(name, None) for name in (*names, *watched)])
+                yield from warm(self._registry, [(name, None) for name in (*names, *watched)])
             except OSError as error:
                 raise ScriptAborted(self._registry.reads.report(error)) from None
         return not any(has_changed(self.session, key, version) for key, version in watched.items())
@@ -164,8 +165,7 @@ class Attempt(ScriptCaller):
 
     def _call_when_fetched(self, command: Publish) -> Steps:
         """Waits until the rights can see whether the channel is a stream."""
-        assert self._registry.warming is not None
-        yield from self._registry.warming.fetching([(command.channel, None)])
+        yield from warm(self._registry, [(command.channel, None)])
         reply = super().call(command)
         return (yield from reply) if isinstance(reply, GeneratorType) else reply
 
@@ -193,7 +193,7 @@ class Attempt(ScriptCaller):
         if not shards <= fresh and (error := (yield from self._connection.await_read_index(shards | fresh))):
             return error
         if self._registry.warming is not None:
-            yield from self._registry.warming.fetching([(name, command) for name in names])
+            yield from warm(self._registry, [(name, command) for name in names])
         self._follow_session()
         if not self.used:  # as in Redis, time stands still from here on
             shard = shard_by_name[names[0]]

@@ -25,6 +25,7 @@ from riverbus.core.consensus.reservations import Reservations, names_awaited_by
 from riverbus.core.handlers.parts import COUNTED, SEEDED, bounded
 from riverbus.core.handlers.scripting.calls import MAY_BLOCK, ON_DRAFTS, ScriptCaller
 from riverbus.core.local.state import machines_of
+from riverbus.core.local.warming import warm
 from riverbus.core.loop.cold_reads import fetching, waiting_for, without_blocking
 from riverbus.core.loop.steps import Steps, Task
 from riverbus.core.model.refusals import SCRIPT_KILLED
@@ -84,9 +85,9 @@ class _DraftRun:
 
     def run(self, batches: Sequence[Sequence[ScriptCalls]]) -> Task[list[list[ScriptAnswers]]]:
         answers: list[list[ScriptAnswers]] = []
-        if self._registry.warming is not None and self._caller.real.store.absent:
+        if self._caller.real.store.absent:
             names = [name for batch in batches for scripts in batch for name in names_awaited_by(scripts)]
-            yield from self._registry.warming.fetching([(name, None) for name in names])
+            yield from warm(self._registry, [(name, None) for name in names])
         for batch in batches:
             if self._is_full:
                 break

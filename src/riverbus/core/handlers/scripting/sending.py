@@ -60,7 +60,7 @@ def send_due(registry: Registry) -> None:
 
 
 class _Sender:
-    """Gathers the writes of one turn. It looks each script and each user up once."""
+    """Gathers the writes of one turn. It looks up each script and each user once."""
 
     def __init__(self, registry: Registry) -> None:
         self.outgoing: dict[int, _Outgoing] = defaultdict(_Outgoing)  # by shard

@@ -15,7 +15,7 @@ from itertools import islice
 from riverbus import limits
 from riverbus._native import NotYet
 from riverbus.commands import Eval, declared_names
-from riverbus.core.handlers.scripting.attempts import Attempt, Connection
+from riverbus.core.handlers.scripting.attempts import Attempt, JobOwner
 from riverbus.core.handlers.scripting.commits import Commit, Conflict, release, renew, reserve
 from riverbus.core.handlers.scripting.jobs import Job
 from riverbus.core.loop.cold_reads import without_blocking
@@ -26,7 +26,7 @@ from riverbus.core.sessions.session import Session
 from riverbus.messages import NULL_ARRAY, Reply, reply_bytes
 
 
-def run_here(session: Session, job: Job, connection: Connection) -> Steps:
+def run_here(session: Session, job: Job, connection: JobOwner) -> Steps:
     """Runs a job until it has no conflict, and returns its reply."""
     names = [name for command in job.commands for name in declared_names(command)]
     stale_shards = set(map(session.backend.shard_of, names)) - job.fresh_shards
