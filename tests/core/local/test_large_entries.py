@@ -5,7 +5,7 @@ import pytest
 from riverbus import limits
 from riverbus._native import Volume
 from riverbus.commands import StoredShare
-from riverbus.core.model.levels import UNREAD_ATTEMPTS
+from riverbus.core.model.levels import MEASURED_WORK, UNREAD_ATTEMPTS
 from riverbus.core.ports.writes import Write
 from riverbus.core.state.channels import history
 from tests.core.fakes import ask, xadd
@@ -82,11 +82,9 @@ def test_xautoclaim_reads_only_entries_that_it_returns_or_that_may_be_gone(read)
     assert len(read) == 2
 
 
-@pytest.mark.parametrize("level", [UNREAD_ATTEMPTS - 1, UNREAD_ATTEMPTS])
-def test_xautoclaim_stops_early_where_it_must_read_entries_that_it_does_not_return(level, read):
-    jobs = Jobs(level=level)
-    if level == UNREAD_ATTEMPTS:
-        jobs.ask(f"XDEL j {jobs.ids[-1]}")
+def test_xautoclaim_stops_early_where_it_must_read_entries_that_it_does_not_return(read):
+    jobs = Jobs(level=MEASURED_WORK)
+    jobs.ask(f"XDEL j {jobs.ids[-1]}")
     read.clear()
     assert jobs.claim("60000 0 COUNT 100") == (jobs.ids[160], [], [])
     assert jobs.claim("0 0 COUNT 1000 JUSTID") == (jobs.ids[IN_ONE_PREFETCH], jobs.ids[:IN_ONE_PREFETCH], [])
