@@ -56,7 +56,7 @@ COUNTED = frozenset((XAdd, XAutoClaim, XReadGroup, XTrim))  # `bounded` may lowe
 def new_seed(registry: Registry) -> int:
     """Returns a random number. A command carries it, so that a draft and all replicas pick the same."""
     registry.seeds += 1
-    return xxh3_64_intdigest(b"%d %d %d" % (registry.backend.wall_ms(), registry.turn, registry.seeds)) >> 1
+    return xxh3_64_intdigest(b"%d %d" % (registry.backend.wall_ms(), registry.seeds)) >> 1
 
 
 def bounded(registry: Registry, command: Any, among: int = 1) -> Any:
