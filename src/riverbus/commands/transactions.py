@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from riverbus.commands.bounds import Count, Name
-from riverbus.commands.facts import EXISTS, LARGE_WRITES, Order, command
+from riverbus.commands.facts import EXISTS, FACTS, LARGE_WRITES, Command, Order, command
 
 # No key has one of these stamps, so their transactions do nothing. They are signals (core/sessions/watch_turns.py).
 WATCH_RESERVES, WATCH_AWAITS, WATCH_RELEASES = (b"\xff" * 16 + letter for letter in (b"r", b"a", b"e"))
@@ -70,3 +71,15 @@ class Receivers(NamedTuple):
 
     channel: bytes
     kind: int
+
+
+def argument_work(commands: Iterable[Command]) -> int:
+    """Returns the work that the arguments of these commands show, whatever is stored."""
+    work = 0
+    for command in commands:
+        if type(command) is Transaction:
+            work += argument_work(command.commands)
+        else:
+            work_of = FACTS[type(command)].work
+            work += 1 if work_of is None else work_of(command)
+    return work

@@ -11,14 +11,13 @@ from types import GeneratorType
 
 from riverbus import limits
 from riverbus._native import size_of
-from riverbus.commands import LongTransaction, Transaction
+from riverbus.commands import LongTransaction, Transaction, argument_work
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.replica import Replica
 from riverbus.core.loop.steps import Task
 from riverbus.core.model.levels import LARGE_WRITES
 from riverbus.core.ports.writes import Write
 from riverbus.core.state.operations import encode_part
-from riverbus.core.state.work import argument_work
 from riverbus.messages import BusError
 
 

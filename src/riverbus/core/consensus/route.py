@@ -22,7 +22,16 @@ import msgspec
 
 from riverbus import limits
 from riverbus._native import Run, size_of
-from riverbus.commands import Command, LongTransaction, Publish, Receivers, ScriptCalls, Transaction, count_of
+from riverbus.commands import (
+    Command,
+    LongTransaction,
+    Publish,
+    Receivers,
+    ScriptCalls,
+    Transaction,
+    argument_work,
+    count_of,
+)
 from riverbus.core.consensus import cutting
 from riverbus.core.consensus.disk_watch import frees_space
 from riverbus.core.consensus.pace import Pace
@@ -39,7 +48,6 @@ from riverbus.core.state.entries import CODEC, IN_MEMORY, UnknownEntry, check_ba
 from riverbus.core.state.operations import refusal_at
 from riverbus.core.state.pausing import BEHIND_GATE, MAY_BE_HEAVY
 from riverbus.core.state.replies import Deferred
-from riverbus.core.state.work import argument_work
 from riverbus.messages import (
     BusError,
     DiskFull,

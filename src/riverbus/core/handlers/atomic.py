@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from riverbus import commands, limits
-from riverbus.commands import FACTS, Command, Order, Publish, is_plain, names_keys
+from riverbus.commands import FACTS, Command, Order, Publish, argument_work, is_plain, names_keys
 from riverbus.core.handlers.channels import own_stream_first
 from riverbus.core.handlers.keys import has_databases
 from riverbus.core.handlers.parts import (
@@ -39,7 +39,6 @@ from riverbus.core.sessions.session import Session
 from riverbus.core.sessions.transaction import aborted
 from riverbus.core.sessions.writing import needs_node_size, with_node_size
 from riverbus.core.state.replies import TOO_MUCH_WORK
-from riverbus.core.state.work import argument_work
 from riverbus.limits import QUANTUM_US
 from riverbus.messages import XADD, ErrorReply
 

@@ -10,12 +10,12 @@ command must count the same on every replica, whatever is cached. To change a co
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Generator
 from typing import TypeAlias
 
 from riverbus import limits
 from riverbus._native import reply_work, size_of
-from riverbus.commands import FACTS, Command, Transaction
+from riverbus.commands import Transaction
 from riverbus.core.loop.cold_reads import Fetch
 from riverbus.core.loop.steps import LazyArray, Made, Steps
 from riverbus.core.model.levels import MEASURED_WORK
@@ -41,18 +41,6 @@ def pause(space: Keyspace, lookups: Transaction = NO_LOOKUPS) -> Transaction:
 def is_too_much(space: Keyspace, work: int) -> bool:
     """True if one command may not do this work. It then returns TOO_MUCH_WORK, before its first change."""
     return work > limits.COMMAND_WORK_MAX and space.level >= MEASURED_WORK
-
-
-def argument_work(commands: Iterable[Command]) -> int:
-    """Returns the work that the arguments of these commands show, whatever is stored."""
-    work = 0
-    for command in commands:
-        if type(command) is Transaction:
-            work += argument_work(command.commands)
-        else:
-            work_of = FACTS[type(command)].work
-            work += 1 if work_of is None else work_of(command)
-    return work
 
 
 def measured(space: Keyspace, read: Steps, work_max: int = UNLIMITED, bytes_max: int = UNLIMITED) -> Steps:

@@ -12,7 +12,7 @@ from itertools import repeat
 from msgspec.structs import replace
 
 from riverbus import commands
-from riverbus.commands import split_name, stored_name
+from riverbus.commands import argument_work, split_name, stored_name
 from riverbus.commands.bounds import I64_MAX, I64_MIN
 from riverbus.core.model.levels import AT_HOME, HTTP_STREAMS, LAZY_FLUSHDB
 from riverbus.core.model.sizes import value_bytes_max
@@ -23,7 +23,6 @@ from riverbus.core.state.keys import flushing, succession
 from riverbus.core.state.keys.key import KEY_COST, NO_EXPIRY, CollectionKey, HttpState, Key, StreamKey, StringKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import empty_like, make_implicit, move
-from riverbus.core.state.work import argument_work
 from riverbus.limits import DATABASES, WRITE_ITEMS_MAX
 from riverbus.messages import OK, Reply, Status
 
