@@ -76,10 +76,10 @@ class Receivers(NamedTuple):
 def argument_work(commands: Iterable[Command]) -> int:
     """Returns the work that the arguments of these commands show, whatever is stored."""
     work = 0
-    for command in commands:
-        if type(command) is Transaction:
-            work += argument_work(command.commands)
+    for each in commands:
+        if type(each) is Transaction:
+            work += argument_work(each.commands)
         else:
-            work_of = FACTS[type(command)].work
-            work += 1 if work_of is None else work_of(command)
+            work_of = FACTS[type(each)].work
+            work += 1 if work_of is None else work_of(each)
     return work

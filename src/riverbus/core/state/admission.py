@@ -144,8 +144,8 @@ def rehearse(
     draft.pause_at = min(space.pause_at - space.work, limits.STEP_WORK)
     refusal = yield from _run_on(draft, space, transaction, parts, work_max is not None, is_script, reply_sizes)
     space.work += draft.work
-    if len(parts) > 1:
-        yield from _freeing(draft)
+    while len(parts) > 1 and draft.free_some(_FREED_PER_STEP):  # to free all at once would be a long step
+        yield NO_LOOKUPS
     return refusal
 
 
@@ -227,17 +227,6 @@ def _counted_bytes(outcome: Outcome, is_counted_fully: bool) -> int:
     if outcome is REPLY_TOO_LARGE and is_counted_fully:
         return limits.OUTBOX_REPLIES_BYTES_MAX + 1
     return reply_bytes(outcome)
-
-
-def _freeing(draft: Draft) -> Lookups[None]:
-    """To free all copies at once would be a long step."""
-    freed = 0
-    for partition in draft.partitions.values():
-        freed += len(partition)
-        partition.clear()
-        if freed >= _FREED_PER_STEP:
-            freed = 0
-            yield NO_LOOKUPS
 
 
 def _try(space: Keyspace, draft: Draft, command: AnyCommand) -> Outcome:

@@ -13,18 +13,16 @@ the copies of values when the entry commits, and executes only the writes to log
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cached_property
 from types import GeneratorType, NoneType
 from typing import Any
-from zlib import crc32
 
 from msgspec.structs import replace
 
 from riverbus import limits
 from riverbus._native import Channel, reply_work, size_of
-from riverbus.commands import APART_PREFIX, FACTS, Publish
+from riverbus.commands import APART_PREFIX, FACTS, OTHERS, Publish
 from riverbus.core.loop.steps import Steps
 from riverbus.core.model.refusals import REPLY_TOO_LARGE, SCRIPT_TOO_LARGE, SCRIPT_TOO_LONG
 from riverbus.core.model.rules import UNLIMITED
@@ -38,7 +36,7 @@ from riverbus.core.state.idempotency.keys import PublishKeys
 from riverbus.core.state.idempotency.sequences import Sequences
 from riverbus.core.state.keys.deletions import Deletions
 from riverbus.core.state.keys.expiries import Expiries
-from riverbus.core.state.keys.key import Key, StreamKey
+from riverbus.core.state.keys.key import NO_EXPIRY, Key, StreamKey
 from riverbus.core.state.keys.keyspace import Keyspace
 from riverbus.core.state.keys.lifetime import make_implicit
 from riverbus.core.state.operations import AnyCommand
@@ -59,8 +57,9 @@ class Draft(Keyspace):
     Memory has no limit, unless `limit_memory` is called. `source_of` finds the shard of a name, if there are several.
     """
 
+    # CPython reads attributes quickly only from slots, or from an object that has at most 30 of them.
+    __slots__ = ("_keys", "_partial", "effects", "outcome", "size", "size_max", "values", "work", "work_max")
     store: DraftStore
-    partitions: Any
     is_small = True
     reply_max = UNLIMITED  # the bytes of a read's reply, if the node's memory allows fewer than a client may get
     cataloged = _other_bytes = 0
@@ -73,7 +72,9 @@ class Draft(Keyspace):
     def __init__(self, real: Keyspace, source_of: Callable[[bytes, Parts], Keyspace] | None = None) -> None:
         self.base_on(real, real.time_ms)
         self.index = 1
-        self.partitions, self.others = defaultdict(dict), {}
+        self._keys: dict[bytes, Key] = {}
+        self.partitions = [self._keys] * PARTITIONS
+        self.others = {}
         self.flushed, self.changes = [], []
         self.is_admitted = self.wants_events = False
         self.count = self.expired = self.digest = 0
@@ -217,29 +218,35 @@ class Draft(Keyspace):
         """Makes sure that the draft has a copy of the name with these parts. Copying counts against no limit."""
         store = self.store
         is_borrowed = name in store.sources
-        if is_borrowed and name not in self._partial:
+        if name not in self._partial:
+            if not is_borrowed:
+                self._borrow_to_run(name, parts, [])
             return
-        had, writes = self._partial.get(name) or (KEY_ONLY, [])
+        had, writes = self._partial[name]
         if is_borrowed and parts <= had and len(writes) < _REPLAYED_MAX:
             return
         parts = WHOLE if len(had) >= _PARTS_MAX or len(writes) >= _REPLAYED_MAX else had | parts
-        real = self._real if self._source_of is None else self._source_of(name, parts)
-
         counts = store.explicit_bytes, store.stored_bytes, self.digest, self.expired
-        if is_borrowed:
-            self._give_back(name)
-        is_stream = type(self.borrow(name, real, parts)) is StreamKey
-        if is_stream and not parts >= WHOLE:
-            self._partial[name] = parts, writes
-        else:
-            self._partial.pop(name, None)
-        if not is_stream:
-            self.values.add(name)
+        del self._partial[name]
+        self._give_back(name)
+        self._borrow_to_run(name, parts, writes)
         self.is_admitted = True
         for command in writes:
             _LOG_WRITES[type(command)](self, command)
         self.is_admitted = False
         store.explicit_bytes, store.stored_bytes, self.digest, self.expired = counts
+
+    def _borrow_to_run(self, name: bytes, parts: Parts, writes: list[AnyCommand]) -> None:
+        """Borrows a name, and notes whether it is a value or a partial copy, which will have had these writes."""
+        store = self.store
+        real = self._real if self._source_of is None else self._source_of(name, parts)
+        counts = store.explicit_bytes, store.stored_bytes
+        key = self.borrow(name, real, parts)
+        store.explicit_bytes, store.stored_bytes = counts
+        if type(key) is not StreamKey:
+            self.values.add(name)
+        elif not parts >= WHOLE:
+            self._partial[name] = parts, writes
 
     def borrow(self, name: bytes, real: Keyspace, parts: Parts = WHOLE) -> Key | None:
         """Copies a key with its channel, but of a stream only these parts. Returns the copy of the key."""
@@ -260,7 +267,7 @@ class Draft(Keyspace):
             self._borrow_channel(channel, real.store, stream, parts)
         if key is not None:
             key.epoch = COPY_EPOCH
-            self.add(key)  # no entry ends on a draft, so it needs no heap of expiries
+            self.add(key)
         return key
 
     def _borrow_channel(self, channel: Channel, real: Store, stream: StreamKey | None, parts: Parts) -> None:
@@ -291,8 +298,42 @@ class Draft(Keyspace):
 
     # --- where it differs from a shard's keyspace ---------------------------------------------------------------------
 
-    def _note_deletion(self, key: Key) -> None:
+    def find(self, name: bytes) -> Key | None:
+        return self._keys.get(name)
+
+    def see(self, name: bytes, now_ms: int) -> Key | None:
+        key = self._keys.get(name)
+        return None if key is None or NO_EXPIRY < key.expire_ms <= now_ms else key
+
+    def take(self, name: bytes) -> Key | None:
+        key = self._keys.get(name)
+        has_expired = key is not None and NO_EXPIRY < key.expire_ms <= self.time_ms
+        return super().take(name) if has_expired or self.flushed else key
+
+    def partition(self, number: int) -> Collection[Key]:
+        """Returns all keys as those of the first partition."""
+        return () if number else self._keys.values()
+
+    def add(self, key: Key, is_new: bool = True) -> None:
+        if not (type(key) is StreamKey and key.is_on_disk and self._enters_catalog(key)):
+            self._keys[key.name] = key
+            self.store.charge_keys(key.memory)
+        self.count += 1
+        if key.name.startswith(OTHERS):
+            self.count_in_database(key.name, 1, 0)
+
+    def leave(self, key: Key) -> None:
+        if not (type(key) is StreamKey and key.is_on_disk and self._leaves_catalog(key)):
+            del self._keys[key.name]
+            self.store.charge_keys(-key.memory)
+        self.count -= 1
         self.deleted[key.name] = key.version
+        if self.others:
+            self.count_in_database(key.name, -1, 0)
+
+    def set_expiry(self, key: Key, expire_ms: int) -> None:
+        """Sets only the key's own fields. No entry ends on a draft, so it neither counts nor orders expiries."""
+        key.version, key.expire_ms = self.index, expire_ms
 
     def expiry_event(self, event: str, key: StreamKey) -> None:
         """Does nothing, because no client reads a copy."""
@@ -318,13 +359,20 @@ class Draft(Keyspace):
         self.bytes_before_script = 0
 
     def _file_on_disk(self, key: StreamKey, is_there: bool) -> None:
-        """Keeps the key in a partition, because there is no catalog."""
+        """Keeps the key with all others, because there is no catalog."""
         if key.is_cataloged and is_there:
-            self.partitions[crc32(key.name) % PARTITIONS][key.name] = key
+            self._keys[key.name] = key
         elif key.is_cataloged:
-            del self.partitions[crc32(key.name) % PARTITIONS][key.name]
+            del self._keys[key.name]
 
     def flush(self) -> None:
-        self.partitions = list(self.partitions.values())
+        self.partitions = [self._keys]
         super().flush()
-        self.partitions = defaultdict(dict)
+        self._keys = {}
+        self.partitions = [self._keys] * PARTITIONS
+
+    def free_some(self, count: int) -> bool:
+        """Frees up to so many keys of a draft that is done with. True if more are left."""
+        for _ in range(min(count, len(self._keys))):
+            self._keys.popitem()
+        return bool(self._keys)

@@ -106,7 +106,7 @@ class StringKey(msgspec.Struct, gc=False):
         self.first, self.appended = pieces[0], tuple(pieces[1:])
 
     def frozen(self) -> StringKey:
-        return copy(self)
+        return msgspec.structs.replace(self)
 
 
 @final

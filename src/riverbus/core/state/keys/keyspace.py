@@ -381,7 +381,10 @@ class Keyspace:
             del self.partitions[crc32(key.name) % PARTITIONS][key.name]
             self.store.charge_keys(-key.memory)
         self.count -= 1
-        self._note_deletion(key)
+        if self.store.level >= NAMED_DELETIONS:
+            self.deletions.add(key.name, key.version)
+        else:
+            self.deletions.forget(crc32(key.name) % PARTITIONS, self.index)
         if self.store.database_flushes and (flush := self.store.flush_of(key)):
             flush.keys -= 1
             flush.expiring -= key.expire_ms != NO_EXPIRY
@@ -393,12 +396,6 @@ class Keyspace:
             self.count_in_database(key.name, -1, -(key.expire_ms != NO_EXPIRY))
         if key.expire_ms != NO_EXPIRY:
             self._expiries.leave(key, self._find_resident)
-
-    def _note_deletion(self, key: Key) -> None:
-        if self.store.level >= NAMED_DELETIONS:
-            self.deletions.add(key.name, key.version)
-        else:
-            self.deletions.forget(crc32(key.name) % PARTITIONS, self.index)
 
     # --- all of them --------------------------------------------------------------------------------------------------
 
