@@ -40,7 +40,7 @@ def short_turns(monkeypatch):
 
 @pytest.fixture
 def heavy_searches(monkeypatch):
-    """A search of 5,000 elements counts as much as one of a million."""
+    """A search of 1,000 elements counts as much as one of 256,000."""
     monkeypatch.setattr("riverbus.core.state.collections.lists._COMPARED_PER_WRITE", 1)
 
 
@@ -105,7 +105,7 @@ def test_during_an_upgrade_the_node_refuses_replies_that_do_not_fit(monkeypatch,
 
 
 def under_heavy_load(lines: list[str], shards: int = 1) -> Node:
-    """For each shard, two clients have pipelined these lines 100 times, with its long list for L."""
+    """For each shard, two clients have pipelined these lines 500 times, with its long list for L."""
     node = Node(10**7, 10**6, shards=shards)
     names = {node.engine.shard_of(name.encode()): name for name in "abcdefgh"}
     for name in names.values():
@@ -119,7 +119,7 @@ def under_heavy_load(lines: list[str], shards: int = 1) -> Node:
 def removed(node: Node) -> int:
     space = node.engine.machine(b"h").keyspace
     with space.store.between_steps():
-        return 5000 - len(space.find(b"h").items)
+        return 1000 - len(space.find(b"h").items)
 
 
 @pytest.mark.parametrize("shards", [1, 2])

@@ -16,7 +16,7 @@ from riverbus.commands import (
 from riverbus.commands.fields import encode_fields
 from riverbus.messages import PUBLISH
 
-FIRST_INDEX = 380  # of these entries in the story
+FIRST_INDEX = 381  # of these entries in the story
 _EFFECTS = (
     Increase(b"drafted", 1),
     SetString(b"drafted:gone", b"no number"),

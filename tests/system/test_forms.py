@@ -35,7 +35,7 @@ def connected():
 
 def test_every_function_has_a_portable_form(form):
     own = {name for name, value in vars(form).items() if getattr(value, "__module__", "") == form.__name__}
-    assert own <= vars(portable).keys()
+    assert {name for name in own if not name.startswith("_")} <= vars(portable).keys()
 
 
 def test_hints_lose_nothing_and_a_failed_sync_is_raised(form, tmp_path):

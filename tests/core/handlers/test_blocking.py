@@ -1,5 +1,7 @@
 """Commands that block: what they get when they are woken, and the first attempts of blocking writes in a batch."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from riverbus import limits
@@ -119,17 +121,20 @@ def test_a_group_read_shares_the_commit_of_the_writes_before_it(node, client):
     assert consumer.read() == [b"1-0", entry(b"s", b"1-0")]
 
 
-@pytest.mark.parametrize(("size", "entries"), [(100, 1), (2 * limits.MIB, 3)])
-def test_first_attempts_that_copy_much_get_entries_of_their_own(node, client, size, entries):
+@pytest.mark.parametrize(("size", "pauses"), [(100, 0), (2 * limits.MIB, 2)])
+def test_first_attempts_that_copy_much_get_steps_of_their_own(node, client, monkeypatch, size, pauses):
     send(client, f"XADD s 1 f {'x' * size}", *[f"XGROUP CREATE s {group} 0" for group in "abc"])
     client.do()
     shard = node.shards[node.shard_of(b"s")]
     del shard.route.submit  # the fake's, which splits every write
     index = shard.replica.applied_index
+    monkeypatch.setattr(limits, "STEPPED_FROM_WORK", 128)
+    monkeypatch.setattr(limits, "STEP_WORK", 128)
+    monkeypatch.setattr(node.engine, "on_long_entry", on_pause := Mock(wraps=node.engine.on_long_entry))
     consumers = in_one_turn(node, *[f"XREADGROUP GROUP {group} c BLOCK 0 STREAMS s >" for group in "abc"])
     for _ in range(20):
         node.advance(limits.COMMIT_WAIT_S)
         node.sync_log()
     node.settle()
     assert [each.read() for each in consumers] == [[entry(b"s", b"1-0", b"x" * size)]] * 3
-    assert (shard.replica.applied_index - index, shard.route.pending_bytes) == (entries, 0)
+    assert (shard.replica.applied_index - index, on_pause.call_count, shard.route.pending_bytes) == (1, pauses, 0)
