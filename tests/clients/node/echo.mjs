@@ -26,8 +26,8 @@ await tell(async () => {
   for (const [i, page] of pages.entries()) {
     page.channel(named("orders")).listen("OrderShipped", (event) => outcome.heard.push([i, event.order]));
     page.private(named("room")).listenForWhisper("typing", (event) => outcome.whispers.push([i, event.who]));
-    await heard(page.connector.pusher.channel(named("orders")), "pusher:subscription_succeeded");
-    await heard(page.connector.pusher.channel(`private-${named("room")}`), "pusher:subscription_succeeded");
+    const channels = [named("orders"), `private-${named("room")}`].map((name) => page.connector.pusher.channel(name));
+    await Promise.all(channels.map((channel) => heard(channel, "pusher:subscription_succeeded")));
   }
   ann.private(named("room")).whisper("typing", { who: "ann" });
   await until(() => outcome.whispers.length === 1);
