@@ -9,6 +9,7 @@ import pytest
 from riverbus import limits
 from riverbus.commands import PresenceMember, PresenceUpdate
 from riverbus.core.gateway import home as home_link
+from riverbus.core.gateway.fetches import Leases
 from riverbus.core.ports.writes import submit_one
 from riverbus.core.pusher.members import read_member
 from riverbus.messages import feed
@@ -111,3 +112,31 @@ def test_a_crowd_that_waits_for_one_fetch_does_not_overflow_the_stack(home, link
         enter(page, "ann")
     home.advance(0.5)
     assert [shown(page) for page in pages] == [["ann"]] * 800
+
+
+def test_answers_that_arrive_together_wake_their_readers_over_several_turns(home, linked):
+    pages = [linked.browser() for _ in range(120)]
+    for number, page in enumerate(pages):
+        join(page, f"private-{number}")
+    confirmed = []
+    for _ in range(20):
+        turn(home, linked)
+        confirmed.append(sum(len(told(page)) for page in pages))
+    assert sum(confirmed) == 120
+    assert max(confirmed) <= 40
+
+
+def test_leases_that_are_due_together_end_in_steps_of_one_task(home, linked):
+    leases, ended, tasks = linked.gateway.history.leases, [], []
+    leases = Leases("history", leases.home, leases.clock, ended.append)
+    for name in (b"a", b"b", b"c"):
+        leases.renew(name)
+    home.advance(limits.GATEWAY_LEASE_S + 1)
+    leases.on_tick(tasks.append)
+    leases.on_tick(tasks.append)
+    [task] = tasks
+    next(task)
+    assert ended == [b"a"]
+    leases.renew(b"b")
+    list(task)
+    assert ended == [b"a", b"c"]

@@ -20,6 +20,7 @@ from riverbus import limits
 from riverbus._native import NotYet, Volume
 from riverbus.commands import Command, PresenceMember, Publish, PublishOnce, PublishRun
 from riverbus.core.consensus.reach import Deadline
+from riverbus.core.delivery.subscriber import Delivery
 from riverbus.core.gateway.home import NO_HOME, HomeLink
 from riverbus.core.loop.cold_reads import ColdReads, DiskStuck
 from riverbus.core.loop.steps import Task
@@ -32,6 +33,8 @@ from riverbus.messages import BusError, ErrorReply, NotAccepted
 from riverbus.messages.feed import FindStreams, PresenceUpdated, ReadMembers, Request, Room
 
 _AHEAD = 256  # pipelined publishes that one request is for
+_LEASE_US = 5
+_WAKE_US = 500  # a woken reader goes on at once: it may confirm a subscription, and fetch for the next
 
 
 @dataclass(eq=False)
@@ -45,6 +48,7 @@ class Leases:
     def __post_init__(self) -> None:
         self._until = OrderedDict[bytes, float]()  # the earliest first
         self.fetching = Counter[bytes]()
+        self._is_expiring = False
 
     def renew(self, name: bytes) -> None:
         if name not in self._until:
@@ -52,18 +56,27 @@ class Leases:
         self._until[name] = self.clock.time() + limits.GATEWAY_LEASE_S
         self._until.move_to_end(name)
 
-    def on_tick(self) -> None:
+    def on_tick(self, spawn: Callable[[Task[None]], None]) -> None:
         now = self.clock.time()
+        is_any_due = self._until and next(iter(self._until.values())) <= now
+        if is_any_due and not self._is_expiring:
+            self._is_expiring = True
+            spawn(self._expire(now))
+
+    def _expire(self, now: float) -> Task[None]:
+        """Ends or prolongs the leases that are due."""
         for _ in range(min(len(self._until), limits.GATEWAY_LEASES_PER_TICK)):
             name = next(iter(self._until))
             if self._until[name] > now:
-                return
+                break
             if name in self.fetching or self._is_needed(name):
                 self.renew(name)
             else:
                 del self._until[name]
                 self.home.release([(self._space, name)])
                 self._on_end(name)
+            yield _LEASE_US
+        self._is_expiring = False
 
 
 class Remote:
@@ -125,11 +138,24 @@ class HomeReads(ColdReads):
     """A gateway that is cut off counts as a disk that is stuck."""
 
     fetches_max = limits.GATEWAY_FETCHES_MAX
+    registry: Delivery
 
     def __init__(self, deadline: Deadline) -> None:
-        super().__init__(Volume.in_memory(0), _start)
+        super().__init__(Volume.in_memory(0), self._start)
         self._deadline = deadline
         self.awaited: Remote | None = None
+
+    def _start(self, job: Any, done: Callable[[], None]) -> None:
+        job.remote.start(partial(self._on_answered, done))
+
+    def _on_answered(self, done: Callable[[], None]) -> None:
+        """Wakes the reader, or queues that if the turn is full. Until then its fetch counts against `fetches_max`."""
+        queue = self.registry.queue
+        if queue.left > 0:
+            queue.spend(_WAKE_US)
+            done()
+        else:
+            self.registry.spawn(_waking(done))
 
     def take_awaited(self) -> Remote | None:
         """What the present reader has waited for. It is handed out once."""
@@ -148,8 +174,9 @@ class HomeReads(ColdReads):
         return ErrorReply(str(NotAccepted(NO_HOME) if isinstance(error, DiskStuck) else error))
 
 
-def _start(job: Any, done: Callable[[], None]) -> None:
-    job.remote.start(done)
+def _waking(done: Callable[[], None]) -> Task[None]:
+    done()
+    yield _WAKE_US
 
 
 class _Copy(msgspec.Struct, gc=False):

@@ -82,6 +82,7 @@ class Gateway(CoreBase):
         self._known_streams = KnownStreams(self._home)
         self.history = RemoteHistory(self, self._home, self._reads, self._known_streams)
         self.registry = registry = GatewayRegistry(self, self._reads, origin, self._home)
+        self._reads.registry = registry
         self._forwarding, registry.warming = registry.forwarding, self._known_streams
         self.pusher = PusherService(registry, origin)
         self.pages = RemoteSource(registry, self._home, registry.tails)
@@ -126,8 +127,8 @@ class Gateway(CoreBase):
         self._forwarding.expire(deadline.too_old)
         self.pages.on_tick(deadline.too_old)
         self._known_streams.on_tick(now)
-        self.history.leases.on_tick()
-        self.rooms.leases.on_tick()
+        self.history.leases.on_tick(self.registry.spawn)
+        self.rooms.leases.on_tick(self.registry.spawn)
         self.follower.on_tick()
         self.registry.poll()
         self._ticks += 1
