@@ -8,6 +8,7 @@ mod fanout;
 mod flight;
 mod line;
 mod read;
+mod split_dict;
 mod subscribers;
 mod tickets;
 mod turn;
@@ -20,6 +21,7 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<fanout::FanoutBase>()?;
     module.add_class::<read::ReadBase>()?;
     module.add_function(wrap_pyfunction!(read::observe_latency, module)?)?;
+    module.add_class::<split_dict::SplitDict>()?;
     module.add_class::<subscribers::Subscribers>()?;
     module.add_class::<tickets::Tickets>()?;
     module.add_class::<turn::Connections>()?;

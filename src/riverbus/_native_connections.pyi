@@ -1,7 +1,7 @@
 """Types of native/src/connections/: the core of all client connections, without I/O."""
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, ClassVar, Generic, Self, TypeVar, final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, ClassVar, Generic, Self, TypeVar, final, overload
 
 from riverbus._native import Runs
 from riverbus.commands import Command, Order
@@ -10,6 +10,7 @@ from riverbus.core.model.counters import Counters, Latency
 from riverbus.core.ports.interfaces import Output, ReplyEncoder
 from riverbus.messages import MessageId, Reply
 
+_Value = TypeVar("_Value")
 _Waiter = TypeVar("_Waiter")
 _Session = TypeVar("_Session", bound=Connection)
 
@@ -169,12 +170,33 @@ class Subscribers:
     def remove(self, connection: Connection) -> None: ...
     def members(self) -> list[Any]: ...
 
+@final
+class SplitDict(Generic[_Value]):
+    """A mapping by name. A large one is spread over many dicts, so that it grows and is read in short steps."""
+
+    @property
+    def parts(self) -> list[dict[bytes, _Value]]: ...  # only to be read
+    def __new__(cls) -> Self: ...
+    def __len__(self) -> int: ...
+    def __contains__(self, name: bytes, /) -> bool: ...
+    def __getitem__(self, name: bytes, /) -> _Value: ...
+    def __setitem__(self, name: bytes, value: _Value, /) -> None: ...
+    def __delitem__(self, name: bytes, /) -> None: ...
+    def __iter__(self) -> Iterator[bytes]:
+        """Yields no name twice. One that is added or removed meanwhile may be yielded or not."""
+    @overload
+    def get(self, name: bytes, /) -> _Value | None: ...
+    @overload
+    def get(self, name: bytes, default: _Value, /) -> _Value: ...
+    def items(self) -> list[tuple[bytes, _Value]]:
+        """Copies all entries in one step."""
+
 class FanoutBase:
     """It calls `matching`, `pattern_receivers`, `skip` and `settle` of its subclass."""
 
-    tables: list[dict[bytes, Subscribers]]  # of the spaces channel, shard, bus and pattern
+    tables: list[SplitDict[Subscribers]]  # of the spaces channel, shard, bus and pattern
     counters: Counters
-    remote_counts: tuple[list[dict[bytes, int]], list[dict[bytes, int]]]  # other nodes' receivers: PUBLISH, SPUBLISH
+    remote_counts: tuple[list[SplitDict[int]], list[SplitDict[int]]]  # other nodes' receivers: PUBLISH, SPUBLISH
     counts_patterns: bool  # some node has a subscription to a pattern
     receivers_min: int
     pattern_room: int  # the bytes that this turn may still make for patterns

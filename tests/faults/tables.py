@@ -6,6 +6,8 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from riverbus._native import SplitDict
+
 ELEMENTS_VISITED = 64  # of a table, for the tables in them
 
 
@@ -31,7 +33,7 @@ def table_sizes(root: object) -> Counter[str]:
 def _size(table: Collection[Any]) -> int:
     """With what is in tables that are its elements: a registry is a list of dicts."""
     inner = table.values() if isinstance(table, Mapping) else table
-    return len(table) + sum(len(each) for each in inner if isinstance(each, dict | list | set | deque))
+    return len(table) + sum(len(each) for each in inner if isinstance(each, dict | list | set | deque | SplitDict))
 
 
 def _some(table: Collection[Any]) -> list[Any]:
@@ -43,4 +45,5 @@ def _attributes(owner: object) -> Iterator[tuple[str, Any]]:
     names = {name for kind in type(owner).__mro__ for name in getattr(kind, "__slots__", ())}
     for name in sorted(names | set(getattr(owner, "__dict__", ()))):
         if hasattr(owner, name):
-            yield name, getattr(owner, name)
+            value = getattr(owner, name)
+            yield name, dict(value.items()) if isinstance(value, SplitDict) else value

@@ -120,7 +120,7 @@ def fed_channel_by_channel() -> Iterator[None]:
 @contextmanager
 def watched_for_ever() -> Iterator[None]:
     """A channel without subscribers is still fed."""
-    with patch.object(Watches, "_remove", lambda watches, space, name: watches.tables[space].pop(name)):
+    with patch.object(Watches, "_remove", lambda watches, space, name: watches.tables[space].__delitem__(name)):
         yield
 
 

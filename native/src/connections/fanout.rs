@@ -7,11 +7,12 @@
 //! The subclass (core/delivery/fanout.py) matches patterns, and decides about subscribers that lag.
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyList, PyTuple};
+use pyo3::types::{PyBytes, PyList, PyTuple};
 use pyo3::{intern, PyTraverseError, PyVisit};
 
 use super::add_to;
 use super::connection::Connection;
+use super::split_dict::SplitDict;
 use super::subscribers::Subscribers;
 use super::turn::Queue;
 use crate::runs::{Runs, KIND_XADD};
@@ -35,14 +36,14 @@ struct Joined {
 pub struct FanoutBase {
     /// `Subscribers` by name: of the spaces channel, shard, bus and pattern.
     #[pyo3(get)]
-    tables: [Py<PyDict>; 4],
+    tables: [Py<SplitDict>; 4],
     held: Option<Joined>,
 
     // `_native.pyi` says what these mean.
     #[pyo3(get, set)]
     counters: Option<Py<PyAny>>,
     #[pyo3(set)]
-    remote_counts: [Vec<Py<PyDict>>; 2],
+    remote_counts: [Vec<Py<SplitDict>>; 2],
     #[pyo3(set)]
     counts_patterns: bool,
     #[pyo3(set)]
@@ -149,7 +150,7 @@ impl<'py> Delivery<'_, 'py> {
 
 impl FanoutBase {
     fn find(&self, table: usize, name: &Bound<'_, PyBytes>) -> PyResult<Option<Py<Subscribers>>> {
-        let found = self.tables[table].bind(name.py()).get_item(name)?;
+        let found = self.tables[table].borrow(name.py()).find(name)?;
         found.map(|found| Ok(found.cast_into()?.unbind())).transpose()
     }
 
@@ -157,7 +158,7 @@ impl FanoutBase {
     fn audience(this: &Bound<'_, Self>, channel: &Bound<'_, PyBytes>, kind: u8) -> PyResult<Vec<Py<Subscribers>>> {
         let py = this.py();
         let mut found = Vec::from_iter(this.borrow().find(kind.into(), channel)?);
-        if kind == KIND_PUBLISH && !this.borrow().tables[PATTERNS].bind(py).is_empty() {
+        if kind == KIND_PUBLISH && !this.borrow().tables[PATTERNS].borrow(py).is_empty() {
             found.extend(this.call_method1(intern!(py, "matching"), (channel,))?.extract::<Vec<Py<Subscribers>>>()?);
         }
         found.extend(this.borrow().find(BUS, channel)?);
@@ -212,9 +213,10 @@ impl FanoutBase {
     /// The arguments are those of the subclass.
     #[new]
     #[pyo3(signature = (*arguments))]
-    fn new(arguments: &Bound<'_, PyTuple>) -> Self {
-        FanoutBase {
-            tables: [(); 4].map(|()| PyDict::new(arguments.py()).unbind()),
+    fn new(arguments: &Bound<'_, PyTuple>) -> PyResult<Self> {
+        let table = || Py::new(arguments.py(), SplitDict::new(arguments.py()));
+        Ok(FanoutBase {
+            tables: [table()?, table()?, table()?, table()?],
             held: None,
             counters: None,
             remote_counts: Default::default(),
@@ -223,7 +225,7 @@ impl FanoutBase {
             pattern_room: 0,
             matched: 0,
             first_out: None,
-        }
+        })
     }
 
     fn deliver_runs(this: &Bound<'_, Self>, runs: &Runs) -> PyResult<()> {
@@ -287,7 +289,7 @@ impl FanoutBase {
             count += subscribers.borrow(py).count + subscribers.borrow(py).fed;
         }
         for counts in &fanout.remote_counts[usize::from(kind)] {
-            count += counts.bind(py).get_item(channel)?.map_or(Ok(0), |more| more.extract())?;
+            count += counts.borrow(py).find(channel)?.map_or(Ok(0), |more| more.extract())?;
         }
         let (counts_patterns, least) = (fanout.counts_patterns, fanout.receivers_min);
         drop(fanout);

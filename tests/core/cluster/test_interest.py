@@ -271,7 +271,7 @@ def test_a_damaged_frame_changes_nothing_and_a_resync_follows(counts):
     mesh.end_turn()
     with pytest.raises(BadMessage):
         mesh.one.watcher.on_counts(2, mesh.flying[2, 1].pop()._replace(counts=counts))
-    assert mesh.one.fanout.remote.tables[2]["channel"] == {b"a": 1}
+    assert mesh.one.fanout.remote.tables[2]["channel"].items() == [(b"a", 1)]
     mesh.wait(1)
     assert mesh.one.count(b"a") == 2
 

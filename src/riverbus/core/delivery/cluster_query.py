@@ -183,7 +183,7 @@ def _counts(registry: Delivery, channels: list[bytes], shard: bool) -> Task[list
     return counts
 
 
-def _matching(names: list[bytes], pattern: bytes | None) -> Task[Names]:
+def _matching(names: Iterable[bytes], pattern: bytes | None) -> Task[Names]:
     """Selects the names in steps, and stops as soon as they are too many for an answer."""
     glob = None if pattern is None else Glob(pattern)
     found: list[bytes] = []

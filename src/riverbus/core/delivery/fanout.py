@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
-from itertools import chain, repeat
+from itertools import chain, filterfalse, repeat
 from typing import TYPE_CHECKING, Protocol
 
 from riverbus._native import FanoutBase, GlobIndex, Runs, Subscribers
@@ -67,21 +67,24 @@ class Fanout(FanoutBase):
     def subscribe(self, space: str, name: bytes, session: Subscriber) -> None:
         """Subscribes a session from the next run on. The caller knows that it is not subscribed yet."""
         self.spill()
-        self._subscribers(space, name).add(session)
+        subscribers = self._subscribers(space, name)
+        subscribers.add(session)
         self.held_bytes += _cost(space, name)
-        self._note_change(space, name)
+        self._note_change(space, name, subscribers)
 
     def unsubscribe(self, space: str, name: bytes, session: Subscriber) -> None:
         self.spill()
-        self._tables[space][name].remove(session)
+        subscribers = self._tables[space][name]
+        subscribers.remove(session)
         self.held_bytes -= _cost(space, name)
-        self._note_change(space, name)
+        self._note_change(space, name, subscribers)
 
     def count_fed(self, space: str, name: bytes, more: int) -> None:
         """A gateway has so many more subscribers, or fewer."""
-        self._subscribers(space, name).fed += more
+        subscribers = self._subscribers(space, name)
+        subscribers.fed += more
         self._fed += more
-        self._note_change(space, name)
+        self._note_change(space, name, subscribers)
 
     def _subscribers(self, space: str, name: bytes) -> Subscribers:
         table = self._tables[space]
@@ -91,8 +94,7 @@ class Fanout(FanoutBase):
                 self._globs.add(name, subscribers)
         return subscribers
 
-    def _note_change(self, space: str, name: bytes) -> None:
-        subscribers = self._tables[space][name]
+    def _note_change(self, space: str, name: bytes, subscribers: Subscribers) -> None:
         if not subscribers.count and not subscribers.fed:
             del self._tables[space][name]
             if space == "pattern":
@@ -187,19 +189,20 @@ class Fanout(FanoutBase):
 
     # --- questions --------------------------------------------------------------------------------------------------
 
-    def names(self, shard: bool) -> list[bytes]:
-        """Channels that have a subscriber here, as PUBSUB CHANNELS and SHARDCHANNELS see them."""
+    def names(self, shard: bool) -> Iterator[bytes]:
+        """Yields the channels of PUBSUB CHANNELS or SHARDCHANNELS. Those that come or go meanwhile may be missing."""
         if shard:
-            return list(self._shards)
+            return iter(self._shards)
         smaller, larger = sorted((self._bus, self._channels), key=len)  # a home may have a million names in one
-        return [*larger, *(name for name in smaller if name not in larger)]
+        copied = dict.fromkeys(smaller)
+        return chain(filterfalse(copied.__contains__, larger), copied)
 
     def patterns(self) -> list[bytes]:
         return list(self._patterns)
 
     def subscribed(self) -> Iterator[tuple[str, bytes]]:
-        """The space and name of all that has a subscriber here now. Later changes don't affect the iterator."""
-        return chain.from_iterable([zip(repeat(space), list(table)) for space, table in self._tables.items()])
+        """Yields the space and name of all that has a subscriber here. What comes or goes meanwhile may be missing."""
+        return chain.from_iterable([zip(repeat(space), table) for space, table in self._tables.items()])
 
     def count_in(self, space: str, name: bytes) -> int:
         subscribers = self._tables[space].get(name) if space in self._tables else None
@@ -230,7 +233,7 @@ class Fanout(FanoutBase):
             each.count * _cost(space, name) for space, held in self._tables.items() for name, each in held.items()
         ]
         assert self.held_bytes == sum(counted)
-        assert self._fed == sum(each.fed for table in self._tables.values() for each in table.values())
+        assert self._fed == sum(each.fed for table in self._tables.values() for _, each in table.items())
         for space, table in self._tables.items():
             for name, subscribers in table.items():
                 members = subscribers.members()

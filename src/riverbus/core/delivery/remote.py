@@ -11,15 +11,15 @@ from collections.abc import Iterable
 from typing import TypeAlias
 
 from riverbus import limits
-from riverbus._native import GlobIndex
-from riverbus.core.loop.steps import Task
+from riverbus._native import GlobIndex, SplitDict
+from riverbus.core.loop.steps import Task, slices
 from riverbus.core.model.glob import specials_cost
 
 NAME_COST = 128  # the bytes that a count takes, without its name
 PATTERN_COST = 1500  # the same for a pattern, with its entry in the index
 _PATTERN_US = 30
 
-Tables: TypeAlias = dict[str, dict[bytes, int]]  # subscribers by space and name; never 0
+Tables: TypeAlias = dict[str, SplitDict[int]]  # subscribers by space and name; never 0
 Count: TypeAlias = tuple[str, bytes, int]  # space, name, subscribers
 
 
@@ -51,7 +51,7 @@ class CountTable:
     """The subscribers of one peer or gateway, and the memory that they take here."""
 
     def __init__(self, spaces: Iterable[str], patterns: CountedPatterns) -> None:
-        self.tables: Tables = {space: {} for space in spaces}
+        self.tables: Tables = {space: SplitDict() for space in spaces}
         self.patterns = patterns
         self.held_bytes = 0
 
@@ -121,10 +121,10 @@ class RemoteCounts:
             self.patterns.release(pattern)
             yield _PATTERN_US
         for table in tables.values():
-            while count := min(len(table), limits.QUANTUM_US):
-                for _ in range(count):
-                    table.popitem()
-                yield 1 + count // 8
+            for some in slices(table):
+                for name in some:
+                    del table[name]
+                yield 1 + len(some) // 2
 
     def invariants(self) -> None:
         assert self.partial <= self.tables.keys() == self.by_peer.keys()
@@ -132,4 +132,4 @@ class RemoteCounts:
         for peer, tables in self.tables.items():
             held_bytes = sum(cost_of(space, name) for space, table in tables.items() for name in table)
             assert self.by_peer[peer].held_bytes == held_bytes
-            assert tables["pattern"].keys() <= self.patterns.holders.keys()
+            assert set(tables["pattern"]) <= self.patterns.holders.keys()

@@ -88,7 +88,7 @@ class Watches(CountTable):
             self.forget_tails(some)
             yield len(some)
         for space, table in self.tables.items():
-            for name in list(table):
+            for name in table:
                 yield self.set(space, name, 0)
 
     def has(self, channel: bytes) -> bool:
