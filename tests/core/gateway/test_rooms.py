@@ -140,3 +140,19 @@ def test_leases_that_are_due_together_end_in_steps_of_one_task(home, linked):
     leases.renew(b"b")
     list(task)
     assert ended == [b"a", b"c"]
+
+
+def test_subscriptions_that_waited_behind_one_fetch_start_in_order_over_several_turns(home, linked):
+    first, second = linked.browser(), linked.browser()
+    names = [f"private-{number}" for number in range(150)]
+    for name in names[1:]:
+        join(first, name)
+    home.advance(0.2)
+    for name in names:
+        join(second, name)
+    confirmed = []
+    for _ in range(20):
+        turn(home, linked)
+        confirmed.append(len(told(second)))
+    assert list(second.session.subscribed["bus"]) == [b"1:" + name.encode() for name in names]
+    assert max(confirmed) < 70

@@ -6,16 +6,17 @@ The home needs no records to arrive together, so a large frame leaves at once. R
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
-from itertools import chain, count, islice
+from itertools import chain, count, islice, repeat
 from math import inf
 from typing import Any
 
 import msgspec
 
 from riverbus import limits
+from riverbus._native import SplitDict
 from riverbus.core.access.revocations import Row
 from riverbus.core.delivery.fanout import Fanout
 from riverbus.core.loop.steps import slices
@@ -48,7 +49,7 @@ class HomeLink:
         self.is_attached = False  # the home has reached this gateway's positions
         self.is_ending_turn = False  # a flush follows anyway
         self._frame = feed.Frame()
-        self._held = Counter[Name]()  # watched beside the subscriptions
+        self._held: defaultdict[str, SplitDict[int]] = defaultdict(SplitDict)  # watched beside the subscriptions
         self._changed: dict[Name, None] = {}
         self._open: dict[int, _Open] = {}
         self._unsent = OrderedDict[int, feed.Request]()  # of those
@@ -66,7 +67,8 @@ class HomeLink:
         self.link, self._frame = link, feed.Frame()
         self._frame.add(feed.Attach(feed.VERSION, self._origin, LEVEL, revoked))
         self._changed.clear()
-        self._unintroduced = chain(self._fanout.subscribed(), list(self._held))
+        held = [zip(repeat(space), names) for space, names in self._held.items()]
+        self._unintroduced = chain(self._fanout.subscribed(), *held)
         self.resuming = feed.Resume(positions)
         self._unsent, self._unanswered = OrderedDict((number, it.request) for number, it in self._open.items()), 0
         self.introduce()
@@ -109,23 +111,28 @@ class HomeLink:
 
     def hold(self, names: Iterable[Name]) -> None:
         """Each counts as one more subscriber, until `release`."""
-        for name in names:
-            self._held[name] += 1
-            self._changed[name] = None
+        for space, name in names:
+            held = self._held[space]
+            held[name] = held.get(name, 0) + 1
+            self._changed[space, name] = None
 
     def release(self, names: Iterable[Name]) -> None:
-        for name in names:
-            self._held[name] -= 1
-            if not self._held[name]:
-                del self._held[name]
-            self._changed[name] = None
+        for space, name in names:
+            held = self._held[space]
+            held[name] -= 1
+            if not held[name]:
+                del held[name]
+            self._changed[space, name] = None
 
     def _send_interests(self) -> None:
         self.interests_sent += 1
         changed = list(self._changed) if self.link is not None else []
         self._changed.clear()
         for some in slices(changed):
-            counts: list[Any] = [(*name, self._fanout.count_in(*name) + self._held[name]) for name in some]
+            counts: list[Any] = [
+                (space, name, self._fanout.count_in(space, name) + self._held[space].get(name, 0))
+                for space, name in some
+            ]
             self.send(feed.Interest(counts))
 
     # --- requests ---------------------------------------------------------------------------------------------------

@@ -39,6 +39,7 @@ NO_NAME = f"a channel's name has 1 to {limits.WEB_CHANNEL_LENGTH_MAX} of the cha
 TOO_MANY = "a connection may have {} channels: the app's setting is channels_per_connection"
 HISTORY_EVENTS_MAX = 1000  # for `since=-N`: finding the start takes time in proportion to N
 _NO_RIGHT = "the token's rights.subscribe does not have {}"
+_JOIN_US = 200
 _PRESENCE = "presence-"
 _PRIVATE = ("private-", _PRESENCE)
 _CACHE = re.compile("(private-encrypted-|private-|presence-)?cache-")
@@ -114,7 +115,8 @@ def with_history(session: WebSession, wanted: Join, channel: bytes, start: Calla
 
 
 def _join_all(session: WebSession) -> Task[None]:
-    reads, joining = session.registry.reads, session.joining
+    """Starts the client's waiting subscriptions in order. Those that don't fit the turn go on from the run queue."""
+    reads, queue, joining = session.registry.reads, session.registry.queue, session.joining
     try:
         while joining and not session.is_closed:
             channel, waiting = next(iter(joining.items()))
@@ -125,11 +127,21 @@ def _join_all(session: WebSession) -> Task[None]:
             if joining.get(channel) is waiting and not session.is_closed:
                 del joining[channel]
                 start(recent)
+            if joining:
+                queue.spend(_JOIN_US)
+                if queue.left <= 0:
+                    session.registry.spawn(_join_rest(session))
+                    return
     except OSError as error:
         session.on_unreadable(reads.report(error))
     joining.clear()
     session.is_joining = False
     session.handle_postponed()
+
+
+def _join_rest(session: WebSession) -> Task[None]:
+    session.registry.reads.drive(_join_all(session))
+    yield _JOIN_US
 
 
 def _recent_events(session: WebSession, wanted: Join, channel: bytes) -> list[Message]:
