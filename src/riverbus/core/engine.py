@@ -77,6 +77,7 @@ class Engine(CoreBase):
         self.settings, self.links, self.log = settings, links, log
         self._access = access
         self._apply_room = limits.APPLIED_PER_TURN  # of the present turn
+        self._is_room_reserved = False  # for the shards that have waited since an earlier turn
         self.applied_entries = 0
         self.disk = DiskWatch()
         self.noticed: dict[str, str] = {}  # warnings by subject, which the world around the engine has found
@@ -173,7 +174,6 @@ class Engine(CoreBase):
         has_gap = now - timers.now > limits.CLOCK_GAP_S
         timers.now, timers.wall_ms = now, wall_ms
         self._journal.time = now
-        self._apply_room = limits.APPLIED_PER_TURN
         if has_gap:
             self.clocks.on_gap()
 
@@ -250,6 +250,8 @@ class Engine(CoreBase):
             self.count_sender.flush()  # links are written before clients, so no confirmation leaves earlier
         if self._has_relayed:
             self._send_relayed()  # by commands that had to wait for something
+        self._apply_room = limits.APPLIED_PER_TURN
+        self._is_room_reserved = bool(self._unapplied)
 
     def _write_feeds(self) -> None:
         if self.feeds.is_on:
@@ -261,15 +263,18 @@ class Engine(CoreBase):
 
     def _apply_rest(self) -> None:
         """Apply what earlier turns had no room for, first in the shard that has waited longest."""
-        self._apply_room = limits.APPLIED_PER_TURN
-        waiting, self._unapplied = self._unapplied, {}
-        for number in waiting:
+        self._is_room_reserved = False
+        for number in list(self._unapplied):
+            if self._apply_room <= 0:
+                self._touch()
+                return
+            del self._unapplied[number]
             self.shards[number].replica.apply_rest()
 
     # --- calls from the replicas (Host) -------------------------------------------------------------------------------
 
     def may_apply(self, shard: int) -> bool:
-        if self._apply_room > 0:
+        if self._apply_room > 0 and not self._is_room_reserved:
             return True
         self.apply_later(shard)
         return False

@@ -103,15 +103,18 @@ def update_presence(space: Keyspace, command: commands.PresenceUpdate) -> Reply:
 
 
 def queue_hooks(space: Keyspace, command: commands.QueueHooks) -> Reply:
+    space.work += len(command.hooks)
     space.hooks.add(command.hooks, space.hooks_budget)
     return _charged(space, len(space.hooks.waiting))
 
 
 def see_hooks(space: Keyspace, command: commands.HooksSeen) -> Reply:
+    space.work += len(command.hooks)
     return _charged(space, space.hooks.add_seen(command, space.level, space.hooks_budget))
 
 
 def count_subscribers(space: Keyspace, command: commands.CountSubscribers) -> Reply:
+    space.work += 2 * len(command.counts)
     new = space.presence.recount(command)
     hooks = [commands.Hook("subscription_count", channel, count_of(count)) for channel, count in new]
     space.hooks.add(hooks, space.hooks_budget)
