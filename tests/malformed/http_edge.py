@@ -119,7 +119,7 @@ def errors_of(loop: asyncio.AbstractEventLoop) -> list[str]:
 
 
 async def _admin_server(token: str | None) -> Any:
-    return AdminServer(application(_Source(), lambda: b"metric 1\n", Guard(token)))._server
+    return AdminServer(application(_Source(), lambda: [b"metric 1\n"], Guard(token)))._server
 
 
 class HttpSubject:

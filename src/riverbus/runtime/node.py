@@ -88,8 +88,8 @@ class Node(OperatedNode):
             self.status, histograms, lambda: None if self.engine is None else self.engine.registry.counters
         )
         guard = Guard(_secret_text(config.admin.token), _secret_text(config.admin.operator_token))
-        self._admin = AdminServer(application(self, metrics.render, guard))
-        self._socket = AdminServer(application(self, metrics.render, Guard(is_private=True)))
+        self._admin = AdminServer(application(self, metrics.parts, guard))
+        self._socket = AdminServer(application(self, metrics.parts, Guard(is_private=True)))
 
     # --- start and end ------------------------------------------------------------------------------------------------
 

@@ -22,7 +22,7 @@ from riverbus.messages import MessageId, NotAccepted
 from riverbus.runtime import asgi
 from riverbus.runtime.admin import metrics
 from riverbus.runtime.admin.guards import Guard
-from riverbus.runtime.admin.metrics import Metrics
+from riverbus.runtime.admin.metrics import FAMILIES_PER_STEP, Metrics
 from riverbus.runtime.admin.server import AdminServer, application
 from riverbus.runtime.config.units import Address
 from riverbus.runtime.config.users import Tls
@@ -96,7 +96,7 @@ class Source:
 @asynccontextmanager
 async def admin_server(token=None):
     source = Source()
-    server = AdminServer(application(source, Metrics(source.status, {}).render, Guard(token)))
+    server = AdminServer(application(source, Metrics(source.status, {}).parts, Guard(token)))
     address = await server.start(Address("127.0.0.1", 0))
     try:
         async with asyncio.timeout(30), httpx.AsyncClient(base_url=f"http://{address}", timeout=10) as client:
@@ -190,10 +190,10 @@ async def test_a_probe_gets_through_while_strangers_hold_more_connections_than_t
 async def test_a_probe_goes_before_many_connections_that_ask_for_metrics_without_end() -> None:
     rendered = 0
 
-    def render() -> bytes:
+    def render() -> list[bytes]:
         nonlocal rendered
         rendered += 1
-        return b""
+        return [b""]
 
     server = AdminServer(application(Source(), render, Guard()))
     address = await server.start(Address("127.0.0.1", 0))
@@ -315,3 +315,20 @@ def test_a_node_fills_every_metric(tmp_path: Path) -> None:
     log.close()
     named = [row.name for row in (*metrics.NODE, *metrics.SHARDS, *metrics.SESSIONS, *metrics.LOG, *metrics.LATENCIES)]
     assert [name for name in (*named, "riverbus_commands_total") if f"\n{name}" not in text] == []
+
+
+async def test_the_loop_goes_round_between_the_parts_of_the_metrics() -> None:
+    parts = list(Metrics(lambda: STATUS, {}).parts())
+    assert max(part.count(b"# TYPE") for part in parts) == FAMILIES_PER_STEP
+    steps = []
+
+    def render():
+        for part in parts:
+            steps.append("part")
+            asyncio.get_running_loop().call_soon(steps.append, "other work")
+            yield part
+
+    transport = httpx.ASGITransport(application(Source(), render, Guard(is_private=True)))
+    async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+        assert (await client.get("/metrics")).content == b"".join(parts)
+    assert steps == ["part", "other work"] * len(parts)

@@ -8,11 +8,11 @@ A node's metrics include its workers, and leave out the clients of its edges: ea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from operator import attrgetter
 from typing import NamedTuple
 
-from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from prometheus_client import ProcessCollector, generate_latest
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
@@ -26,6 +26,8 @@ from riverbus.core.model.counters import Counters, Latency
 from riverbus.core.model.membership import name_of
 from riverbus.core.model.status import BasicStatus, GatewaysStatus, Status
 from riverbus.runtime.turn import Histogram
+
+FAMILIES_PER_STEP = 64
 
 
 class Row(NamedTuple):
@@ -204,6 +206,14 @@ LABELLED = (
 _BITS = range(7, 23)  # bounds of latencies: 2**7 us to 4 s
 
 
+class _Collected(Collector):
+    def __init__(self, families: list[Metric]) -> None:
+        self._families = families
+
+    def collect(self) -> Iterable[Metric]:
+        return self._families
+
+
 class Metrics(Collector):
     """`render` returns the answer to /metrics."""
 
@@ -217,12 +227,17 @@ class Metrics(Collector):
         self._status = status
         self._histograms = histograms
         self._counters = counters
-        self._registry = CollectorRegistry()
-        self._registry.register(self)
         self._process = ProcessCollector(registry=None)
 
     def render(self) -> bytes:
-        return generate_latest(self._registry)
+        return b"".join(self.parts())
+
+    def parts(self) -> Iterator[bytes]:
+        """Yields the text in short steps. The first one only reads the values, so all are of the same moment."""
+        families = list(self.collect())
+        yield b""
+        for at in range(0, len(families), FAMILIES_PER_STEP):
+            yield generate_latest(_Collected(families[at : at + FAMILIES_PER_STEP]))
 
     def collect(self) -> Iterable[Metric]:
         status = self._status()

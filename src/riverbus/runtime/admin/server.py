@@ -13,7 +13,7 @@ of their own.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -45,27 +45,29 @@ if TYPE_CHECKING:
 CHECKS = ("/livez", "/readyz")
 FOR_ALL = (*CHECKS, "/api/rights")  # these paths need no token
 Prepare = Callable[[], Awaitable[None]]
+Answer = Callable[[Request], Awaitable[Response]]
+RenderMetrics = Callable[[], Iterable[bytes]]
 
 
-def _route(path: str, answer: Callable[[Request], Response], guard: Guard, prepare: Prepare | None = None) -> Route:
+def _route(path: str, answer: Answer, guard: Guard, prepare: Prepare | None = None) -> Route:
     # It is async because starlette would run a plain function in another thread than the engine.
     async def endpoint(request: Request) -> Response:
         if path not in FOR_ALL and (refusal := guard.refusal(request, False)) is not None:
             return refusal
         if prepare is not None:
             await prepare()
-        return answer(request)
+        return await answer(request)
 
     return Route(path, endpoint, methods=["GET"])
 
 
 def _monitoring(
-    source: Service, render_metrics: Callable[[], bytes], guard: Guard, refresh: Prepare | None = None
+    source: Service, render_metrics: RenderMetrics, guard: Guard, refresh: Prepare | None = None
 ) -> list[Route]:
-    def livez(request: Request) -> Response:
+    async def livez(request: Request) -> Response:
         return JSONResponse({"live": True})
 
-    def readyz(request: Request) -> Response:
+    async def readyz(request: Request) -> Response:
         reasons, may_read = source.unready(), guard.may_read(request)
         found = guard.shown(request, {"reasons": reasons, "warnings": source.warnings() if may_read else {}})
         answer: dict[str, object] = {"ready": not reasons, "reasons": found["reasons"]}
@@ -73,23 +75,28 @@ def _monitoring(
             answer["warnings"] = alarming(found["warnings"])
         return JSONResponse(answer, 503 if reasons else 200)
 
-    def status(request: Request) -> Response:
+    async def status(request: Request) -> Response:
         return Response(msgspec.json.encode(guard.shown(request, source.status())), media_type="application/json")
 
-    def metrics(request: Request) -> Response:
-        return Response(render_metrics(), media_type=CONTENT_TYPE_LATEST)
+    async def metrics(request: Request) -> Response:
+        parts = []
+        for part in render_metrics():
+            parts.append(part)
+            await asyncio.sleep(0)
+        return Response(b"".join(parts), media_type=CONTENT_TYPE_LATEST)
 
     checks = [_route("/livez", livez, guard), _route("/readyz", readyz, guard)]
     return [*checks, _route("/status", status, guard, refresh), _route("/metrics", metrics, guard, refresh)]
 
 
-def application(source: OperatedNode, render_metrics: Callable[[], bytes], guard: Guard) -> Starlette:
+def application(source: OperatedNode, render_metrics: RenderMetrics, guard: Guard) -> Starlette:
     async def refresh() -> None:
         if isinstance(status := source.status(), Status) and status.gateways.workers:
             with suppress(BusError):  # the node stops
                 await source.about("refresh", {}, is_alone=True)
+        await asyncio.sleep(0)  # the answer takes another status, and each takes milliseconds
 
-    def rights(request: Request) -> Response:
+    async def rights(request: Request) -> Response:
         return JSONResponse(guard.rights(request), headers={"cache-control": "no-store"})
 
     def operation_route(operation: Operation) -> Route:
@@ -105,7 +112,7 @@ def application(source: OperatedNode, render_metrics: Callable[[], bytes], guard
     return _served(routes, static_files.routes())
 
 
-def edge_application(source: Service, render_metrics: Callable[[], bytes], guard: Guard) -> Starlette:
+def edge_application(source: Service, render_metrics: RenderMetrics, guard: Guard) -> Starlette:
     """An edge has only health checks, /status and /metrics. All else about it is reported by its home."""
     return _served(_monitoring(source, render_metrics, guard))
 

@@ -64,7 +64,7 @@ class EdgeProcess(GatewayDriver, Service):
         histograms = {"turns": self.turn.durations, "lag": self.stalls.lags}
         metrics = Metrics(self.status, histograms, lambda: self.gateway.registry.counters)
         guard = Guard(None if config.admin.token is None else config.admin.token.get_secret_value())
-        self._admin = AdminServer(edge_application(self, metrics.render, guard))
+        self._admin = AdminServer(edge_application(self, metrics.parts, guard))
         self.gateway.on_apps = self._on_apps
 
     # --- start and end ------------------------------------------------------------------------------------------------
