@@ -2,10 +2,13 @@
 
 A turn's time is what the loop's thread has computed since the turn before ended. So it includes the collector and all
 work between turns, but no wait for a processor. FILE gets a line for each long turn: the command, and milliseconds.
+
+The loop also goes round without a turn, as when it sends a backup. A timer ends those rounds, or they would add up.
 """
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import time
 from pathlib import Path
@@ -16,6 +19,7 @@ from riverbus.runtime.process import Turning
 from riverbus.runtime.stalls import StallWatch
 
 RECORDED_FROM_MS = 2
+IDLE_CHECK_S = 0.002
 
 
 def main() -> None:
@@ -23,6 +27,7 @@ def main() -> None:
     end_turn, begin = Turning._end_turn, StallWatch.begin
     ended = float("inf")
     is_serving = False
+    idle_check: asyncio.TimerHandle | None = None
 
     def on_serving(watch: StallWatch) -> None:
         nonlocal is_serving, ended
@@ -30,8 +35,18 @@ def main() -> None:
         is_serving, ended = True, time.thread_time()
 
     def timed(process: Turning) -> None:
-        nonlocal ended
         end_turn(process)
+        record(process)
+
+    def record_if_idle(process: Turning) -> None:
+        if not process.turn._is_scheduled:
+            record(process)
+
+    def record(process: Turning) -> None:
+        nonlocal ended, idle_check
+        if idle_check is not None:
+            idle_check.cancel()
+        idle_check = process.loop.call_later(IDLE_CHECK_S, record_if_idle, process)
         began, ended = ended, time.thread_time()
         took_ms = 1000 * (ended - began)
         if is_serving and took_ms >= RECORDED_FROM_MS:
