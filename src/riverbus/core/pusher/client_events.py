@@ -176,7 +176,7 @@ class Sightings:
     def _begin(self, shard: int) -> None:
         gathered, size = self._gathered[shard], 0
         some: list[_Sighting] = []
-        while gathered and len(some) < limits.PRESENCE_UPDATE_MAX and size < limits.ENTRY_BYTES_TARGET // 2:
+        while gathered and len(some) < limits.TABLE_ROWS_PER_STEP and size < limits.ENTRY_BYTES_TARGET // 2:
             some.append(gathered.popleft())
             size += len(some[-1].hook.more)
         if some:

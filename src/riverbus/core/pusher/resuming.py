@@ -305,7 +305,7 @@ class Returns(Checkpoints[NamedSession]):
         if now >= self._log_at:
             self._log_at = now + limits.WEB_MARK_S
             behind = [session for session in (*self._early, *self._line) if self._is_behind(session, now)]
-            for session in sorted(behind, key=lambda session: session.marked_at)[: limits.PRESENCE_UPDATE_MAX]:
+            for session in sorted(behind, key=lambda session: session.marked_at)[: limits.WEB_BEHIND_PER_MARK]:
                 self._lagging.setdefault(session, False)
                 self.save_now(session)  # also if it was lagging before, or its checkpoint would expire
             self._log_slowest()
