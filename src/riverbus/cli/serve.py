@@ -244,7 +244,7 @@ async def _run_edge(config: Config, reread: Callable[[], Config]) -> None:
     _stop_at_signal("the edge stops", process.leave)
     try:
         collector.fit_allocator(process.config)
-        await process.run(collector.settle)
+        await process.run(lambda: collector.settle(collector.EDGE_YOUNG_CONTAINERS))
     except (OSError, GatewayFailure) as error:
         log.critical("the edge stops", reason=output.reason(error))
         raise typer.Exit(output.FAILED) from None

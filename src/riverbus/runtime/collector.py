@@ -17,6 +17,7 @@ from riverbus.runtime.config.machine import request_bytes_of
 from riverbus.runtime.config.sections import Config
 
 YOUNG_CONTAINERS = 10_000  # new containers between two collections of the young generation
+EDGE_YOUNG_CONTAINERS = 1000  # pauses of 10 ms, not 60, while crowds join. It costs long pipelines 1 to 3 us a command
 YOUNG_PER_MIDDLE = 2  # so the longest pause is for 30,000: thousands of clients may come at once
 NEVER = 2**31 - 1  # collections of the middle generation before one of the old
 KEPT_BYTES = 24 << 20  # of freed memory, which the allocator keeps
@@ -37,11 +38,11 @@ def fit_allocator(config: Config) -> None:
         system.return_freed_blocks(LARGE_BLOCK_BYTES, KEPT_BYTES)
 
 
-def settle() -> None:
+def settle(young_containers: int = YOUNG_CONTAINERS) -> None:
     """Call this once, when all modules are loaded and the node's state is restored."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(YOUNG_CONTAINERS, YOUNG_PER_MIDDLE, NEVER)
+    gc.set_threshold(young_containers, YOUNG_PER_MIDDLE, NEVER)
     # Once glibc has freed a large block, it keeps twice that size for later (mallopt(3), M_MMAP_THRESHOLD). Otherwise
     # a leader gets and returns 8 MiB for each piece of log that a peer catches up by, with 2,000 page faults.
     bytes(KEPT_BYTES // 2)
