@@ -29,6 +29,7 @@ from benchmarks.pages import pusher_request
 from benchmarks.peers import PASSWORD, RIGHTS, USER
 from riverbus import limits
 from riverbus.client.connection import encode_command
+from riverbus.core.turn.base import CoreBase
 from riverbus.runtime.config.config import load
 from riverbus.runtime.node import Node
 from tests.kit import virtual_time
@@ -95,9 +96,9 @@ class Ports:
     """The ports of a running node. If it `is_restricted`, Redis clients log in as the user of the benchmarks."""
 
     def __init__(self, opened: ExitStack, is_restricted: bool) -> None:
-        self.resp, self.http = free_ports(2)
+        self.resp, self.http, self.peer = free_ports(3)
         self._opened = opened
-        self._is_restricted = is_restricted
+        self.is_restricted = is_restricted
 
     async def connect(self, port: int, count: int = CLIENTS) -> Clients:
         clients = Clients([self._opened.enter_context(socket.socket()) for _ in range(count)])
@@ -106,34 +107,55 @@ class Ports:
             each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             each.setblocking(False)
         await asyncio.sleep(_STEP_S)
-        if self._is_restricted:
+        if self.is_restricted:
             await clients.ask(f"AUTH {USER} {PASSWORD}", _OK)
         return clients
 
 
 @asynccontextmanager
-async def _running_node(is_restricted: bool = False) -> AsyncIterator[Ports]:
+async def _running_nodes(count: int = 1, is_restricted: bool = False) -> AsyncIterator[list[Ports]]:
+    """Runs a cluster. The first node leads."""
     loop, began_ns = asyncio.get_running_loop(), time.time_ns()
     with ExitStack() as opened:
         opened.enter_context(patch.object(time, "time_ns", lambda: began_ns + round(loop.time() * 1e9)))
         opened.enter_context(patch.object(limits, "WEB_TURN_S", 60.0))  # real time, which would cut turns by chance
-        ports = Ports(opened, is_restricted)
-        listeners = {"resp": ports.resp, "http": ports.http, "admin": 0, "peer": 0}
-        flags: dict[str, object] = {name: {"listen": f"127.0.0.1:{port}"} for name, port in listeners.items()}
-        flags["node"] = {"data": opened.enter_context(tempfile.TemporaryDirectory())}
-        flags["user"] = [{"name": USER, "password": PASSWORD, "rules": RIGHTS}] if is_restricted else []
-        node = Node(load(flags=flags, environ={}))
-        virtual_time.wait_for_threads(partial(_busy_log, node))
+        directory = Path(opened.enter_context(tempfile.TemporaryDirectory()))
+        cluster = {number: Ports(opened, is_restricted) for number in range(1, count + 1)}
+        nodes = [_node_of(cluster, number, directory) for number in cluster]
+        virtual_time.wait_for_threads(partial(_busy_logs, nodes))
         try:
-            await node.start()
-            yield ports
+            await asyncio.gather(*(node.start() for node in nodes))
+            await _wait_for_leader(nodes)
+            yield list(cluster.values())
         finally:
-            await node.close()
+            for node in nodes:
+                await node.close()
 
 
-def _busy_log(node: Node) -> list[int]:
-    engine = node.engine
-    return [engine.log.fileno()] if engine is not None and engine.flushed_batch > engine.completed_batch else []
+def _node_of(cluster: dict[int, Ports], number: int, directory: Path) -> Node:
+    ports = cluster[number]
+    listeners = {"resp": ports.resp, "http": ports.http, "admin": 0, "peer": ports.peer}
+    flags = {name: {"listen": f"127.0.0.1:{port}"} for name, port in listeners.items()}
+    flags["node"] = {"id": number, "data": str(directory / str(number))}
+    flags["user"] = [{"name": USER, "password": PASSWORD, "rules": RIGHTS}] if ports.is_restricted else []
+    if len(cluster) > 1:
+        secret = directory / "secret"
+        secret.write_text("s" * 64)
+        secret.chmod(0o600)
+        members = ",".join(f"{member}=127.0.0.1:{its.peer}" for member, its in cluster.items())
+        flags["node"] |= {"cluster": members, "secret_file": str(secret)}
+    return Node(load(flags=flags, environ={}))
+
+
+async def _wait_for_leader(nodes: list[Node]) -> None:
+    async with asyncio.timeout(120):
+        while not nodes[0].engine.leads(0) or any(node.unready() for node in nodes):
+            await asyncio.sleep(limits.TICK_S)
+
+
+def _busy_logs(nodes: list[Node]) -> list[int]:
+    engines = [node.engine for node in nodes if node.engine is not None]
+    return [engine.log.fileno() for engine in engines if engine.flushed_batch > engine.completed_batch]
 
 
 # --- loads: each connects its clients, and returns a round of CLIENTS messages ----------------------------------------
@@ -301,7 +323,7 @@ Counted = tuple[float, list[tuple[str, str]]]  # a count, and the calls of the r
 
 async def _calls_a_message(prepare: Callable[[Ports], Awaitable[Round]], is_restricted: bool = False) -> Counted:
     rounds = []
-    async with _running_node(is_restricted) as ports:
+    async with _running_nodes(is_restricted=is_restricted) as [ports]:
         play = await prepare(ports)
         for _ in range(ROUNDS):
             with _recording() as calls:
@@ -314,7 +336,7 @@ async def _calls_a_message(prepare: Callable[[Ports], Awaitable[Round]], is_rest
 async def _lone_publish() -> Counted:
     """The calls until the publisher can read its reply, and the only subscriber its message."""
     rounds = []
-    async with _running_node() as ports:
+    async with _running_nodes() as [ports]:
         reader, writer = await _subscribers(ports, 1), await ports.connect(ports.resp, 1)
         both = select.poll()
         for each in (*reader.sockets, *writer.sockets):
@@ -334,6 +356,24 @@ async def _lone_publish() -> Counted:
 async def _lone_publish_files() -> Counted:
     _, calls = await _lone_publish()
     return len({module for module, _ in calls if module.startswith("riverbus.")}), calls
+
+
+async def _entry() -> Counted:
+    """The calls of three nodes together, for an entry with one PUBLISH from a client of a follower."""
+    rounds = []
+    async with _running_nodes(3) as [_, follower, _]:
+        writer = await follower.connect(follower.resp, 1)
+        for _ in range(3 * ROUNDS):  # each node has its own ticks
+            with _recording() as calls:
+                await writer.ask(*loads.ROOMS.commands, r":\d\r\n")
+            rounds.append(calls)
+    calls = _median(rounds)
+    return len(calls), calls
+
+
+async def _entry_turns() -> Counted:
+    _, calls = await _entry()
+    return calls.count((CoreBase.__module__, CoreBase.end_turn.__qualname__)), calls
 
 
 def _median(rounds: list[list[tuple[str, str]]]) -> list[tuple[str, str]]:
@@ -360,6 +400,8 @@ COUNTS: dict[str, Callable[[], Awaitable[Counted]]] = {  # they need the loop of
     "tokens over HTTP": partial(_calls_a_message, _tokens_over_http),
     "lone PUBLISH": _lone_publish,
     "lone PUBLISH, files": _lone_publish_files,
+    "an entry, 3 nodes": _entry,
+    "an entry, 3 nodes, turns": _entry_turns,
 }
 
 
