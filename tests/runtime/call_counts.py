@@ -148,9 +148,11 @@ def _node_of(cluster: dict[int, Ports], number: int, directory: Path) -> Node:
 
 
 async def _wait_for_leader(nodes: list[Node]) -> None:
-    async with asyncio.timeout(120):
-        while not nodes[0].engine.leads(0) or any(node.unready() for node in nodes):
-            await asyncio.sleep(limits.TICK_S)
+    for _ in range(_STEPS_MAX):
+        if nodes[0].engine.leads(0) and not any(node.unready() for node in nodes):
+            return
+        await asyncio.sleep(limits.TICK_S)
+    raise AssertionError("the first node does not lead a ready cluster")
 
 
 def _busy_logs(nodes: list[Node]) -> list[int]:
